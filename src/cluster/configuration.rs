@@ -3,6 +3,7 @@
 //! Values only. A service is what the manager starts and stops; Pacemaker calls it a resource. What is `None` was not said,
 //! and is inherited from what the service is in, or has the default that stands beside the field.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -40,6 +41,9 @@ pub struct Configuration {
     pub policies: BTreeMap<String, Policy>,
     /// When and how fast things are done.
     pub pace: Pace,
+    /// What decides between halves, and what keeps a node from acting.
+    #[serde(default)]
+    pub tiebreakers: Tiebreakers,
     /// Which devices fence which node, and in which order.
     pub levels: Vec<Level>,
     /// Which nodes a service likes by what is said about them, or by the time.
@@ -593,6 +597,21 @@ impl OrderedAction {
         }
     }
 }
+
+/// Only what remembers gives a vote; the rest can only forbid.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tiebreakers {
+    /// The shared disk that is the third vote of two nodes.
+    pub disk: Option<AbsolutePath>,
+    /// Addresses of which one must answer a node; none: nothing is asked.
+    pub ping: Vec<IpAddr>,
+    /// A line for the shell that must end with 0 on a node.
+    pub exec: Option<AbsolutePath>,
+}
+
+/// Text that begins with `/`, so that it means the same wherever it is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsolutePath(pub String);
 
 /// When and how fast things are done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -22,6 +22,12 @@ const COUNTED: &str = "1000";
 /// What the instance that serves says of itself: it stays where it is, if nobody has another wish.
 const SERVING: &str = "1010";
 
+/// What one says whose daemon has started again since it was counted: what nobody had flushed may be missing there.
+const RESTARTED: &str = "10";
+
+/// The attribute by which a node says why it takes no volume over (`quorum-ping`, `quorum-exec`).
+pub const VETO: &str = "#veto";
+
 /// What an instance says of itself that lacks data: no wish for its node outweighs that.
 pub(super) const LACKING: &str = "-INFINITY";
 
@@ -76,11 +82,14 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     for (service, resource) in state.configuration().map(volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
         for (name, node) in &mut status.nodes {
-            let is_held = record.holder.as_ref().is_some_and(|holder| holder.node == *name);
-            let score = match record.counted.contains_key(name) && !record.unfit.contains_key(name) {
-                true if is_held => SERVING,
-                true => COUNTED,
-                false => LACKING,
+            let latest = state.start_of(name);
+            let score = match record.counted.get(name) {
+                None => LACKING,
+                Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => LACKING,
+                Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => SERVING,
+                Some(_) if node.attributes.contains_key(VETO) => LACKING,
+                Some(counted) if Some(*counted) == latest => COUNTED,
+                Some(_) => RESTARTED,
             };
             node.attributes.insert(format!("master-{service}"), score.into());
         }
@@ -266,5 +275,17 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
         assert_eq!(ranks(&state), (SERVING.into(), LACKING.into()));
         let planned = planned(&state);
         assert!(!planned.iter().any(|action| action == "promote data on b"), "{planned:#?}");
+
+        // Both count, and the daemon of the one that served is back at once.
+        let claim = grants::Claim { epoch: 1, incarnation: start, version: 1 };
+        let count = grants::Entry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
+        state.apply(leader, &Entry::Grant { resource: "data".into(), entry: count }).unwrap();
+        state
+            .apply(leader, &Entry::Start { node: "a".into(), incarnation: Incarnation { counter: 2, ..start } })
+            .unwrap();
+        assert_eq!(ranks(&state), (RESTARTED.into(), COUNTED.into()));
+        let veto = Report::Attribute { node: "b".into(), name: VETO.into(), value: Some("no router".into()) };
+        state.apply(leader, &Entry::Report(veto)).unwrap();
+        assert_eq!(ranks(&state), (RESTARTED.into(), LACKING.into()));
     }
 }

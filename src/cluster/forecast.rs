@@ -9,9 +9,9 @@ use std::fmt::Write;
 
 use super::configuration::Role;
 use super::effective::{self, LACKING};
-use super::grants::Record;
+use super::grants::{Means, Record, goes_first};
 use super::plan::Plan;
-use super::quorum::{Electorate, majority};
+use super::quorum::Electorate;
 use super::schedule;
 use super::state::{ClusterState, MemberKind};
 use super::status::{Join, Moment};
@@ -89,19 +89,27 @@ struct Sides<'a> {
     alive: Vec<&'a str>,
     /// Those who hear the leader, if they are enough to decide.
     deciding: Vec<&'a str>,
+    /// By what one half decides alone, if it comes to that.
+    means: Option<Means>,
 }
 
 impl<'a> Sides<'a> {
-    fn new(electorate: &'a Electorate, trouble: &'a Trouble) -> Self {
+    fn new(state: &ClusterState, electorate: &'a Electorate, trouble: &'a Trouble) -> Self {
         let voters = electorate.voters.iter().filter(|voter| voter.is_heard && !trouble.lost.contains(&voter.name));
         let alive: Vec<&str> = voters.map(|voter| voter.name.as_str()).collect();
         let around = |leader: &&str| -> Vec<&str> {
             alive.iter().copied().filter(|other| other == leader || trouble.hear(leader, other)).collect()
         };
         // Elections go on until somebody leads whom enough others hear.
-        let deciding = alive.iter().map(around).max_by_key(Vec::len).unwrap_or_default();
-        let is_enough = deciding.len() >= majority(electorate.voters.len());
-        Self { trouble, deciding: if is_enough { deciding } else { Vec::new() }, alive }
+        let votes = |side: &Vec<&str>| electorate.votes(|voter| side.contains(&voter.name.as_str()));
+        let most = alive.iter().map(around).max_by_key(votes).unwrap_or_default();
+        let (deciding, means) = match (&alive[..], electorate.readiness.means) {
+            _ if votes(&most) >= electorate.needed() => (most, None),
+            ([one], means @ Some(_)) => (vec![*one], means),
+            ([one, other], means @ Some(_)) => (vec![if goes_first(state, one, other) { *one } else { *other }], means),
+            _ => (Vec::new(), None),
+        };
+        Self { trouble, alive, deciding, means }
     }
 
     fn decides(&self, node: &str) -> bool {
@@ -116,21 +124,19 @@ impl<'a> Sides<'a> {
 /// What would follow, in words.
 #[must_use]
 pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble, now: Moment) -> String {
-    let sides = Sides::new(electorate, trouble);
+    let sides = Sides::new(state, electorate, trouble);
     let mut text = format!("If {}:\n\nMembers:", trouble.in_words());
-    let (left, needed) = (sides.deciding.len(), majority(electorate.voters.len()));
-    let _ = match left {
-        0 => write!(
+    let (left, needed) = (electorate.votes(|voter| sides.decides(&voter.name)), electorate.needed());
+    let who = sides.deciding.join(" and ");
+    let _ = match sides.means {
+        Some(Means::Fencing) => write!(text, "\n  * {who} has the other one's power cut, and goes on alone"),
+        Some(Means::Register) => write!(text, "\n  * {who} claims the vote of the quorum disk, and goes on alone"),
+        None if left == 0 => write!(
             text,
             "\n  * NOBODY decides, since {needed} votes are needed that hear each other: {}",
             electorate.without_majority()
         ),
-        _ => write!(
-            text,
-            "\n  * {} decide, with {left} of {} votes",
-            sides.deciding.join(" and "),
-            electorate.voters.len()
-        ),
+        None => write!(text, "\n  * {who} decide, with {left} of {} votes", electorate.all()),
     };
     for node in sides.alive.iter().filter(|node| left > 0 && !sides.decides(node)) {
         let is_arbiter = state.members.get(*node).is_some_and(|member| member.kind == MemberKind::Arbiter);
@@ -315,8 +321,11 @@ constraint order promote data-clone then start vip
                 Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took };
             state.apply(leader, &Entry::Report(report)).expect("it fits");
         }
-        let electorate =
-            Electorate::of(&state, &state.members.keys().map(|name| (name.clone(), (true, true))).collect());
+        let electorate = Electorate::of(
+            &state,
+            &state.members.keys().map(|name| (name.clone(), (1, true))).collect(),
+            Default::default(),
+        );
         (state, electorate)
     }
 

@@ -20,6 +20,8 @@ pub struct Overview {
     pub leader: Option<String>,
     /// Whether this partition may decide.
     pub has_quorum: bool,
+    /// Whether the others would go on by themselves, whichever member were lost now.
+    pub survives_any_loss: bool,
     /// The number of the configuration that holds.
     pub revision: u64,
     /// Why nothing is followed here any more.

@@ -1,6 +1,6 @@
 //! Votes: who has one, who is missing, and what would follow if one more member were lost.
 //!
-//! Whoever hears a majority of the voters, itself among them, may decide. Two voters without a third cannot lose one: the other could be
+//! Whoever hears a majority of the votes, its own among them, may decide. Two voters without a third cannot lose one: the other could be
 //! cut off and just as alive. That is said plainly, with what cures it.
 //!
 //! Not here: counting votes (`manager::consensus`).
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use super::configuration::NoQuorum;
+use super::grants::Means;
 use super::state::{ClusterState, MemberKind};
 
 /// A member with a vote.
@@ -20,6 +21,19 @@ pub struct Voter {
     pub kind: MemberKind,
     /// Whether it is heard now.
     pub is_heard: bool,
+    /// How many votes it has; 1 or more.
+    pub votes: usize,
+}
+
+/// What a node knows of its tie-breakers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Readiness {
+    /// Of two halves: by what this one would go on if the other were lost now.
+    pub means: Option<Means>,
+    /// Why the shared disk gives this node no vote.
+    pub disk: Option<String>,
+    /// Why this node must neither fence, nor claim the disk's vote, nor take a volume over.
+    pub veto: Option<String>,
 }
 
 /// All who vote, and what depends on them.
@@ -29,8 +43,8 @@ pub struct Electorate {
     pub voters: Vec<Voter>,
     /// What services do without a majority.
     pub policy: NoQuorum,
-    /// Of two voters: whether both have agreed that one may go on alone once the other's power is cut.
-    pub is_armed: bool,
+    /// What breaks a tie, as it looks from here.
+    pub readiness: Readiness,
     /// Replicated volumes, each with the nodes that have its current data.
     pub copies: BTreeMap<String, BTreeSet<String>>,
 }
@@ -45,6 +59,8 @@ pub enum Outlook {
     },
     /// The other one of two makes sure that it is dead, and goes on.
     AfterFencing,
+    /// The other one of two claims the vote of the shared disk, and goes on.
+    WithDisk,
     /// The other one of two cannot know whether it is dead: a person has to say so.
     ByHand,
     /// Nobody decides.
@@ -62,40 +78,60 @@ const IGNORES_QUORUM: &str = "no-quorum-policy is ignore: both halves of a divid
 
 /// What helps those two.
 const CURE: &str = "The one that is left cannot know whether the other is dead. An arbiter is the third vote, on any small machine: \
-                    `shimai cluster token` here, `shimai cluster join --arbiter` there. Or each has a switch for the other's power: \
-                    `shimai stonith create`.";
+                    `shimai cluster token` here, `shimai cluster join --arbiter` there. So is a disk that both reach: \
+                    `shimai property set quorum-disk=DISK`. Or each has a switch for the other's power: `shimai stonith create`.";
 
 /// How many votes decide.
 #[must_use]
-pub const fn majority(voters: usize) -> usize {
-    voters / 2 + 1
+pub const fn majority(votes: usize) -> usize {
+    votes / 2 + 1
 }
 
 impl Electorate {
-    /// Those who have a vote in this state. `voters` says of each member whether it votes, and whether it is heard.
+    /// Those who have a vote in this state. `voters` says of each member how many votes it has, and whether it is heard.
     #[must_use]
-    pub fn of(state: &ClusterState, voters: &BTreeMap<String, (bool, bool)>) -> Self {
+    pub fn of(state: &ClusterState, voters: &BTreeMap<String, (usize, bool)>, readiness: Readiness) -> Self {
         let members = state.members.iter().filter_map(|(name, member)| {
-            let (_, is_heard) = voters.get(name).filter(|(is_voter, _)| *is_voter)?;
-            Some(Voter { name: name.clone(), kind: member.kind, is_heard: *is_heard })
+            let (votes, is_heard) = *voters.get(name).filter(|(votes, _)| *votes > 0)?;
+            Some(Voter { name: name.clone(), kind: member.kind, is_heard, votes })
         });
         let voters: Vec<Voter> = members.collect();
-        let is_armed = voters.iter().all(|voter| {
-            let latest = state.members.get(&voter.name).and_then(|member| member.incarnation);
-            latest.is_some() && state.armed.get(&voter.name).copied() == latest
-        });
         let policy = state.configuration().map(|configuration| configuration.options.no_quorum);
         let copies =
             state.grants.records().map(|(name, record)| (name.into(), record.counted.keys().cloned().collect()));
-        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), is_armed, copies: copies.collect() }
+        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), readiness, copies: copies.collect() }
+    }
+
+    /// The votes of those who are meant.
+    pub fn votes(&self, is_meant: impl Fn(&Voter) -> bool) -> usize {
+        self.voters.iter().filter(|voter| is_meant(voter)).map(|voter| voter.votes).sum()
     }
 
     fn heard(&self) -> usize {
-        self.voters.iter().filter(|voter| voter.is_heard).count()
+        self.votes(|voter| voter.is_heard)
     }
 
-    fn needed(&self) -> usize {
-        majority(self.voters.len())
+    /// How many votes there are.
+    #[must_use]
+    pub fn all(&self) -> usize {
+        self.votes(|_| true)
+    }
+
+    /// How many decide.
+    #[must_use]
+    pub fn needed(&self) -> usize {
+        majority(self.all())
+    }
+
+    /// Whether two members have half of the votes each.
+    fn are_halves(&self) -> bool {
+        matches!(&self.voters[..], [one, other] if one.votes == other.votes)
+    }
+
+    /// Whether the others go on by themselves, whichever member is lost.
+    #[must_use]
+    pub fn survives_any_loss(&self) -> bool {
+        self.voters.iter().all(|voter| !matches!(self.without(&voter.name), Outlook::ByHand | Outlook::Stops { .. }))
     }
 
     /// Whether those who are heard may decide.
@@ -107,13 +143,13 @@ impl Electorate {
     /// What follows if this member is lost besides those that are missing already.
     #[must_use]
     pub fn without(&self, name: &str) -> Outlook {
-        let is_heard = self.voters.iter().any(|voter| voter.name == name && voter.is_heard);
-        let left = self.heard() - usize::from(is_heard);
-        match (left >= self.needed(), self.voters.len(), left) {
+        let left = self.votes(|voter| voter.is_heard && voter.name != name);
+        match (left >= self.needed(), self.are_halves() && left > 0, self.readiness.means) {
             (true, ..) => Outlook::GoesOn { left },
-            (false, 2, 1) if self.is_armed => Outlook::AfterFencing,
-            (false, 2, 1) => Outlook::ByHand,
-            (false, ..) => Outlook::Stops { left },
+            (false, true, Some(Means::Fencing)) => Outlook::AfterFencing,
+            (false, true, Some(Means::Register)) => Outlook::WithDisk,
+            (false, true, None) => Outlook::ByHand,
+            (false, false, _) => Outlook::Stops { left },
         }
     }
 
@@ -126,12 +162,18 @@ impl Electorate {
     /// Who votes, and who is missing.
     #[must_use]
     pub fn status(&self) -> String {
-        let (heard, all, needed) = (self.heard(), self.voters.len(), self.needed());
+        let (heard, all, needed) = (self.heard(), self.all(), self.needed());
         let verdict = if self.has_majority() { "this part of the cluster decides" } else { "NOBODY here decides" };
         let mut text = format!("Votes: {heard} of {all} are heard, {needed} are needed: {verdict}");
         for voter in &self.voters {
             let kind = if voter.kind == MemberKind::Arbiter { " (arbiter)" } else { "" };
             let _ = write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_heard { "heard" } else { "MISSING" });
+            if voter.votes > 1 {
+                let _ = write!(text, ", {} votes", voter.votes);
+            }
+        }
+        for trouble in self.troubles() {
+            let _ = write!(text, "\n  * {trouble}");
         }
         if let Some(warning) = self.warning() {
             let _ = write!(text, "\n\n{warning}.\n{CURE}");
@@ -142,21 +184,27 @@ impl Electorate {
     /// What every reader has to know, as long as it is so.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
-        (self.voters.len() == 2 && !self.is_armed).then_some(NO_THIRD_VOTE)
+        (self.are_halves() && self.readiness.means.is_none()).then_some(NO_THIRD_VOTE)
     }
 
     /// All that every reader has to know, as long as it is so.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let ignores = (self.policy == NoQuorum::Ignore).then_some(IGNORES_QUORUM);
-        self.warning().into_iter().chain(ignores).map(str::to_owned).collect()
+        self.warning().into_iter().chain(ignores).map(str::to_owned).chain(self.troubles()).collect()
+    }
+
+    fn troubles(&self) -> impl Iterator<Item = String> {
+        let disk = self.readiness.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
+        let veto = self.readiness.veto.iter();
+        disk.chain(veto.map(|why| format!("this node fences nobody and takes no volume over: {why}")))
     }
 
     /// What would follow if any further member were lost.
     #[must_use]
     pub fn explain(&self) -> String {
         let mut text = self.status();
-        let (all, needed) = (self.voters.len(), self.needed());
+        let (all, needed) = (self.all(), self.needed());
         let _ = write!(
             text,
             "\n\nOf {all} votes, {needed} decide, so {} may be missing. If one more is lost:",
@@ -202,6 +250,7 @@ impl Electorate {
                 format!("{left} votes are left, and {needed} are needed: nothing stops")
             }
             (Outlook::AfterFencing, _) => "the other one cuts its power, and goes on alone".to_owned(),
+            (Outlook::WithDisk, _) => "the other one claims the vote of the quorum disk, and goes on alone".to_owned(),
             (Outlook::ByHand, _) => {
                 format!(
                     "the other one has no majority: {then}, until this one is back or `shimai stonith confirm` says that it is dead"
@@ -219,15 +268,16 @@ impl Electorate {
 mod tests {
     use super::*;
 
-    /// Voters by name; in brackets who is missing, with a star who is an arbiter.
+    /// Voters by name; in brackets who is missing, with a star who is an arbiter, a plus for each further vote.
     fn electorate(names: &str) -> Electorate {
         let voter = |word: &str| Voter {
-            name: word.trim_matches(['(', ')', '*']).to_owned(),
+            name: word.trim_matches(['(', ')', '*', '+']).to_owned(),
             kind: if word.contains('*') { MemberKind::Arbiter } else { MemberKind::Node },
             is_heard: !word.starts_with('('),
+            votes: 1 + word.matches('+').count(),
         };
         let voters = names.split(' ').map(voter).collect();
-        Electorate { voters, policy: NoQuorum::Stop, is_armed: false, copies: BTreeMap::new() }
+        Electorate { voters, policy: NoQuorum::Stop, readiness: Readiness::default(), copies: BTreeMap::new() }
     }
 
     #[test]
@@ -253,7 +303,13 @@ mod tests {
         case("a b", "a", Outlook::ByHand);
         case("a (b)", "a", Outlook::Stops { left: 0 });
         case("a", "a", Outlook::Stops { left: 0 });
-        let armed = Electorate { is_armed: true, ..electorate("a b") };
+        case("a+ b", "b", Outlook::GoesOn { left: 2 });
+        case("a+ b", "a", Outlook::Stops { left: 1 });
+        case("a+ b+", "a", Outlook::ByHand);
+        case("a+ b c (d)", "b", Outlook::GoesOn { left: 3 });
+        let ready = |means| Electorate { readiness: Readiness { means, ..Readiness::default() }, ..electorate("a b") };
+        assert_eq!(ready(Some(Means::Register)).without("b"), Outlook::WithDisk);
+        let armed = ready(Some(Means::Fencing));
         assert_eq!(armed.without("b"), Outlook::AfterFencing);
         assert_eq!((armed.warning(), electorate("a b c").warning()), (None, None));
         let careless = Electorate { policy: NoQuorum::Ignore, ..electorate("a b") };

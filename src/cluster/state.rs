@@ -23,6 +23,9 @@ pub use crate::model::member::{Charter, Incarnation};
 /// Revisions of the configuration that are kept.
 const REVISIONS_MAX: usize = 100;
 
+/// Votes of one member at most: each costs a message whenever the leader speaks.
+pub const VOTES_MAX: usize = 8;
+
 /// The leader that has written an entry: an entry whose writer has lost the lead meanwhile may have to be void.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaderId {
@@ -82,6 +85,9 @@ pub struct ClusterState {
     pub members: BTreeMap<String, Member>,
     /// Members that are about to leave: they have a vote until the others have agreed to do without it.
     pub leaving: BTreeSet<String>,
+    /// How many votes those members are to have that have more than one.
+    #[serde(default)]
+    pub votes: BTreeMap<String, usize>,
     /// The highest number that a member ever had.
     pub last_number: u64,
     /// The configuration and what it was before, the latest last. A state is copied for everybody who looks at it while it goes on;
@@ -101,6 +107,7 @@ pub struct ClusterState {
 }
 
 /// A change, as it stands in the log.
+#[expect(clippy::large_enum_variant, reason = "a few thousand are in memory at most")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
     /// The first entry of all.
@@ -126,6 +133,13 @@ pub enum Entry {
     Dismiss {
         /// Its name.
         node: String,
+    },
+    /// A member is to have so many votes. Whoever leads sees to it.
+    Votes {
+        /// Its name.
+        node: String,
+        /// From 1 to [`VOTES_MAX`].
+        votes: usize,
     },
     /// A daemon has started.
     Start {
@@ -154,9 +168,9 @@ pub enum Entry {
     Rewrite {
         /// The new one.
         charter: Charter,
-        /// The other one, who is dead.
-        #[serde(default)]
-        lost: String,
+        /// The other one, if its run was ended for that. Else it may live, and is lost like any other node.
+        #[serde(default, alias = "lost")]
+        dead: Option<String>,
     },
     /// Who may write.
     Grant {
@@ -235,6 +249,24 @@ impl ClusterState {
         self.revisions.last().map_or(0, |revision| revision.number)
     }
 
+    /// How many votes a member is to have.
+    #[must_use]
+    pub fn votes_of(&self, node: &str) -> usize {
+        self.votes.get(node).copied().unwrap_or(1)
+    }
+
+    /// The latest start of a member's daemon that is known.
+    #[must_use]
+    pub fn start_of(&self, node: &str) -> Option<Incarnation> {
+        self.members.get(node)?.incarnation
+    }
+
+    /// What is said about a node until it leaves.
+    #[must_use]
+    pub fn attribute(&self, node: &str, name: &str) -> Option<&str> {
+        self.status.nodes.get(node)?.attributes.get(name).map(String::as_str)
+    }
+
     /// Follows an entry of the log; `by` is the leader that wrote it.
     ///
     /// # Errors
@@ -245,6 +277,7 @@ impl ClusterState {
             Entry::Admit { node, member } => self.admit(node, member),
             Entry::Leave { node } => self.leave(node),
             Entry::Dismiss { node } => self.dismiss(node),
+            Entry::Votes { node, votes } => self.weigh(node, *votes),
             Entry::Start { node, incarnation } => self.start(node, *incarnation),
             Entry::Configure { from, revision } => self.configure(*from, revision),
             Entry::Report(report) => {
@@ -259,7 +292,7 @@ impl ClusterState {
                 Ok(())
             }
             Entry::Arm { starts } => self.arm(starts),
-            Entry::Rewrite { charter, lost } => self.rewrite(*charter, lost),
+            Entry::Rewrite { charter, dead } => self.rewrite(*charter, dead.as_deref()),
             Entry::Grant { resource, entry } => {
                 let latest = |node: &str| self.members.get(node)?.incarnation;
                 Ok(self.grants.apply(by, resource, entry, latest)?)
@@ -309,7 +342,16 @@ impl ClusterState {
             return Err(Refusal::Staying(node.to_owned()));
         }
         self.members.remove(node);
+        self.votes.remove(node);
         self.status.nodes.remove(node);
+        Ok(())
+    }
+
+    fn weigh(&mut self, node: &str, votes: usize) -> Result<(), Refusal> {
+        if !self.members.contains_key(node) {
+            return Err(Refusal::Unknown(node.to_owned()));
+        }
+        self.votes.insert(node.to_owned(), votes.clamp(1, VOTES_MAX));
         Ok(())
     }
 
@@ -338,7 +380,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn rewrite(&mut self, charter: Charter, lost: &str) -> Result<(), Refusal> {
+    fn rewrite(&mut self, charter: Charter, dead: Option<&str>) -> Result<(), Refusal> {
         let latest = self.charter.number;
         if charter.number != latest + 1 {
             return Err(Refusal::Charter { latest, found: charter.number });
@@ -346,7 +388,7 @@ impl ClusterState {
         self.charter = charter;
         self.armed.clear();
         // Whoever plans next knows at once that it need not be fenced any more.
-        self.status.nodes.insert(lost.to_owned(), NodeStatus::default());
+        self.status.nodes.extend(dead.map(|node| (node.to_owned(), NodeStatus::default())));
         Ok(())
     }
 
@@ -428,7 +470,7 @@ mod tests {
     fn a_history_follows_the_one_before_it() {
         let mut state = ClusterState::default();
         follow(&mut state, Entry::Found { name: "c".into(), charter: Charter { number: 1, random: 5 } }).unwrap();
-        let rewrite = |number| Entry::Rewrite { charter: Charter { number, random: 6 }, lost: "b".into() };
+        let rewrite = |number| Entry::Rewrite { charter: Charter { number, random: 6 }, dead: None };
         follow(&mut state, rewrite(2)).unwrap();
         assert_eq!(follow(&mut state, rewrite(2)), Err(Refusal::Charter { latest: 2, found: 2 }));
     }

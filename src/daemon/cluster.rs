@@ -156,13 +156,9 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>)
         Some(Command::Wish(Wish::Membership(membership))) => change_members(node, membership, typed).await?,
         _ => {
             let (manager, by) = (manager(node).await?, format!("root@{}", node.name()));
-            if let Some(lost) = lost_half(&manager, typed) {
-                manager.survive(&lost, &by).await.map_err(complain)?
-            } else {
-                let out = Arc::clone(out);
-                let tell: Tell = Arc::new(move |words| out.waits_for(words));
-                manager.perform(typed, &by, &tell).await.map_err(complain)?
-            }
+            let out = Arc::clone(out);
+            let tell: Tell = Arc::new(move |words| out.waits_for(words));
+            manager.perform(typed, &by, &tell).await.map_err(complain)?
         }
     };
     if !text.is_empty() {
@@ -353,14 +349,6 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     std::fs::remove_dir_all(&folder)
         .map_err(|source| Problem::System { action: format!("remove {}", folder.display()), source })?;
     Ok("this node belongs to no cluster any more; its volumes are down, and their data is as it was".to_owned())
-}
-
-/// Of two voters without a third: the other one, if an operator confirms that it is dead while nobody else can be asked.
-fn lost_half(manager: &Manager, typed: &[String]) -> Option<String> {
-    let [group, verb, name] = typed else { return None };
-    let is_confirmed = matches!(group.as_str(), "stonith" | "fence") && verb == "confirm";
-    let is_lost = is_confirmed && manager.other_half().as_ref() == Some(name);
-    is_lost.then(|| name.clone())
 }
 
 fn newcomer(node: &Node, kind: MemberKind, typed: &[String], way: SocketAddr) -> Result<Newcomer, Problem> {

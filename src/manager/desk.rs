@@ -176,6 +176,7 @@ impl Manager {
             Wish::Status { words } => said(self.status(&words)),
             Wish::Why { service } => said(self.why(&service).unwrap_or_default()),
             Wish::Votes { is_explained } => said(self.votes(is_explained)),
+            Wish::Weigh { node, votes } => said(self.weigh(node, votes).await?),
             Wish::Forecast { lost, cuts, bad_disks } => {
                 said(self.forecast(&lost, &cuts, &bad_disks).map_err(DeskError::Unfit)?)
             }
@@ -264,6 +265,17 @@ impl Manager {
     /// This member may not let anybody in, or too many are invited.
     pub fn invite(&self, node: Option<String>) -> Result<String, DeskError> {
         Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LASTS })?.to_string())
+    }
+
+    /// Gives a member so many votes, unless nobody could decide afterwards.
+    async fn weigh(&self, node: String, votes: usize) -> Result<String, DeskError> {
+        let mut electorate = self.electorate(&self.consensus.latest());
+        electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
+        if !electorate.has_majority() {
+            return Err(DeskError::Unfit(format!("bring back who is missing first; else:\n{}", electorate.status())));
+        }
+        self.consensus.propose(Entry::Votes { node, votes }).await??;
+        Ok(format!("In a moment:\n{}", electorate.explain()))
     }
 
     /// Lets a member go for good.

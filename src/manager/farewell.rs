@@ -78,7 +78,7 @@ impl Manager {
     /// Then the other one decides nothing before it has the only vote.
     fn is_one_of_two(&self) -> bool {
         let members = self.consensus.members();
-        let voters = members.iter().filter(|(_, member)| member.is_voter);
+        let voters = members.iter().filter(|(_, member)| member.votes > 0);
         let names: Vec<&str> = voters.map(|(name, _)| name.as_str()).collect();
         names.len() == 2 && names.contains(&self.consensus.node())
     }

@@ -31,10 +31,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::cluster::grants::Timing;
+use crate::cluster::quorum::Readiness;
 use agents::Host;
 use consensus::{Consensus, StartError};
 pub use desk::{DeskError, Tell};
@@ -70,6 +71,7 @@ pub struct Manager {
     timing: Timing,
     fencing: Service,
     asks: mpsc::UnboundedSender<Ask>,
+    readiness: watch::Receiver<Readiness>,
     work: JoinHandle<()>,
 }
 
@@ -88,10 +90,17 @@ impl Manager {
         let entries = consensus.entries();
         let (fencing, reports) = Service::start(Agents::new(consensus.node()));
         let (asks, asked) = mpsc::unbounded_channel();
-        let surroundings =
-            Surroundings { timing, host: host.clone(), errands, fencing: (fencing.clone(), reports), asks: asked };
+        let (told, readiness) = watch::channel(Readiness::default());
+        let surroundings = Surroundings {
+            timing,
+            host: host.clone(),
+            errands,
+            fencing: (fencing.clone(), reports),
+            asks: asked,
+            readiness: told,
+        };
         let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
-        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, work })
+        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work })
     }
 
     /// The log, and who takes part in it.

@@ -76,6 +76,7 @@ impl Manager {
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,
+            survives_any_loss: self.electorate(&state).survives_any_loss(),
             failure: consensus.failure(),
             members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
             turned_away: strangers
@@ -101,10 +102,11 @@ impl Manager {
         work.unwrap_or_else(|why| idle(format!("{leader} leads, and does not say what it does: {why}")))
     }
 
-    fn electorate(&self, state: &ClusterState) -> Electorate {
+    pub(super) fn electorate(&self, state: &ClusterState) -> Electorate {
         let now = clock::now();
         let members = self.consensus().members().into_iter();
-        Electorate::of(state, &members.map(|(name, it)| (name, (it.is_voter, is_heard(now, &it)))).collect())
+        let voters = members.map(|(name, it)| (name, (it.votes, is_heard(now, &it)))).collect();
+        Electorate::of(state, &voters, self.readiness.borrow().clone())
     }
 
     /// Who has a vote, who is missing; explained, what would follow if one more were lost.
@@ -146,7 +148,7 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
         name,
         number: member.number,
         is_arbiter: member.kind == MemberKind::Arbiter,
-        is_voter: member.is_voter,
+        is_voter: member.votes > 0,
         is_leaving: member.is_leaving,
         is_heard: is_heard(now, member),
         silent_for_s: member.heard.map(|at| now.since(at).as_secs_f64()),

@@ -90,14 +90,16 @@ impl Manager {
 
     /// An operator has made sure that a node is dead.
     pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, DeskError> {
-        self.need_majority()?;
         let members = self.consensus().members();
         if members.get(&node).is_some_and(|member| outlook::is_heard(clock::now(), member)) {
             let why = format!("{node} is alive: it was heard just now. `shimai stonith fence {node}` cuts it off");
             return Err(DeskError::Unfit(why));
         }
-        let state = self.consensus().state().borrow().clone();
-        let incarnation = state.members.get(&node).and_then(|member| member.incarnation);
+        match self.need_majority() {
+            Err(_) if self.consensus().other_half().as_ref() == Some(&node) => self.survive().await?,
+            enough => enough?,
+        }
+        let incarnation = self.consensus().latest().start_of(&node);
         self.fencing.tell(Event::Acknowledged {
             node: node.clone(),
             incarnation,
@@ -107,40 +109,16 @@ impl Manager {
         Ok(format!("{node} counts as dead; what ran there is started elsewhere"))
     }
 
-    /// The other one of two voters, if it is lost and nobody else can be asked. Only a person can say that it is dead.
-    #[must_use]
-    pub fn other_half(&self) -> Option<String> {
-        let members = self.consensus().members();
-        let own = self.consensus().node();
-        // Who has no vote yet may lack what the others have agreed on.
-        if !members.get(own).is_some_and(|member| member.is_voter) {
-            return None;
-        }
-        let others: Vec<_> = members.iter().filter(|(name, member)| member.is_voter && *name != own).collect();
-        let [(name, other)] = others[..] else { return None };
-        let is_lost = !outlook::is_heard(clock::now(), other) && !*self.consensus().has_quorum().borrow();
-        is_lost.then(|| name.clone())
-    }
-
-    /// The other one of two voters is dead, as an operator says: this node is the only voter from now on, and what ran there is started
-    /// here.
-    ///
-    /// # Errors
-    /// It does not lead itself in time.
-    pub async fn survive(&self, lost: &str, by: &str) -> Result<String, DeskError> {
+    /// The other half is dead, as an operator says: this node is the only voter from now on.
+    async fn survive(&self) -> Result<(), DeskError> {
         let (answer, outcome) = oneshot::channel();
         let _ = self.asks.send(Ask::Bury { answer });
-        let _ = tokio::time::timeout(ELECTION, outcome).await;
+        if let Ok(Ok(Err(why))) = tokio::time::timeout(ELECTION, outcome).await {
+            return Err(DeskError::Unfit(why));
+        }
         let mut quorum = self.consensus().has_quorum();
         let leads = tokio::time::timeout(ELECTION, quorum.wait_for(|has_quorum| *has_quorum)).await.is_ok();
-        if !leads {
-            return Err(DeskError::NoMajority);
-        }
-        self.confirm(lost.to_owned(), by).await?;
-        let own = self.consensus().node();
-        Ok(format!(
-            "{own} goes on alone; what ran on {lost} is started here. {lost} gets the data that is written from now on when it is back"
-        ))
+        if leads { Ok(()) } else { Err(DeskError::NoMajority) }
     }
 
     /// What was fenced, as each member remembers it.

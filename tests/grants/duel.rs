@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use shimai::cluster::grants::{Pair, PairAction, PairEvent, PairView, Timing, forgotten_start, mutant};
+use shimai::cluster::grants::{Means, Pair, PairAction, PairEvent, PairView, Timing, forgotten_start, mutant};
 use shimai::cluster::state::{Charter, Entry, Incarnation};
 use shimai::model::time::Instant;
 
 use crate::process::{Letter, Process};
 use crate::raft::Raft;
-use crate::replica::RESOURCE;
 use crate::world::{Happening, HostId, MILLISECOND, Mend, NAMES, SECOND, Shot, World};
 
 /// How long the other node leaves the holder time to shoot.
@@ -53,23 +52,23 @@ impl Process {
             return;
         }
         world.send_letter(self.host, 1 - self.host, self.raft.store.charter, Letter::Hello(self.incarnation), 0);
+        self.duel(world, PairEvent::Tick);
         let (heard_at, is_told) = self.peer_heard;
         if !is_told && self.clock.since(heard_at) >= Timing::ORDINARY.lease() {
             self.peer_heard.1 = true;
-            let is_holder = self.holder.epoch(RESOURCE).is_some();
-            self.duel(world, PairEvent::Lost { is_holder });
+            self.duel(world, PairEvent::Lost);
         }
     }
 
     /// Brings an event to the pair's machine and does what it asks for.
     pub(crate) fn duel(&mut self, world: &mut World, event: PairEvent) {
-        let Some(pair) = &mut self.pair else { return };
+        let Some(mut pair) = self.pair.take() else { return };
         if matches!(event, PairEvent::Heard { .. }) {
             self.peer_heard = (self.clock, false);
         }
         let mut actions = Vec::new();
-        let view = PairView { state: &self.state, voters: &self.voters, is_leading: self.reign.is_some() };
-        pair.handle(self.clock, view, event, &mut actions);
+        pair.handle(self.clock, self.view(world), event, &mut actions);
+        self.pair = Some(pair);
         for action in actions {
             world.tell(|| format!("{} {action:?}", NAMES[self.host]));
             match action {
@@ -82,27 +81,44 @@ impl Process {
                     let delay = world.rng.spread(10 * MILLISECOND, 2 * SECOND);
                     world.schedule(world.now + delay, Happening::Mend(Mend::Shot(shot)));
                 }
-                PairAction::Rewrite { charter, since, .. } => self.rewrite(world, charter, since),
+                PairAction::Mark(mark) => world.put_mark(self.host, self.incarnation, mark),
+                PairAction::Rewrite { charter, dead, since } => self.rewrite(world, charter, dead, since),
             }
         }
     }
 
-    /// Whether it may do without its peer.
-    fn may_rewrite(&self) -> bool {
-        let view = PairView { state: &self.state, voters: &self.voters, is_leading: self.reign.is_some() };
-        self.pair.as_ref().is_some_and(|pair| pair.armed_against(view).is_some())
+    fn view(&self, world: &World) -> PairView<'_> {
+        PairView {
+            state: &self.state,
+            voters: &self.voters,
+            is_leading: self.reign.is_some(),
+            charter: self.raft.store.charter,
+            means: world.profile.means.filter(|means| *means == Means::Fencing || self.is_half()),
+            is_vetoed: false,
+        }
     }
 
-    fn rewrite(&mut self, world: &mut World, charter: Charter, since: Instant) {
+    /// Whether both vote in the charter of this store. A member of the model keeps its number when it begins anew, so what the log says
+    /// of it in a former charter must not count.
+    fn is_half(&self) -> bool {
+        self.state.charter == self.raft.store.charter && self.voters.len() == 2 && self.raft.voters().len() == 2
+    }
+
+    /// Whether it may end its peer's run, and do without it.
+    fn may_rewrite(&self, world: &World) -> bool {
+        self.pair.as_ref().is_some_and(|pair| pair.armed_against(self.view(world)).is_some())
+    }
+
+    fn rewrite(&mut self, world: &mut World, charter: Charter, dead: Option<String>, since: Instant) {
         let mut store = std::mem::take(&mut self.raft.store);
         world.laws.on_rewritten(&store);
-        if world.hosts[1 - self.host].process.as_ref().is_some_and(|peer| peer.may_rewrite()) {
+        if world.hosts[1 - self.host].process.as_ref().is_some_and(|peer| peer.may_rewrite(world)) {
             world.fail("C11", format_args!("{} goes on alone, and the other one could, too", NAMES[self.host]));
         }
         store.rewrite(self.host, charter);
         self.raft = Raft::start(self.host, world.hosts.len(), store, self.clock.as_nanos(), &mut world.rng);
         (self.is_out, self.shot_at) = (false, Some(since));
-        self.write(world, Entry::Rewrite { charter, lost: NAMES[1 - self.host].into() }, None);
+        self.write(world, Entry::Rewrite { charter, dead }, None);
         self.duel(world, PairEvent::Rewritten);
     }
 }

@@ -1,5 +1,6 @@
 //! What goes wrong, how often, and how it ends.
 
+use shimai::cluster::grants::Means;
 use shimai::cluster::state::Entry;
 use shimai::cluster::{history::Report, status::Moment};
 
@@ -59,6 +60,8 @@ const ORDINARY: [Fault; 14] = [
 pub(crate) struct Profile {
     pub(crate) seed: u64,
     pub(crate) hosts: usize,
+    /// By what one of two goes on alone.
+    pub(crate) means: Option<Means>,
     /// Faults, each with the mean time between two.
     pub(crate) faults: Vec<(Fault, u64)>,
     /// When faults end.
@@ -88,6 +91,7 @@ impl Profile {
         Self {
             seed,
             hosts: 3,
+            means: None,
             faults,
             horizon: 10 * SECOND,
             peace: 9 * SECOND,
@@ -115,7 +119,12 @@ impl Profile {
         let fits = |fault: &Fault| !matches!(fault, Fault::Fence | Fault::Suspend | Fault::RollBack);
         let mut faults: Vec<_> = profile.faults.into_iter().filter(|(fault, _)| fits(fault)).collect();
         faults.push((Fault::Isolate, 3 * SECOND));
-        Self { hosts: 2, faults, peace: 16 * SECOND, duration: 5 * SECOND, ..profile }
+        Self { hosts: 2, means: Some(Means::Fencing), faults, peace: 16 * SECOND, duration: 5 * SECOND, ..profile }
+    }
+
+    /// Two voters, and a shared disk as their third vote.
+    pub(crate) fn with_disk(seed: u64) -> Self {
+        Self { means: Some(Means::Register), ..Self::pair(seed) }
     }
 
     /// An operator forces a resource to wherever it is not.

@@ -17,8 +17,11 @@ type Directed = &'static [(Fault, u64)];
 /// Two voters with power fencing.
 const PAIR: Directed = &[(Isolate, 2500), (Kill, 3000), (CutControl, 3000)];
 
+/// Two voters with a shared disk.
+const DISK: Directed = &[(Isolate, 2000), (Pause, 1500), (CutControl, 2000)];
+
 /// Number, planted bug, seeds within which it is found, and in what kind of worlds.
-static PLANTED: [(u32, &str, u64, Directed); 25] = [
+static PLANTED: [(u32, &str, u64, Directed); 27] = [
     (101, "replies without the record going on", 200, &[]),
     (102, "replies before the record goes on", 200, &[]),
     (103, "new generation before the record goes on", 200, &[]),
@@ -44,6 +47,8 @@ static PLANTED: [(u32, &str, u64, Directed); 25] = [
     (123, "fencing shortens the lease", 500, &[(Fence, 500), (Isolate, 1000)]),
     (124, "the address before serving", 200, &[]),
     (125, "a lock that does not wait for the kernel", 200, &[(SlowDisk, 500), (Kill, 500)]),
+    (126, "the other one's claim on the disk is overlooked", 200, DISK),
+    (127, "who has won the disk does not wait for the old lease", 2000, DISK),
 ];
 
 #[test]
@@ -84,6 +89,7 @@ fn one_planted_bug() {
         match *faults {
             [] => Profile::draw(seed),
             PAIR => Profile { faults: Profile::directed(seed, PAIR).faults, ..Profile::pair(seed) },
+            DISK => Profile { faults: Profile::directed(seed, DISK).faults, ..Profile::with_disk(seed) },
             faults => Profile::directed(seed, faults),
         }
     };

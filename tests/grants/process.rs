@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shimai::cluster::grants::{
     Answer, Entry as GrantEntry, Holder, HolderAction, HolderEvent, HolderSettings, Leader, LeaderAction, LeaderEvent,
-    Pair, PairEvent, Renewal, Timing,
+    Mark, Means, Pair, PairEvent, Renewal, Timing,
 };
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai::model::time::Instant;
@@ -25,6 +25,7 @@ const PATIENCE: u64 = SECOND;
 pub(crate) enum Input {
     Letter { from: HostId, charter: Charter, letter: Letter },
     Shot(Shot),
+    Marked(Option<Mark>),
     Packet { connection: u64, packet: Packet },
     Disk { operation: Operation, is_done: bool },
     Request(Request),
@@ -90,7 +91,8 @@ impl Process {
         store.starts.push(incarnation);
         let clock = world.clock(host);
         let is_pair = world.hosts.len() == 2;
-        let settings = HolderSettings { freezes: is_pair, ..HolderSettings::default() };
+        let settings =
+            HolderSettings { freezes: world.profile.means == Some(Means::Fencing), ..HolderSettings::default() };
         let replayed = store.committed;
         let raft = Raft::start(host, world.hosts.len(), store, clock.as_nanos(), &mut world.rng);
         Self {
@@ -136,6 +138,7 @@ impl Process {
             Input::Shot(Shot { request, is_confirmed, .. }) => {
                 self.duel(world, PairEvent::Fenced { request, is_confirmed });
             }
+            Input::Marked(other) => self.duel(world, PairEvent::Marked { other }),
             Input::Packet { connection, packet } => self.on_packet(world, connection, packet),
             Input::Disk { operation, is_done } => self.on_disk(world, operation, is_done),
             Input::Request(request) => self.on_request(world, request),

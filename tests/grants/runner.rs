@@ -109,6 +109,11 @@ fn no_law_is_broken_by_a_pair_with_fencing() {
 }
 
 #[test]
+fn no_law_is_broken_with_a_quorum_disk() {
+    run("quorum_disk", SEEDS / 3, Profile::with_disk, |totals| totals.rewritten * 10);
+}
+
+#[test]
 fn no_law_is_broken_when_an_operator_gives_data_up() {
     run("gives_data_up", SEEDS / 6, Profile::forced, |totals| totals.granted);
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::rc::Rc;
 
-use shimai::cluster::grants::mutant;
+use shimai::cluster::grants::{Mark, mutant};
 use shimai::cluster::state::{Charter, Incarnation};
 use shimai::model::time::Instant;
 
@@ -80,6 +80,17 @@ pub(crate) enum Happening {
     Mend(Mend),
     /// A fence request has ended.
     Shot(Shot),
+    /// A mark reaches the shared disk, be its writer dead by now.
+    Mark {
+        host: HostId,
+        incarnation: Incarnation,
+        mark: Mark,
+    },
+    /// The other one's is read after it.
+    Look {
+        host: HostId,
+        incarnation: Incarnation,
+    },
 }
 
 /// What a node has asked a power switch for.
@@ -135,6 +146,8 @@ pub(crate) struct Host {
     pub(crate) began: Vec<Incarnation>,
     /// How much longer the disk takes than usual.
     pub(crate) latency: u64,
+    /// Its block of the shared disk, and when the last write lands there.
+    mark: (Option<Mark>, u64),
     /// Until when the kernel keeps the address.
     pub(crate) address_until: u64,
     /// The clock stood still: until then the promise about reads is void.
@@ -216,6 +229,7 @@ impl World {
             starts: 0,
             began: Vec::new(),
             latency: 0,
+            mark: (None, 0),
             address_until: 0,
             unreliable_until: 0,
         });
@@ -275,7 +289,16 @@ impl World {
             Happening::Fault(fault) => crate::faults::strike(self, fault),
             Happening::Mend(mend) => crate::faults::mend(self, mend),
             Happening::Shot(shot) if self.runs(shot.by, shot.incarnation) => self.deliver(shot.by, Input::Shot(shot)),
-            Happening::Shot(_) => {}
+            Happening::Mark { host, incarnation, mark } => {
+                self.hosts[host].mark.0 = Some(mark);
+                let at = self.now + self.shared_latency();
+                self.schedule(at, Happening::Look { host, incarnation });
+            }
+            Happening::Look { host, incarnation } if self.runs(host, incarnation) => {
+                let has_failed = self.rng.below(20) == 0;
+                self.deliver(host, Input::Marked(self.hosts[1 - host].mark.0.filter(|_| !has_failed)));
+            }
+            Happening::Shot(_) | Happening::Look { .. } => {}
         }
     }
 
@@ -473,6 +496,19 @@ impl World {
         self.hosts[host].disk.busy += 1;
         let power = self.hosts[host].power;
         self.schedule(*free_at, Happening::Disk { host, power, incarnation, operation });
+    }
+
+    /// A lock keeps the writes of one host in their order, also those of a daemon that was killed.
+    pub(crate) fn put_mark(&mut self, host: HostId, incarnation: Incarnation, mark: Mark) {
+        let at = self.hosts[host].mark.1.max(self.now) + self.shared_latency();
+        self.hosts[host].mark.1 = at;
+        self.schedule(at, Happening::Mark { host, incarnation, mark });
+    }
+
+    /// Often longer than one node spares the other, so that both claim at once.
+    fn shared_latency(&mut self) -> u64 {
+        let slowest = if self.rng.below(4) == 0 { 3 * SECOND / 2 } else { 10 * MILLISECOND };
+        self.rng.within(MILLISECOND / 10, slowest)
     }
 
     fn finish(&mut self, host: HostId, power: u64, incarnation: Incarnation, mut operation: Operation) {

@@ -40,6 +40,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
     ("nginx-light", &["/usr/sbin/nginx"]),
     ("curl", &["/usr/bin/curl"]),
+    ("iputils-ping", &["/usr/bin/ping", "/bin/ping"]),
+    ("faketime", &["/usr/bin/faketime"]),
 ];
 
 /// Names the kernel of the day, which has DRBD as a module.

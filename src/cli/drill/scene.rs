@@ -60,7 +60,7 @@ impl Scene {
             arbiters: overview.members.iter().filter(|member| member.is_arbiter).map(|it| it.name.clone()).collect(),
             programs: programs.map(|(name, _)| (*name).to_owned()).collect(),
             has_devices: primitives.iter().any(|(_, primitive)| primitive.is_device()),
-            has_third_vote: overview.members.iter().filter(|member| member.is_voter).count() > 2,
+            has_third_vote: overview.survives_any_loss,
         })
     }
 }
@@ -194,6 +194,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
             cluster: "lab".into(),
             seen_by: "a".into(),
             has_quorum: true,
+            survives_any_loss: true,
             members: vec![member("a", false), member("b", false), member("c", true)],
             nodes: vec![node("a"), node("b")],
             services: vec![service("data", "Promoted", "a"), service("web", "Started", "a")],

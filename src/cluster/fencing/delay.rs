@@ -22,15 +22,14 @@ pub struct Side<'a> {
     pub name: &'a str,
 }
 
-/// How long the own side waits before it shoots the other one. `head_start` is the time in which the other side has certainly done so.
-///
-/// Of two sides that know the same, exactly one does not wait.
-#[must_use]
-pub fn wait_for_other(own: Side<'_>, other: Side<'_>, head_start: Duration) -> Duration {
-    let rank = |side: Side<'_>| (side.is_holder, side.priority);
-    // Names differ, so nobody is left equal.
-    let is_first = (rank(own), other.name) > (rank(other), own.name);
-    if is_first { Duration::ZERO } else { head_start }
+impl Side<'_> {
+    /// Whether it acts at once, and the other side waits. Of two sides that know the same, that holds for exactly one.
+    #[must_use]
+    pub fn goes_before(self, other: Side<'_>) -> bool {
+        let rank = |side: Side<'_>| (side.is_holder, side.priority);
+        // Names differ, so nobody is left equal.
+        (rank(self), other.name) > (rank(other), self.name)
+    }
 }
 
 /// The priorities of all that runs on a node, as far as they are above zero; what is promoted counts one more.
@@ -87,16 +86,14 @@ mod tests {
 
     #[test]
     fn of_two_sides_exactly_one_waits() {
-        let head_start = Duration::from_secs(60);
         let ranks = [(false, 0), (false, 5), (true, 0), (true, 5)].map(|(holds, value)| (holds, Score::new(value)));
         for (is_holder, priority) in ranks {
             for (other_is_holder, other_priority) in ranks {
                 let a = Side { is_holder, priority, name: "a" };
                 let b = Side { is_holder: other_is_holder, priority: other_priority, name: "b" };
-                let waits = [wait_for_other(a, b, head_start), wait_for_other(b, a, head_start)];
-                assert!(waits == [Duration::ZERO, head_start] || waits == [head_start, Duration::ZERO], "{a:?} {b:?}");
+                assert_ne!(a.goes_before(b), b.goes_before(a), "{a:?} {b:?}");
                 if is_holder && !other_is_holder {
-                    assert_eq!(waits[0], Duration::ZERO, "who holds the data shoots first");
+                    assert!(a.goes_before(b), "who holds the data shoots first");
                 }
             }
         }

@@ -64,7 +64,7 @@ pub struct Request {
     pub by: String,
     /// What is said about the node, for levels that look at that.
     pub attributes: BTreeMap<String, String>,
-    /// How long to wait before the first shot, so that two nodes do not kill each other (`delay::wait_for_other`).
+    /// How long to wait before the first shot, so that two nodes do not kill each other.
     pub wait: Duration,
     /// Whether it is tried until it works or an operator ends it: who waits for it can do nothing else.
     pub is_persistent: bool,

@@ -1,30 +1,35 @@
-//! The blocks of a poison-pill disk: who has a place on it, what a node is told there, and that it still listens.
+//! The blocks of a shared disk: who has a place on it, what a node is told there, that it still listens, and whether it claims its vote.
 //!
 //! ```text
-//! block  0            1              2              3              4          each 4096 bytes, numbers little-endian
-//!      | directory | order to A | A's life  | order to B | B's life  | …
+//! block  0            1            2          3          4          each 4096 bytes, numbers little-endian
+//!      | directory | order to A | A's life | A's mark | order to B | …
 //!
-//! each:  0 "shimaiPP"   8 kind (1 directory, 2 order, 3 life)   12 version 1   16 body   4092 CRC-32C of all before it
+//! each:  0 "shimaiPP"   8 kind (1 directory, 2 order, 3 life, 4 mark)   12 version 2   16 body   4092 CRC-32C of all before it
 //!
 //! directory:  16 disk id (8 bytes, random)   24 count (2)   26 names, each its length (1) and its bytes
 //! order:      16 number (8, random)   24 start: counter (8), random (8)   40 what (1: reboot, 2: off)   41 who: length (1), bytes
 //! life:       16 start: counter (8), random (8)   32 beat (8)   40 patience ms (4)   44 watchdog ms (4)   48 order taken (8)
+//! mark:       16 charter: number (8), random (8)   32 claims (1: yes, 0: no)
 //! ```
 //!
-//! An order block is written by others, a life block by its node alone, so no write can undo another one. A block of zeroes was
+//! An order block is written by others, life and mark by their node alone, so no write can undo another one. A block of zeroes was
 //! never written; a torn one has a wrong checksum, and is read again. An order names the start of the node that it ends: after
 //! that, it means nothing, and nobody has to remove it.
 
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use crate::cluster::state::Incarnation;
+use crate::cluster::grants::Mark;
+use crate::cluster::state::{Charter, Incarnation};
 
 /// Bytes of a block: the largest that any disk writes at once.
 pub const BLOCK: usize = 4096;
 
+/// Blocks of one node: order, life, mark.
+pub const PLACE_BLOCKS: u64 = 3;
+
 const MAGIC: &[u8; 8] = b"shimaiPP";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 const BODY: usize = 16;
 const CHECKSUM: usize = BLOCK - 4;
 
@@ -35,19 +40,19 @@ const NAME_MAX: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SlotError {
     /// Something else is there.
-    #[error("this is no poison-pill disk")]
+    #[error("this disk was not prepared to be shared (`shimai fence prepare`)")]
     Foreign,
     /// It was written by a later version.
-    #[error("version {0} of the poison-pill disk is not known")]
+    #[error("version {0} of the shared disk is not known")]
     Version(u32),
     /// A write was torn, or the disk is bad.
-    #[error("a block of the poison-pill disk has a wrong checksum")]
+    #[error("a block of the shared disk has a wrong checksum")]
     Checksum,
     /// The checksum is right and the contents are not.
-    #[error("a block of the poison-pill disk makes no sense")]
+    #[error("a block of the shared disk makes no sense")]
     Contents,
     /// The names do not fit.
-    #[error("so many names do not fit on a poison-pill disk; all lengths together must be below 4000 bytes")]
+    #[error("so many names do not fit on a shared disk; all lengths together must be below 4000 bytes")]
     Full,
 }
 
@@ -98,11 +103,11 @@ pub struct Life {
 }
 
 impl Directory {
-    /// The block of the order to a node; the one after it is the node's life.
+    /// The block of the order to a node; after it come the node's life and its mark.
     #[must_use]
     pub fn order_block(&self, node: &str) -> Option<u64> {
         let place = self.names.iter().position(|name| name == node)?;
-        Some(1 + 2 * place as u64)
+        Some(1 + PLACE_BLOCKS * place as u64)
     }
 
     /// Its block.
@@ -191,6 +196,28 @@ impl Life {
     }
 }
 
+impl Mark {
+    /// Its block.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        body.put_u64_le(self.charter.number);
+        body.put_u64_le(self.charter.random);
+        body.put_u8(self.claims.into());
+        seal(4, &body)
+    }
+
+    /// Reads a block; `None`: the node has never written one.
+    ///
+    /// # Errors
+    /// If it is another one, or damaged.
+    pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
+        let Some(mut body) = open(4, block)? else { return Ok(None) };
+        let charter = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
+        Ok(Some(Self { charter, claims: body.get_u8() != 0 }))
+    }
+}
+
 fn seal(kind: u32, body: &[u8]) -> Vec<u8> {
     let mut block = Vec::with_capacity(BLOCK);
     block.put_slice(MAGIC);
@@ -252,11 +279,21 @@ mod tests {
     fn blocks_come_back_as_they_were() {
         let directory = Directory { disk: 9, names: vec!["n1".into(), "n2".into()] };
         assert_eq!(Directory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
-        assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(3), None));
+        assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(4), None));
         let order = Order { number: 5, incarnation: START, ending: Ending::Off, by: "n1".into() };
         assert_eq!(Order::decode(&order.encode()), Ok(Some(order)));
         let life = Life { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
         assert_eq!(Life::decode(&life.encode()), Ok(Some(life)));
+        let mark = Mark { charter: Charter { number: 3, random: 9 }, claims: true };
+        assert_eq!(Mark::decode(&mark.encode()), Ok(Some(mark)));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_body_behind_a_good_checksum_is_read_or_refused(kind in 0..6u32, body: Vec<u8>) {
+            let block = seal(kind, &body);
+            let _ = (Directory::decode(&block), Order::decode(&block), Life::decode(&block), Mark::decode(&block));
+        }
     }
 
     /// The bytes are read by other versions: they do not change unseen.
@@ -264,7 +301,7 @@ mod tests {
     fn the_bytes_of_an_order_are_these() {
         let block = Order { number: 5, incarnation: START, ending: Ending::Reboot, by: "n1".into() }.encode();
         let expected =
-            b"shimaiPP\x02\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\x02n1\0";
+            b"shimaiPP\x02\0\0\0\x02\0\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\x02n1\0";
         assert_eq!((&block[..expected.len()], block.len()), (&expected[..], BLOCK));
     }
 

@@ -7,7 +7,7 @@
 //! ```text
 //! record ─ what the log says, and when an entry still holds      lease ─ times, renewals, what the data path asks before it replies
 //! leader ─ answers renewals, proposes grants                     holder ─ a node: renews, promotes step by step, drops and counts replicas
-//! pair ─ two voters and no third
+//! pair ─ two voters and no third                                 register ─ their vote on a shared disk
 //! ```
 //!
 //! Not here: the log itself, data, carrying out what is asked for, and what two nodes tell each other before any data
@@ -18,14 +18,16 @@ mod leader;
 mod lease;
 mod pair;
 mod record;
+mod register;
 mod seat;
 
 pub use crate::model::mutants::mutant;
 pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{Answer, Permit, Renewal, Timing, TimingError};
-pub use pair::{Action as PairAction, Event as PairEvent, Pair, View as PairView, forgotten_start};
+pub use pair::{Action as PairAction, Event as PairEvent, Means, Pair, View as PairView, forgotten_start, goes_first};
 pub use record::{Claim, Entry, Forced, Fork, Grantee, Ledger, Record, Refusal};
+pub use register::{Mark, Vote};
 pub(super) use seat::ADDRESS_LINGER;
 pub use seat::Step;
 

@@ -1,38 +1,54 @@
 //! Two voters and no third: who may go on alone, and when.
 //!
 //! Both votes are the majority, so a pair that is cut can agree on nothing. The survivor goes on only after it has made sure that the
-//! other one's run has ended, and then it rewrites the voter set to itself, under a new charter that tells the two histories apart.
+//! other one cannot: it ends that one's run, or wins the vote of a shared disk. Then it rewrites the voter set to itself, under a new
+//! charter that tells the two histories apart.
 //!
 //! ```text
-//!               lost, armed            delay over                confirmed
-//!   Together ───────────────► Waiting ────────────► Fencing ────────────────► Rewriting ───► Together, alone
-//!      ▲                         │                     │  raft is stopped from here on
-//!      └──────── heard ──────────┴──────── heard ──────┘
+//!               lost, armed        delay over, no veto                  confirmed, or won
+//!   Together ───────────────► Waiting ────────────► Fencing or Claiming ────────────────► Rewriting ───► Together, alone
+//!      ▲                         │  ▲── not won ───────────┘ │  raft is stopped from here on
+//!      └──────── heard ──────────┴──────── heard ────────────┘
 //! ```
 //!
 //! *Armed* is who has applied an entry that both have stored in this run of both. A node that boots alone is not, and waits for its peer.
+//! That holds with a disk, too: its peer may have gone on by an operator's word while the disk was out of reach.
 //!
-//! Not here: power switches, and the store that is rewritten.
+//! Not here: power switches, the vote of the disk (`register`), and the store that is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::record::Grantee;
+use super::register::{Mark, Register, Vote};
 use super::{mutant, next_generation};
+use crate::cluster::fencing::delay::{Side, priority};
 use crate::cluster::state::{Charter, ClusterState, Incarnation};
+use crate::cluster::status::Moment;
+use crate::cluster::{effective, schedule};
 use crate::model::time::Instant;
 
 /// Until a power switch that has not confirmed is asked again.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// How long who has less to lose leaves the disk's vote to its peer, and waits after a claim that has not won: longer than the two
+/// can differ in noticing their loss.
+const COURTESY: Duration = Duration::from_secs(1);
+
+/// By what one of two makes sure that the other does not go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Means {
+    /// Its power is cut.
+    Fencing,
+    /// A shared disk gives its vote to one of them.
+    Register,
+}
+
 /// What can happen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// Nothing was heard of the peer for a whole lease.
-    Lost {
-        /// Whether this node holds a resource; else the peer may, and shoots first.
-        is_holder: bool,
-    },
+    Lost,
     /// The peer speaks, on whatever way.
     Heard {
         /// Which start of its daemon.
@@ -44,6 +60,11 @@ pub enum Event {
         request: u64,
         /// Whether the victim's run has ended for sure.
         is_confirmed: bool,
+    },
+    /// `Action::Mark` has ended.
+    Marked {
+        /// The peer's mark, read after ours was durable; `None` if there is none, or the disk has failed.
+        other: Option<Mark>,
     },
     /// An operator has made sure that the peer is dead, and has typed its name. Nobody hears it.
     Buried,
@@ -72,14 +93,16 @@ pub enum Action {
         /// Whose run.
         victim: Grantee,
     },
+    /// Write this into the own block of the shared disk, durably; then read the peer's.
+    Mark(Mark),
     /// Make this node the only voter: a membership entry past the end of the log, in a term past every vote ever stored; the new charter;
     /// all durable; then start.
     Rewrite {
         /// The new charter.
         charter: Charter,
-        /// Who is dead: what ran there may start elsewhere.
-        lost: String,
-        /// When the victim was first shot at: from then on counts a successor's wait.
+        /// Who is dead: what ran there may start elsewhere. Who has lost a vote lives.
+        dead: Option<String>,
+        /// When raft was stopped: from then on counts a successor's wait.
         since: Instant,
     },
 }
@@ -93,6 +116,12 @@ pub struct View<'a> {
     pub voters: &'a BTreeSet<String>,
     /// Whether this node leads.
     pub is_leading: bool,
+    /// What the store says; the state follows it later.
+    pub charter: Charter,
+    /// `None` unless both have half of the votes, and the peer cannot know of other means than these.
+    pub means: Option<Means>,
+    /// Whether this node may not act now, since it may be the one that is cut off from its clients.
+    pub is_vetoed: bool,
 }
 
 /// The machine.
@@ -109,13 +138,25 @@ pub struct Pair {
     stage: Stage,
     /// When `Arm` was proposed last.
     armed_at: Option<Instant>,
+    register: Register,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Together,
-    Waiting { until: Instant, victim: Grantee },
-    Fencing { request: u64, since: Instant, victim: Grantee, again_at: Option<Instant> },
+    /// `None`: only a veto is waited for.
+    Waiting {
+        until: Option<Instant>,
+    },
+    Claiming {
+        since: Instant,
+    },
+    Fencing {
+        request: u64,
+        since: Instant,
+        victim: Grantee,
+        again_at: Option<Instant>,
+    },
     Rewriting,
 }
 
@@ -125,20 +166,32 @@ impl Pair {
     pub fn new(node: String, incarnation: Incarnation, head_start: Duration) -> Self {
         let seed = incarnation.random;
         let stage = Stage::Together;
-        Self { node, incarnation, head_start, seed, requests: 0, heard: None, stage, armed_at: None }
+        Self {
+            node,
+            incarnation,
+            head_start,
+            seed,
+            requests: 0,
+            heard: None,
+            stage,
+            armed_at: None,
+            register: Register::default(),
+        }
     }
 
     /// Follows an event.
     pub fn handle(&mut self, now: Instant, view: View<'_>, event: Event, actions: &mut Vec<Action>) {
         match event {
-            Event::Lost { is_holder } => self.on_lost(now, view, is_holder),
+            Event::Lost => self.on_lost(now, view),
+            Event::Marked { other } => self.on_marked(now, view, other, actions),
             Event::Heard { incarnation } => self.on_heard(incarnation, actions),
             Event::Fenced { request, is_confirmed } => self.on_fenced(now, view, request, is_confirmed, actions),
             Event::Buried => self.on_buried(now, view, actions),
             Event::Rewritten if self.stage == Stage::Rewriting => (self.stage, self.heard) = (Stage::Together, None),
             Event::Rewritten | Event::Tick => {}
         }
-        self.shoot(now, actions);
+        self.act(now, view, actions);
+        self.mark(now, view, actions);
         self.arm(now, view, actions);
     }
 
@@ -146,9 +199,9 @@ impl Pair {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
-            Stage::Waiting { until, .. } => Some(*until),
+            Stage::Waiting { until } => *until,
             Stage::Fencing { again_at, .. } => *again_at,
-            Stage::Together | Stage::Rewriting => None,
+            Stage::Together | Stage::Claiming { .. } | Stage::Rewriting => None,
         }
     }
 
@@ -164,19 +217,55 @@ impl Pair {
         (is_armed || mutant(119)).then(|| Grantee { node: node.clone(), incarnation: *incarnation })
     }
 
-    fn on_lost(&mut self, now: Instant, view: View<'_>, is_holder: bool) {
-        let Some(victim) = self.armed_against(view).filter(|_| self.stage == Stage::Together) else { return };
-        let holds = |node: &str| {
-            let holders = view.state.grants.records().filter_map(|(_, record)| record.holder.as_ref());
-            holders.into_iter().any(|holder| holder.node == node)
+    /// By what this node would go on if its peer were lost now.
+    #[must_use]
+    pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<Means> {
+        self.means(view).filter(|means| *means == Means::Fencing || self.vote(now, view.charter) == Vote::Free)
+    }
+
+    /// What the shared disk has said last.
+    #[must_use]
+    pub fn vote(&self, now: Instant, charter: Charter) -> Vote {
+        self.register.vote(now, charter)
+    }
+
+    /// What this run may use.
+    fn means(&self, view: View<'_>) -> Option<Means> {
+        view.means.filter(|means| match means {
+            Means::Fencing => self.armed_against(view).is_some(),
+            Means::Register => view.state.start_of(&self.node) == Some(self.incarnation),
+        })
+    }
+
+    fn peer<'a>(&self, view: View<'a>) -> Option<&'a String> {
+        view.voters.iter().find(|name| **name != self.node)
+    }
+
+    fn on_lost(&mut self, now: Instant, view: View<'_>) {
+        let (Stage::Together, Some(means), Some(peer)) = (&self.stage, self.means(view), self.peer(view)) else {
+            return;
         };
-        // The same on both sides: if nobody holds anything, the first by name.
-        let is_preferred = view.voters.first() == Some(&self.node);
-        let is_first = is_holder || is_preferred && !holds(&victim.node);
         let configured = view.state.configuration().map(|it| it.options.priority_fencing_delay);
-        let head_start = configured.filter(|delay| !delay.is_zero()).unwrap_or(self.head_start);
-        let until = if is_first { now } else { now + head_start };
-        self.stage = Stage::Waiting { until, victim };
+        let delay = match means {
+            _ if goes_first(view.state, &self.node, peer) => Duration::ZERO,
+            Means::Fencing => configured.filter(|delay| !delay.is_zero()).unwrap_or(self.head_start),
+            Means::Register => COURTESY,
+        };
+        self.stage = Stage::Waiting { until: Some(now + delay) };
+    }
+
+    fn on_marked(&mut self, now: Instant, view: View<'_>, other: Option<Mark>, actions: &mut Vec<Action>) {
+        let (Some(has_won), Stage::Claiming { since }) = (self.register.complete(now, other), &self.stage) else {
+            return;
+        };
+        if has_won && self.means(view) == Some(Means::Register) {
+            let since = if mutant(127) { Instant::default() } else { *since };
+            return self.rewrite(view, None, since, actions);
+        }
+        // Both may have seen each other's claim; they do not come back at the same time.
+        let pause = if view.voters.first() == Some(&self.node) { COURTESY } else { 2 * COURTESY };
+        self.stage = Stage::Waiting { until: Some(now + pause) };
+        actions.push(Action::StartConsensus);
     }
 
     /// It is alive: whatever was confirmed before says nothing about this run.
@@ -184,7 +273,7 @@ impl Pair {
         self.heard = self.heard.max(Some(incarnation));
         match self.stage {
             Stage::Waiting { .. } => self.stage = Stage::Together,
-            Stage::Fencing { .. } => {
+            Stage::Fencing { .. } | Stage::Claiming { .. } => {
                 self.stage = Stage::Together;
                 actions.push(Action::StartConsensus);
             }
@@ -207,39 +296,63 @@ impl Pair {
             // It belongs to a request that was given up.
             _ => return,
         };
-        self.rewrite(view, since, actions);
+        self.rewrite(view, self.peer(view).cloned(), since, actions);
     }
 
     /// A person answers for it, so nobody has to be armed.
     fn on_buried(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let since = match self.stage {
             Stage::Rewriting => return,
-            Stage::Fencing { since, .. } => since,
+            Stage::Fencing { since, .. } | Stage::Claiming { since } => since,
             Stage::Together | Stage::Waiting { .. } => {
                 actions.push(Action::StopConsensus);
                 now
             }
         };
-        self.rewrite(view, since, actions);
+        self.rewrite(view, self.peer(view).cloned(), since, actions);
     }
 
-    fn rewrite(&mut self, view: View<'_>, since: Instant, actions: &mut Vec<Action>) {
+    fn rewrite(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
         self.stage = Stage::Rewriting;
-        let charter = Charter { number: view.state.charter.number + 1, random: next_generation(&mut self.seed) };
-        let lost = view.voters.iter().find(|name| **name != self.node).cloned().unwrap_or_default();
-        actions.push(Action::Rewrite { charter, lost, since });
+        let charter = Charter { number: view.charter.number + 1, random: next_generation(&mut self.seed) };
+        actions.push(Action::Rewrite { charter, dead, since });
     }
 
-    /// Ends the peer's run, or tries again.
-    fn shoot(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let (since, victim) = match &self.stage {
-            Stage::Waiting { until, victim } if now >= *until => {
+    /// Begins to make sure of the peer when the time for that has come, or tries again.
+    fn act(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+        match self.stage.clone() {
+            Stage::Waiting { until } if until.is_none_or(|until| now >= until) => self.begin(now, view, actions),
+            Stage::Fencing { request, since, victim, again_at: Some(at) } if now >= at => match view.is_vetoed {
+                true => self.stage = Stage::Fencing { request, since, victim, again_at: Some(now + PAUSE) },
+                false => self.shoot(since, victim, actions),
+            },
+            _ => {}
+        }
+    }
+
+    fn begin(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+        match (self.means(view).filter(|_| !view.is_vetoed), self.armed_against(view)) {
+            (Some(Means::Fencing), Some(victim)) => {
                 actions.push(Action::StopConsensus);
-                (now, victim.clone())
+                self.shoot(now, victim, actions);
             }
-            Stage::Fencing { since, victim, again_at: Some(at), .. } if now >= *at => (*since, victim.clone()),
-            _ => return,
-        };
+            (Some(Means::Register), _) => {
+                actions.push(Action::StopConsensus);
+                self.stage = Stage::Claiming { since: now };
+            }
+            _ => self.stage = Stage::Waiting { until: None },
+        }
+    }
+
+    /// Keeps the own mark as the stage wants it. A claim that has won is never taken back: the next mark names a later charter.
+    fn mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+        let mark = Mark { charter: view.charter, claims: matches!(self.stage, Stage::Claiming { .. }) };
+        if view.means == Some(Means::Register) && self.stage != Stage::Rewriting && self.register.begin(now, mark) {
+            actions.push(Action::Mark(mark));
+        }
+    }
+
+    fn shoot(&mut self, since: Instant, victim: Grantee, actions: &mut Vec<Action>) {
         self.requests += 1;
         let request = self.requests;
         self.stage = Stage::Fencing { request, since, victim: victim.clone(), again_at: None };
@@ -248,7 +361,7 @@ impl Pair {
 
     /// The leader has both agree, once both are voters, that each may do without the other.
     fn arm(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let is_pair = view.voters.len() == 2 || mutant(121);
+        let is_pair = view.means == Some(Means::Fencing) && view.voters.len() == 2 || mutant(121);
         if !view.is_leading || !is_pair || self.stage != Stage::Together {
             return;
         }
@@ -261,6 +374,19 @@ impl Pair {
             actions.push(Action::Arm { starts });
         }
     }
+}
+
+/// Whether `node` acts before `other` when the two lose each other: who holds a volume, else what runs there, else the names. Both come
+/// to the same, since it rests on the log alone.
+#[must_use]
+pub fn goes_first(state: &ClusterState, node: &str, other: &str) -> bool {
+    let configuration = effective::configuration(state);
+    let plan = schedule(&configuration, &effective::status(state, true), Moment(0));
+    let side = |name| {
+        let mut holders = state.grants.records().filter_map(|(_, record)| record.holder.as_ref());
+        Side { is_holder: holders.any(|it| it.node == name), priority: priority(&configuration, &plan, name), name }
+    };
+    side(node).goes_before(side(other))
 }
 
 fn latest_starts(state: &ClusterState) -> BTreeMap<String, Incarnation> {

@@ -5,6 +5,7 @@ use super::draft::Draft;
 use super::error::WordError;
 use super::phrase::Phrase;
 use super::wish::Wish;
+use crate::cluster::state::VOTES_MAX;
 
 /// Something to do with the members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,4 +107,10 @@ pub(super) fn votes(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordEr
 
 pub(super) fn votes_explained(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     Ok(Outcome::Wish(Wish::Votes { is_explained: true }))
+}
+
+pub(super) fn weigh(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let (node, word) = (phrase.next("a member")?.text.to_owned(), phrase.next("a number of votes")?);
+    let votes = word.text.parse().ok().filter(|votes| (1..=VOTES_MAX).contains(votes));
+    Ok(Outcome::Wish(Wish::Weigh { node, votes: word.value("votes", votes, &format!("1 to {VOTES_MAX}"))? }))
 }

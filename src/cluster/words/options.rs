@@ -103,6 +103,9 @@ pub const META: &[OptionRow<Meta>] = meta! {
 /// Options of the cluster.
 pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.no_quorum "no-quorum-policy" [] "stop" "What nodes do that are too few to decide: stop what runs, freeze it, or ignore that.";
+    tiebreakers.disk "quorum-disk" [] "none" "The disk that two nodes share as their third vote; `quorum prepare` makes it one.";
+    tiebreakers.ping "quorum-ping" [] "none" "A node that none of these answers fences nobody, claims no quorum disk, and takes no volume over. It gives no vote.";
+    tiebreakers.exec "quorum-exec" [] "none" "The same for a node on which this program, with its arguments, does not end with 0 within two seconds.";
     options.is_symmetric "symmetric-cluster" [] "true" "Whether a resource may run where no rule says anything.";
     options.is_maintained "maintenance-mode" [] "false" "Nothing is touched or watched.";
     options.stops_all "stop-all-resources" [] "false" "Nothing runs.";
@@ -114,7 +117,7 @@ pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.stops_leftovers "stop-orphan-resources" [] "true" "Whether what has left the configuration is stopped.";
     options.balance "placement-strategy" [] "default" "What counts when several nodes are equally good: how many resources they have, or what is free.";
     options.priority_fencing_delay "priority-fencing-delay" [] "0s" "How long the node with the most important resources is spared when half of the nodes or more are lost.";
-    options.is_locked "service-lock" [] "false" "Whether nothing is started any more; what runs goes on.";
+    options.is_locked "service-lock" [] "false" "Whether nothing is started any more; what runs goes on, and lost nodes are fenced afterwards.";
     pace.fencing "stonith-timeout" [] "1min" "How long fencing a node may take.";
     pace.fencing_attempts_max "stonith-max-attempts" [] "10" "How often fencing a node is tried before the next round of decisions.";
     pace.actions_max "batch-limit" [] "0" "Actions that run at the same time in the whole cluster; 0 is as many as the nodes can do.";

@@ -1,10 +1,11 @@
 //! How values are written; how they are read stands in `cib::values`, since Pacemaker's spellings are ours.
 
+use core::net::IpAddr;
 use std::time::Duration;
 
 use crate::cluster::cib::values;
 use crate::cluster::configuration::{
-    AlertKind, Balance, Discovery, MultipleActive, NoQuorum, OnFail, OrderedAction, Requirement, Role,
+    AbsolutePath, AlertKind, Balance, Discovery, MultipleActive, NoQuorum, OnFail, OrderedAction, Requirement, Role,
 };
 use crate::cluster::score::Score;
 
@@ -65,6 +66,31 @@ impl Spelled for usize {
 
     fn show(&self) -> String {
         self.to_string()
+    }
+}
+
+impl Spelled for Option<AbsolutePath> {
+    const ALLOWED: &'static str = "a path that begins with /, or none";
+
+    fn read(text: &str) -> Option<Self> {
+        if text == "none" { Some(None) } else { text.starts_with('/').then(|| Some(AbsolutePath(text.to_owned()))) }
+    }
+
+    fn show(&self) -> String {
+        self.as_ref().map_or("none", |path| &path.0).to_owned()
+    }
+}
+
+impl Spelled for Vec<IpAddr> {
+    const ALLOWED: &'static str = "IP addresses with commas between them, or none";
+
+    fn read(text: &str) -> Option<Self> {
+        if text == "none" { Some(Vec::new()) } else { text.split(',').map(|word| word.trim().parse().ok()).collect() }
+    }
+
+    fn show(&self) -> String {
+        let words: Vec<String> = self.iter().map(ToString::to_string).collect();
+        if words.is_empty() { "none".into() } else { words.join(",") }
     }
 }
 

@@ -58,6 +58,8 @@ pub const VERBS: &[Verb] = verbs! {
         "Shows who has a vote, who is missing, and whether this part of the cluster may decide." "";
     "quorum explain" "" member::votes_explained,
         "The same, and what would follow if one more member were lost." "";
+    "quorum votes" "NODE NUMBER" member::weigh,
+        "Gives a member from 1 to 8 votes; more than half of all decide." "a 2";
 
     "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops]"
         create::resource,
@@ -194,7 +196,7 @@ pub const VERBS: &[Verb] = verbs! {
     "stonith list" "" wish::devices,
         "Shows the devices, how each node is fenced, and what was done." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,
-        "Gives nodes places on a shared disk, by which they are told to end (poison-pill)." "/dev/disk/by-id/scsi-SHARED a b c";
+        "Gives nodes places on a shared disk, by which they are told to end (poison-pill), or which is the third vote of two (quorum-disk)." "/dev/disk/by-id/scsi-SHARED a b c";
     "stonith agents" "" wish::fencing_agents,
         "Shows which fencing agents there are on this node." "";
 
@@ -333,6 +335,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("fence check", "stonith check"),
     ("fence list", "stonith list"),
     ("fence agents", "stonith agents"),
+    ("quorum prepare", "stonith prepare"),
     ("fence prepare", "stonith prepare"),
     ("fence ack", "stonith confirm"),
     ("property list", "property show"),

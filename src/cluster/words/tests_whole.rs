@@ -163,7 +163,7 @@ impl Choices {
         let mut configuration = Configuration::default();
         for row in PROPERTIES {
             if self.below(6) == 1 {
-                let values = ["freeze", "false", "off", "7s", "3", "balanced"];
+                let values = ["freeze", "false", "off", "7s", "3", "balanced", "/bin/test -e up", "192.0.2.1,::1"];
                 assert!(values.into_iter().any(|value| (row.set)(&mut configuration, value).is_some()), "{}", row.name);
             }
         }

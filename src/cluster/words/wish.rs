@@ -125,6 +125,13 @@ pub enum Wish {
     },
     /// Tell what has happened.
     Timeline(Telling),
+    /// A member is to have so many votes.
+    Weigh {
+        /// Which.
+        node: String,
+        /// How many.
+        votes: usize,
+    },
     /// Something about the members.
     Membership(Membership),
     /// Say what would follow if something went wrong.

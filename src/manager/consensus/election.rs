@@ -11,13 +11,13 @@ use std::sync::{Arc, PoisonError};
 use openraft::ServerState;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::Inner;
+use super::{Inner, ballots};
 use crate::io::clock;
 
 impl Inner {
-    /// A leader has been heard, and followed.
-    pub(super) fn hear_leader(&self) {
-        *self.led.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+    /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
+    pub(super) fn hear_leader(&self, has_majority: bool) {
+        *self.led.lock().unwrap_or_else(PoisonError::into_inner) = has_majority.then(clock::now);
     }
 
     /// Allows and forbids elections, and tells others and the manager whether there is a leader.
@@ -51,13 +51,14 @@ impl Inner {
             }
             let peers = self.transport.peers();
             let state = self.state.borrow();
-            let misses_leader = |number: &u64| {
-                let name = state.members.iter().find(|(_, member)| member.number == *number).map(|(name, _)| name);
+            let misses_leader = |ballot: &u64| {
+                let number = ballots::member(*ballot);
+                let name = state.members.iter().find(|(_, member)| member.number == number).map(|(name, _)| name);
                 let peer = name.and_then(|name| peers.get(name));
-                *number == self.number || peer.is_some_and(|peer| peer.is_up() && !peer.has_leader)
+                number == self.number || peer.is_some_and(|peer| peer.is_up() && !peer.has_leader)
             };
             let is_majority = |voters: &BTreeSet<u64>| {
-                voters.iter().filter(|number| misses_leader(number)).count() > voters.len() / 2
+                voters.iter().filter(|ballot| misses_leader(ballot)).count() > voters.len() / 2
             };
             self.raft.runtime_config().elect(configurations.iter().all(is_majority));
         }

@@ -10,6 +10,7 @@
 //!
 //! Not here: bytes on disk (`store`) and between members (`transport`), how a node becomes a member (`joining`).
 
+mod ballots;
 mod election;
 mod network;
 mod reception;
@@ -214,8 +215,8 @@ pub struct MemberStatus {
     pub number: u64,
     /// What it is there for.
     pub kind: MemberKind,
-    /// Whether it has a vote yet; every member gets one once it has the log.
-    pub is_voter: bool,
+    /// How many votes it has; every member gets its own once it has the log. In the midst of a change: the most.
+    pub votes: usize,
     /// Whether it is about to leave.
     pub is_leaving: bool,
     /// When it has last said anything; of this member itself: now.
@@ -332,24 +333,25 @@ impl Consensus {
     }
 
     /// Makes this member the only voter of a new history (grants.md, rule 35); its process goes on, with all that it knows. Whoever took
-    /// part in the old history is refused from then on, and has to `joining::rejoin`. `lost` is the other one, `since` when it was shot at.
+    /// part in the old history is refused from then on, and has to `joining::rejoin`. `dead` is the other one if its run was ended, `since` from
+    /// when on it could renew no lease.
     ///
-    /// Right only if there were two voters, and the other is known to be down: it must neither run nor have agreed to anything that
+    /// Right only if there were two voters, and the other can never do the same, and has agreed to nothing that
     /// this one lacks. Whoever calls this knows that (rules 32 to 34); nothing here can.
     ///
     /// # Errors
     /// The store cannot be written, or the addresses cannot be used again. Then this member takes no part in anything until it is tried
     /// again, with the same charter.
-    pub async fn go_alone(&self, charter: Charter, lost: String, since: Instant) -> Result<(), StartError> {
+    pub async fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let consensus = self.clone();
         // It does not end half-way, and lives on where this member was begun.
-        let work = self.0.runtime.spawn(async move { consensus.begin_anew(charter, lost, since).await });
+        let work = self.0.runtime.spawn(async move { consensus.begin_anew(charter, dead, since).await });
         work.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
-    async fn begin_anew(&self, charter: Charter, lost: String, since: Instant) -> Result<(), StartError> {
+    async fn begin_anew(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let former = self.end().await;
-        let store = Store::rewrite(&former.settings.folder, charter, lost, former.machine.clone())?;
+        let store = Store::rewrite(&former.settings.folder, charter, dead, former.machine.clone())?;
         let part = Part::begin(former.settings.clone(), store, former.ways.clone(), Some(since)).await?;
         *self.0.part.write().unwrap_or_else(PoisonError::into_inner) = part;
         Ok(())
@@ -413,7 +415,8 @@ impl Consensus {
         self.inner().ways.has_quorum.subscribe()
     }
 
-    /// Whether the voters went on without this member (rule 35): it has to stop, and to `joining::rejoin`.
+    /// Whether the voters went on without this member (rule 35), or know that its store has forgotten something (rule 36): it has to
+    /// stop, and to `joining::rejoin`.
     #[must_use]
     pub fn is_superseded(&self) -> watch::Receiver<bool> {
         self.inner().ways.is_superseded.subscribe()
@@ -511,10 +514,21 @@ impl Consensus {
         self.inner().members()
     }
 
-    /// How many members vote, as far as this one knows; in the midst of a change those before and after it together.
+    /// The member that has one half of the votes, if this one has the other: neither has decided anything alone, or can.
     #[must_use]
-    pub fn votes(&self) -> usize {
-        self.inner().raft.metrics().borrow().membership_config.voter_ids().count()
+    pub fn other_half(&self) -> Option<String> {
+        let inner = self.inner();
+        let membership = Arc::clone(&inner.raft.metrics().borrow().membership_config);
+        let other = ballots::other_half(membership.membership().get_joint_config(), inner.number)?;
+        let state = inner.state.borrow();
+        state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
+    }
+
+    /// Whether such an entry is stored here and not followed yet. Others may have followed it.
+    pub fn is_pending(&self, is_meant: impl Fn(&Entry) -> bool) -> bool {
+        let inner = self.inner();
+        let next = inner.index.borrow().map_or(0, |followed| followed + 1);
+        inner.log.any_since(next, is_meant)
     }
 
     /// Who was turned away here, by name or address, and why.
@@ -547,8 +561,15 @@ impl Part {
         let (state, index) = (machine.state(), machine.index());
         let (members, directory) = watch::channel(BTreeMap::new());
         let is_aside = Arc::<AtomicBool>::default();
-        let (way, aside) = (Arc::clone(&transport), Arc::clone(&is_aside));
-        let network = Network { transport: way, members: directory, heartbeat, is_aside: aside };
+        let network = Network {
+            transport: Arc::clone(&transport),
+            members: directory,
+            heartbeat,
+            is_aside: Arc::clone(&is_aside),
+            has_majority: ways.has_quorum.subscribe(),
+            number: head.number,
+            log: log.clone(),
+        };
         let raft = Raft::new(head.number, config, network, log.clone(), machine.clone()).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // Nobody is listened to before this. Until the log tells who is a member, those count who were there at the joining.
@@ -645,6 +666,11 @@ impl Inner {
         }
     }
 
+    /// Whether a member answers at one of its addresses.
+    pub(super) fn reaches(&self, node: &str) -> bool {
+        self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
+    }
+
     fn has_ended(&self) -> bool {
         self.raft.metrics().borrow().running_state.is_err()
     }
@@ -652,7 +678,7 @@ impl Inner {
     fn members(&self) -> BTreeMap<String, MemberStatus> {
         let mut peers = self.transport.peers();
         let metrics = self.raft.metrics();
-        let voters: Vec<u64> = metrics.borrow().membership_config.voter_ids().collect();
+        let voters = ballots::count(metrics.borrow().membership_config.voter_ids());
         let state = Arc::clone(&self.state.borrow());
         let status = |(name, member): (&String, &Member)| {
             let peer = peers.remove(name).unwrap_or_default();
@@ -660,9 +686,9 @@ impl Inner {
                 true => (Some(clock::now()), Some(self.incarnation)),
                 false => (peer.heard, self.transport.start_of(member.number)),
             };
-            let (is_voter, is_leaving) = (voters.contains(&member.number), state.leaving.contains(name));
+            let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));
             let (number, kind, paths) = (member.number, member.kind, peer.paths);
-            (name.clone(), MemberStatus { number, kind, is_voter, is_leaving, heard, start, paths })
+            (name.clone(), MemberStatus { number, kind, votes, is_leaving, heard, start, paths })
         };
         state.members.iter().map(status).collect()
     }

@@ -14,14 +14,14 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{AnyError, EmptyNode, LogId, Vote};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::lane_for;
+use super::{ballots, lane_for};
 use crate::cluster::state::Member;
-use crate::manager::store::Types;
+use crate::manager::store::{LogStore, Types};
 use crate::manager::transport::{CallError, Transport};
 
 /// What raft sends by.
@@ -33,9 +33,22 @@ pub(super) struct Network {
     pub(super) heartbeat: Duration,
     /// Whether nothing is sent for now, and no answer counts.
     pub(super) is_aside: Arc<AtomicBool>,
+    /// Whether a majority answers this member.
+    pub(super) has_majority: watch::Receiver<bool>,
+    /// This member's number and store, which answers for its further ballots.
+    pub(super) number: u64,
+    pub(super) log: LogStore,
 }
 
-/// The way to one member.
+/// What a leader says.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Append {
+    pub(super) request: AppendEntriesRequest<Types>,
+    /// Raft's leader does not step down when it is cut off, and those who are cut off with it could not tell.
+    pub(super) has_majority: bool,
+}
+
+/// The way to one ballot.
 #[derive(Debug)]
 pub(super) struct Way {
     network: Network,
@@ -73,6 +86,37 @@ impl Clone for Way {
 }
 
 impl Way {
+    fn is_own(&self) -> bool {
+        ballots::member(self.target) == self.network.number
+    }
+
+    /// A further ballot of this member agrees to what its store has made durable, and to nothing else.
+    fn ask_store<E: std::error::Error>(&self, vote: &Vote<u64>, last: Option<LogId<u64>>) -> Result<(), Failure<E>> {
+        let is_there = self.network.log.has(vote, last) && !self.network.is_aside.load(Ordering::Acquire);
+        if is_there { Ok(()) } else { Err(not_yet()) }
+    }
+
+    fn encode_append<E: std::error::Error>(&self, request: AppendEntriesRequest<Types>) -> Result<Vec<u8>, Failure<E>> {
+        encode(&Append { request, has_majority: *self.network.has_majority.borrow() })
+    }
+
+    /// A member gets a state once, by its first ballot. The others have it when the member's log goes on from there.
+    async fn share_snapshot(
+        &mut self,
+        request: &InstallSnapshotRequest<Types>,
+        option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        let (vote, prev_log_id) = (request.vote, request.meta.last_log_id);
+        if !request.done {
+            return Ok(InstallSnapshotResponse { vote });
+        }
+        let look = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        match self.append_entries(look, option).await {
+            Ok(AppendEntriesResponse::Success) => Ok(InstallSnapshotResponse { vote }),
+            _ => Err(not_yet()),
+        }
+    }
+
     async fn ask<A: DeserializeOwned, E: std::error::Error>(
         &self,
         topic: &str,
@@ -82,7 +126,10 @@ impl Way {
         // Raft repeats at once what has failed, unless it is told that nobody is there.
         let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
         let name = |members: &BTreeMap<String, Member>| {
-            members.iter().find(|(_, member)| member.number == self.target).map(|(name, _)| name.clone())
+            members
+                .iter()
+                .find(|(_, member)| member.number == ballots::member(self.target))
+                .map(|(name, _)| name.clone())
         };
         let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
             true => {
@@ -103,6 +150,10 @@ impl Way {
     }
 }
 
+fn not_yet<E: std::error::Error>() -> Failure<E> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("the member whose ballot this is does not have it")))
+}
+
 fn encode<E: std::error::Error>(message: &impl Serialize) -> Result<Vec<u8>, Failure<E>> {
     serde_json::to_vec(message).map_err(|error| RPCError::Network(NetworkError::from(AnyError::new(&error))))
 }
@@ -113,20 +164,25 @@ impl RaftNetwork<Types> for Way {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failure> {
-        let Some(last) = request.entries.last().map(|entry| entry.log_id) else {
-            return self.ask("append", encode(&request)?, option.hard_ttl()).await;
+        let last = request.entries.last().map(|entry| entry.log_id);
+        if self.is_own() {
+            self.ask_store(&request.vote, last.or(request.prev_log_id))?;
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let Some(last) = last else {
+            return self.ask("append", self.encode_append(request)?, option.hard_ttl()).await;
         };
+        // While entries are on their way the other one has to hear that its leader is well.
+        let sign = AppendEntriesRequest { entries: Vec::new(), ..request };
         let (vote, before) = (request.vote, request.prev_log_id);
         let is_same = |flight: &Flight| (flight.vote, flight.before, flight.last) == (vote, before, last);
         let is_repeated = self.flight.as_ref().is_some_and(is_same);
         if !is_repeated {
-            let (body, way) = (encode(&request)?, self.clone());
+            let (body, way) = (self.encode_append(request)?, self.clone());
             let answer = tokio::spawn(async move { way.ask("append", body, FLIGHT_MAX).await });
             self.flight = Some(Flight { vote, before, last, answer });
         }
-        // Meanwhile the other one has to hear that its leader is well.
-        let sign = AppendEntriesRequest { entries: Vec::new(), ..request };
-        let (sign, way) = (encode(&sign)?, self.clone());
+        let (sign, way) = (self.encode_append(sign)?, self.clone());
         let sign_of_life = async {
             if is_repeated {
                 let heard = way.ask::<AppendEntriesResponse<u64>, Infallible>("append", sign, option.hard_ttl()).await;
@@ -150,6 +206,9 @@ impl RaftNetwork<Types> for Way {
         mut request: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        if self.target != ballots::member(self.target) {
+            return self.share_snapshot(&request, option).await;
+        }
         // A state is text, which need not become a list of numbers.
         let data = std::mem::take(&mut request.data);
         let mut body = encode(&request)?;
@@ -159,6 +218,10 @@ impl RaftNetwork<Types> for Way {
     }
 
     async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, Failure> {
+        if self.is_own() {
+            self.ask_store(&request.vote, request.last_log_id)?;
+            return Ok(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id });
+        }
         self.ask("vote", encode(&request)?, option.hard_ttl()).await
     }
 

@@ -36,16 +36,16 @@ impl Inner {
         }
         match (caller, topic) {
             (Caller::Member(_), "append") => {
-                let answer = self.raft.append_entries(decode(body)?).await.map_err(words)?;
+                let network::Append { request, has_majority } = decode(body)?;
+                let answer = self.raft.append_entries(request).await.map_err(words)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.hear_leader();
+                    self.hear_leader(has_majority);
                 }
                 encode(&answer)
             }
             (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(words)?),
             (Caller::Member(_), "snapshot") => {
                 let piece = network::decode_snapshot(body).ok_or("it is not understood")?;
-                self.hear_leader();
                 encode(&self.raft.install_snapshot(piece).await.map_err(words)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode(body)?).await),

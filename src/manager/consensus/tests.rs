@@ -135,10 +135,14 @@ impl Node {
 
     /// Has something written that can be told from everything else.
     fn say(&self, word: &str) {
+        self.have_written(&attribute(word));
+    }
+
+    fn have_written(&self, entry: &Entry) {
         block_on(async {
             let deadline = Deadline::now() + LONG;
             // Said twice it is the same.
-            while let Err(error) = self.run().propose(attribute(word)).await.map(Result::unwrap) {
+            while let Err(error) = self.run().propose(entry.clone()).await.map(Result::unwrap) {
                 assert!(Deadline::now() < deadline, "{} is not heard: {error}", self.name);
                 sleep(Duration::from_millis(20)).await;
             }
@@ -194,7 +198,7 @@ fn wait_for_voters(node: &Node, count: usize) {
         // While a voter is added, both the old and the new set must have a majority.
         let metrics = consensus.inner().raft.metrics();
         let is_settled = metrics.borrow().membership_config.membership().get_joint_config().len() == 1;
-        is_settled && members.len() == count && members.values().all(|member| member.is_voter)
+        is_settled && members.len() == count && members.values().all(|member| member.votes > 0)
     });
 }
 
@@ -277,6 +281,7 @@ fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
             consensus.turned_away().get("c").is_some_and(|away| away.why.contains("does not remember its start"))
         });
     }
+    nodes[2].wait("hears that its store is over", |consensus| *consensus.is_superseded().borrow());
     nodes[0].say("two are enough");
     nodes[2].stop();
     block_on(joining::rejoin(nodes[2].folder.path(), &[nodes[0].address], None)).unwrap();
@@ -296,7 +301,7 @@ fn one_of_two_goes_on_alone_and_the_other_comes_back_as_somebody_new() {
     let (start, reign) = (nodes[0].run().incarnation(), nodes[0].run().leadership().borrow().reign);
     let (mut entries, charter) = (nodes[0].run().entries(), Charter { number: 2, random: 5 });
     // Once more if it is not known whether it has worked.
-    (0..2).for_each(|_| block_on(nodes[0].run().go_alone(charter, "b".into(), clock::now())).unwrap());
+    (0..2).for_each(|_| block_on(nodes[0].run().go_alone(charter, Some("b".into()), clock::now())).unwrap());
     nodes[0].say("alone");
     let consensus = nodes[0].run();
     assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (charter, charter, start));
@@ -448,8 +453,10 @@ fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
     let mut late = Node::new("c", MemberKind::Arbiter);
     let token = nodes[leader].run().invite(Invitation { node: None, lasts: LONG }).unwrap();
     block_on(joining::join(late.folder.path(), &token, &late.newcomer())).unwrap();
+    nodes[leader].have_written(&Entry::Votes { node: "c".into(), votes: 2 });
     late.start();
     late.wait_to_hear("early");
+    late.wait("has both its votes by one state", |consensus| consensus.members()["c"].votes == 2);
     wait_for_voters(&late, 3);
     nodes[leader].kill();
     nodes[leader].start();
@@ -518,4 +525,40 @@ fn impossible_times_are_refused_by_name() {
     let settings = Settings { folder: node.folder.path().into(), listen: Vec::new(), timing: node.timing };
     let error = block_on(Consensus::start(settings)).unwrap_err().to_string();
     assert!(error.contains("a heartbeat every 150ms, elections after 150ms to 300ms"), "{error}");
+}
+
+/// Gives a member so many votes, and waits until all know.
+fn weigh(nodes: &[Node], node: &str, votes: usize) {
+    nodes[0].have_written(&Entry::Votes { node: node.into(), votes });
+    for other in nodes.iter().filter(|other| other.running.is_some()) {
+        other.wait("counts them", |consensus| consensus.members()[node].votes == votes);
+        wait_for_voters(other, nodes.len());
+    }
+}
+
+#[test]
+fn two_votes_go_on_without_one_and_one_does_not_without_two() {
+    let mut nodes = cluster(&PAIR);
+    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
+    weigh(&nodes, "b", 2);
+    nodes[0].kill();
+    nodes[1].say("elected by its own votes");
+    nodes[0].start();
+    nodes[0].wait_to_hear("elected by its own votes");
+    nodes[1].kill();
+    nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
+    assert_eq!(nodes[0].run().other_half(), None, "it may lack what the other has decided");
+    nodes[1].start();
+    weigh(&nodes, "b", 1);
+    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
+}
+
+#[test]
+fn who_is_left_with_a_leader_and_no_majority_has_no_quorum() {
+    let mut nodes = cluster(&["a", "b", "c", "d"].map(|name| (name, MemberKind::Node)));
+    let leader = leader_of(&nodes);
+    nodes.swap(0, leader);
+    nodes[1].wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+    nodes[2..].iter_mut().for_each(Node::kill);
+    nodes[1].wait("knows that half is too few", |consensus| !*consensus.has_quorum().borrow());
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
-use super::Inner;
+use super::{Inner, ballots};
 use crate::cluster::state::{ClusterState, Entry};
 
 /// How long one change is waited for, before it is looked at again.
@@ -62,14 +62,16 @@ impl Inner {
 fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<Step> {
     let membership = metrics.membership_config.membership();
     let stays = |name: &String| !state.leaving.contains(name);
+    let staying = state.members.iter().filter(|(name, _)| stays(name));
     let wanted: BTreeSet<u64> =
-        state.members.iter().filter(|(name, _)| stays(name)).map(|(_, member)| member.number).collect();
+        staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect();
     let known: BTreeSet<u64> = membership.nodes().map(|(number, _)| *number).collect();
     let voters = membership.get_joint_config().last()?;
-    let has_gone = |number: &u64| {
-        let found = state.members.iter().find(|(_, member)| member.number == *number);
+    let are_few = ballots::count(voters.iter().copied()).len() <= 2;
+    let has_gone = |ballot: &u64| {
+        let found = state.members.iter().find(|(_, member)| member.number == ballots::member(*ballot));
         let ended = found.and_then(|(name, _)| state.status.nodes.get(name)?.ended);
-        voters.len() <= 2 && ended.is_some() && ended == found.and_then(|(_, member)| member.incarnation)
+        are_few && ended.is_some() && ended == found.and_then(|(_, member)| member.incarnation)
     };
     if membership.get_joint_config().len() > 1 {
         // Somebody was interrupted between the two halves of a change.
@@ -94,9 +96,10 @@ fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Opt
         let matching = metrics.replication.as_ref().and_then(|progress| progress.get(number).copied().flatten());
         matching.is_some_and(|matching| matching.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
     };
-    // One at a time, so that each is there when it is needed for the next.
-    if let Some(number) = wanted.difference(voters).filter(|number| !has_gone(number)).find(has_log) {
-        return Some(Step::Change(ChangeMembers::AddVoterIds(BTreeSet::from([*number]))));
+    // One member at a time, so that each is there when it is needed for the next.
+    if let Some(first) = wanted.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
+        let all = wanted.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
+        return Some(Step::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
     }
     let is_out = |name: &&String| state.members.get(*name).is_some_and(|member| !known.contains(&member.number));
     state.leaving.iter().find(is_out).map(|name| Step::Dismiss(name.clone()))

@@ -17,7 +17,8 @@ use thiserror::Error;
 
 use crate::cluster::fencing::call::{Answer, Call};
 use crate::cluster::fencing::device::Verb;
-use crate::cluster::fencing::slot::{BLOCK, Directory, Ending, Life, Order, SlotError};
+use crate::cluster::fencing::slot::{BLOCK, Directory, Ending, Life, Order, PLACE_BLOCKS, SlotError};
+use crate::cluster::grants::Mark;
 use crate::io::block_file::{BlockFile, BlockFileError, Claim, Create, Mode};
 use crate::io::buffer::BufferPool;
 use crate::io::{clock, random};
@@ -81,6 +82,12 @@ pub enum PillError {
         /// Who has one.
         names: String,
     },
+    /// What is read there may be old.
+    #[error("{path}: its file system has no direct I/O, so what another machine writes may not be seen", path = path.display())]
+    Cached {
+        /// Which disk.
+        path: PathBuf,
+    },
     /// A number could not be drawn, or a thread not begun.
     #[error("the system has nothing left: {0}")]
     System(#[from] std::io::Error),
@@ -99,7 +106,7 @@ pub struct Disk {
 /// # Errors
 /// If the disk does not work, is too small, or has other data and `overwrites` is not said.
 pub fn prepare(path: &Path, nodes: &[String], overwrites: bool) -> Result<Directory, PillError> {
-    let file = open(path, Create::IfMissing { bytes: FILE_BYTES })?;
+    let file = open(path, Create::IfMissing { bytes: FILE_BYTES }, 0)?;
     let pool = BufferPool::with_limit(0);
     let first = read(&file, &pool, 0)?;
     let is_blank = first.iter().all(|byte| *byte == 0);
@@ -112,12 +119,11 @@ pub fn prepare(path: &Path, nodes: &[String], overwrites: bool) -> Result<Direct
     for node in nodes.iter().filter(|node| !directory.names.contains(node)).collect::<Vec<_>>() {
         directory.names.push(node.clone());
         let block = directory.order_block(node).expect("it has just been given one");
-        let needed = (block + 2) * BLOCK as u64;
+        let needed = (block + PLACE_BLOCKS) * BLOCK as u64;
         if file.size() < needed {
             return Err(PillError::Small { path: path.to_owned(), found: file.size(), needed });
         }
-        write(&file, &pool, block, &[0; BLOCK])?;
-        write(&file, &pool, block + 1, &[0; BLOCK])?;
+        (block..block + PLACE_BLOCKS).try_for_each(|block| write(&file, &pool, block, &[0; BLOCK]))?;
     }
     write(&file, &pool, 0, &directory.encode().map_err(fail)?)?;
     Ok(directory)
@@ -129,7 +135,7 @@ impl Disk {
     /// # Errors
     /// If it does not work, or is none.
     pub fn open(path: &Path) -> Result<Self, PillError> {
-        let (file, pool) = (open(path, Create::Never)?, BufferPool::with_limit(1 << 16));
+        let (file, pool) = (open(path, Create::Never, 0)?, BufferPool::with_limit(1 << 16));
         let directory = looked(|| Ok(Directory::decode(&read(&file, &pool, 0)?)));
         let directory = directory?.map_err(|source| PillError::Slot { path: path.to_owned(), source })?;
         Ok(Self { file, pool, directory })
@@ -169,6 +175,21 @@ impl Disk {
         write(&self.file, &self.pool, self.block(node)? + 1, &life.encode())
     }
 
+    /// Writes a node's mark, durably, and then reads the other one's (`grants::Mark`).
+    ///
+    /// # Errors
+    /// The disk does not work, one of the two has no place on it, or the write of a daemon that was killed is still on its way.
+    pub fn exchange(&self, node: &str, mark: Mark, other: &str) -> Result<Option<Mark>, PillError> {
+        let (own, other) = (self.block(node)? + 2, self.block(other)? + 2);
+        let file = open(self.file.path(), Create::Never, own)?;
+        if !file.is_direct() {
+            return Err(PillError::Cached { path: file.path().to_owned() });
+        }
+        file.lock()?;
+        write(&file, &self.pool, own, &mark.encode())?;
+        self.judged(looked(|| Ok(Mark::decode(&read(&file, &self.pool, other)?)))?)
+    }
+
     fn block(&self, node: &str) -> Result<u64, PillError> {
         let (path, names) = (self.file.path().to_owned(), self.directory.names.join(" "));
         self.directory.order_block(node).ok_or_else(|| PillError::Stranger { path, node: node.to_owned(), names })
@@ -179,9 +200,10 @@ impl Disk {
     }
 }
 
-fn open(path: &Path, create: Create) -> Result<BlockFile, PillError> {
+/// `block` is what a lock would be for.
+fn open(path: &Path, create: Create, block: u64) -> Result<BlockFile, PillError> {
     // A part of it: the process may have it open several times, and others keep away from the device all the same.
-    let claim = Claim::Part { start: 0, bytes: BLOCK as u64 };
+    let claim = Claim::Part { start: block * BLOCK as u64, bytes: BLOCK as u64 };
     Ok(BlockFile::open(path, Mode { direct: true, create, claim, ..Mode::default() })?)
 }
 

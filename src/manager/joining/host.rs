@@ -43,6 +43,9 @@ pub enum AdmissionError {
     /// The member that comes back knows better than this one.
     #[error("this member is behind: the voters go on in history {0}")]
     Behind(u64),
+    /// A copy of a machine would push its original out.
+    #[error("{0} is there with a store that counts, so this is a copy of it")]
+    Alive(String),
     /// Too many tokens are open.
     #[error("there are {INVITATIONS_MAX} open tokens: use them, or wait until they have ended")]
     TooMany,
@@ -159,6 +162,9 @@ impl Inner {
     pub(in crate::manager) async fn readmit(&self, node: &str, comeback: &Comeback) -> Result<Welcome, AdmissionError> {
         if let Some(known) = comeback.charter.filter(|known| known.number > self.charter.number) {
             return Err(AdmissionError::Behind(known.number));
+        }
+        if node == self.node || self.reaches(node) {
+            return Err(AdmissionError::Alive(node.to_owned()));
         }
         let member = self.state.borrow().members.get(node).cloned();
         let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;

@@ -1,23 +1,26 @@
 //! Two voters and no third: while both are there they agree that one may go on without the other, and when one is lost the other has
-//! its power cut before it does.
+//! its power cut before it does, or claims the vote of a disk that they share.
 //!
-//! Until that is certain this node is *frozen*: nothing is answered, and address and services stay, since nobody can follow before this
-//! node is dead.
+//! Until the power is certainly cut this node is *frozen*: nothing is answered, and address and services stay, since nobody can follow
+//! before this node is dead. With a disk somebody can, so all goes as with an arbiter.
 //!
 //! Not here: who shoots when (`grants::Pair`), with what (`cluster::fencing`), the history that follows (`consensus`).
 
-use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use super::{Event, Member};
+use crate::cluster::configuration::AbsolutePath;
 use crate::cluster::effective;
 use crate::cluster::fencing::machine::Event as FencingEvent;
 use crate::cluster::fencing::report::Report;
-use crate::cluster::grants::{Grantee, Pair, PairAction, PairEvent, PairView};
+use crate::cluster::grants::{Grantee, Mark, Means, Pair, PairAction, PairEvent, PairView, Vote};
+use crate::cluster::quorum::Readiness;
 use crate::cluster::state::{Charter, Entry, MemberKind};
 use crate::io::clock;
+use crate::manager::fencing::pill::Disk;
 use crate::model::time::Instant;
 
 /// How long who has less to lose spares its peer: longer than most power switches need. `priority-fencing-delay` says another time.
@@ -35,8 +38,14 @@ pub(super) struct Duel {
     /// Whether each of the two can have the other's power cut, and when that was looked at.
     is_possible: bool,
     looked: Option<Instant>,
-    /// Whether two nodes vote that can do so, and this is one of them.
-    is_pair: bool,
+    /// The node with the other half of the votes.
+    other: Option<String>,
+    /// By what this one could go on without it.
+    means: Option<Means>,
+    /// Whether this run may use them now.
+    ready: Option<Means>,
+    /// What went wrong when the shared disk was used last.
+    disk_error: Option<String>,
     /// Until when a pair that is cut stays frozen, if nothing is decided: long enough for the one that has gone on alone to renew its lease.
     frozen_until: Option<Instant>,
     /// The daemon ends: what runs here is stopped if nobody can take it over.
@@ -47,7 +56,7 @@ pub(super) struct Duel {
     /// Whom the machine wants to be dead, and the number of that wish.
     victim: Option<(u64, Grantee)>,
     /// Operators who have buried the other one, and wait until this one has gone on.
-    mourners: Vec<oneshot::Sender<()>>,
+    mourners: Vec<oneshot::Sender<Result<(), String>>>,
 }
 
 impl Duel {
@@ -56,7 +65,10 @@ impl Duel {
             pair: Pair::new(own.node, own.incarnation, HEAD_START),
             is_possible: false,
             looked: None,
-            is_pair: false,
+            other: None,
+            means: None,
+            ready: None,
+            disk_error: None,
             frozen_until: None,
             is_ending: false,
             heard: None,
@@ -84,54 +96,78 @@ impl Member {
     }
 
     pub(super) fn settle_duel(&mut self) {
-        if self.consensus.votes() > 2 && !self.duel.is_pair && self.duel.frozen_until.is_none() {
-            return;
-        }
+        let is_node = |name: &str| self.state.members.get(name).is_some_and(|member| member.kind == MemberKind::Node);
+        self.duel.other = self.consensus.other_half().filter(|other| is_node(other) && is_node(&self.node));
         let now = clock::now();
-        let members = self.consensus.members();
-        let voters: BTreeSet<&String> =
-            members.iter().filter(|(_, member)| member.is_voter).map(|(name, _)| name).collect();
-        let is_node = |name: &&&String| members.get(**name).is_some_and(|member| member.kind == MemberKind::Node);
-        let are_two = voters.len() == 2 && voters.iter().filter(is_node).count() == 2 && voters.contains(&self.node);
-        if are_two && self.duel.looked.is_none_or(|at| now.since(at) >= LOOK_AGAIN) {
+        if let Some(other) = &self.duel.other
+            && self.duel.looked.is_none_or(|at| now.since(at) >= LOOK_AGAIN)
+        {
             self.duel.looked = Some(now);
-            self.ask_for_switches(voters.iter().map(|name| (*name).clone()).collect());
+            self.ask_for_switches(vec![self.node.clone(), other.clone()]);
         }
-        self.duel.is_pair = are_two && self.duel.is_possible && !self.duel.is_ending;
-        // None are known for a moment after the voters were rewritten.
-        let is_alone = voters.iter().all(|name| **name == self.node);
-        self.freeze_or_thaw(now, self.duel.is_pair || is_alone);
-        let peer = members.iter().find(|(name, member)| member.is_voter && **name != self.node);
-        if let Some((_, peer)) = peer.filter(|_| are_two)
-            && let Some((at, incarnation)) = peer.heard.zip(peer.start)
+        self.duel.means = self.means();
+        self.freeze_or_thaw(now);
+        self.watch_other(now);
+        self.tell_pair(PairEvent::Tick);
+        let found = Readiness { means: self.duel.ready, disk: self.disk_trouble(now), veto: self.veto.why.clone() };
+        self.readiness.send_replace(found);
+    }
+
+    fn quorum_disk(&self) -> Option<&AbsolutePath> {
+        self.state.configuration()?.tiebreakers.disk.as_ref()
+    }
+
+    /// Both must use the same: who shoots and who claims could both go on, and so could two who claim different disks. What the other one
+    /// has followed is stored here, though it may not be followed yet.
+    fn means(&self) -> Option<Means> {
+        self.duel.other.as_ref().filter(|_| !self.duel.is_ending)?;
+        let disk = self.quorum_disk();
+        let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
+        match disk {
+            _ if self.consensus.is_pending(changes_it) => None,
+            Some(_) => Some(Means::Register),
+            None => self.duel.is_possible.then_some(Means::Fencing),
+        }
+    }
+
+    fn disk_trouble(&self, now: Instant) -> Option<String> {
+        let (disk, other) = self.quorum_disk().zip(self.duel.other.as_ref())?;
+        let unknown = || format!("{} does not answer, or {other} has not written there", disk.0);
+        match self.duel.pair.vote(now, self.consensus.charter()) {
+            Vote::Free => self.duel.ready.is_none().then(|| format!("it has not met {other} since its start")),
+            Vote::Taken => Some(format!("{other} has claimed it")),
+            Vote::Unknown => Some(self.duel.disk_error.clone().unwrap_or_else(unknown)),
+        }
+    }
+
+    fn watch_other(&mut self, now: Instant) {
+        let other = self.duel.other.as_ref().and_then(|other| self.consensus.members().remove(other));
+        if let Some((at, incarnation)) = other.and_then(|other| other.heard.zip(other.start))
             && self.duel.heard.is_none_or(|before| before < at)
         {
             (self.duel.heard, self.duel.is_told) = (Some(at), false);
             self.tell_pair(PairEvent::Heard { incarnation });
         }
         let is_silent = self.duel.heard.is_some_and(|at| now.since(at) >= self.timing.lease());
-        if self.duel.is_pair && is_silent && !self.duel.is_told {
+        if self.duel.means.is_some() && is_silent && !self.duel.is_told {
             self.duel.is_told = true;
-            let is_holder = self.holds_something();
-            self.tell_pair(PairEvent::Lost { is_holder });
+            self.veto.doubt(now);
+            self.tell_pair(PairEvent::Lost);
         }
-        self.tell_pair(PairEvent::Tick);
     }
 
     /// As soon as there is a third vote, somebody may follow while this node lives.
-    fn freeze_or_thaw(&mut self, now: Instant, is_safe: bool) {
-        if self.duel.is_ending || !is_safe {
-            self.duel.frozen_until = None;
-        } else if self.duel.is_pair || !self.has_quorum && self.duel.frozen_until.is_some() {
-            self.duel.frozen_until = Some(now + self.timing.lease());
-        }
+    fn freeze_or_thaw(&mut self, now: Instant) {
+        // No voters are known for a moment after they were rewritten.
+        let is_alone = || self.consensus.members().iter().all(|(name, it)| it.votes == 0 || *name == self.node);
+        let longer = now + self.timing.lease();
+        self.duel.frozen_until = match self.duel.frozen_until {
+            _ if self.duel.means == Some(Means::Fencing) => Some(longer),
+            Some(until) if !self.duel.is_ending && is_alone() => Some(if self.has_quorum { until } else { longer }),
+            _ => None,
+        };
         self.duel.frozen_until.take_if(|until| *until <= now);
         self.holder.set_freezes(self.duel.frozen_until.is_some());
-    }
-
-    fn holds_something(&self) -> bool {
-        let own = Grantee { node: self.node.clone(), incarnation: self.consensus.incarnation() };
-        self.state.grants.records().any(|(_, record)| record.holder.as_ref() == Some(&own))
     }
 
     fn ask_for_switches(&self, nodes: Vec<String>) {
@@ -155,13 +191,17 @@ impl Member {
     }
 
     fn tell_pair(&mut self, event: PairEvent) {
-        let members = self.consensus.members();
-        let voters = members.iter().filter(|(_, member)| member.is_voter).map(|(name, _)| name.clone()).collect();
-        // Who leads has them agree, if they are able to do what they agree on.
-        let is_leading = self.duel.is_pair && self.has_quorum && self.lead.is_some();
-        let view = PairView { state: &self.state, voters: &voters, is_leading };
-        let mut actions = Vec::new();
-        self.duel.pair.handle(clock::now(), view, event, &mut actions);
+        let view = PairView {
+            state: &self.state,
+            voters: &self.duel.other.iter().chain([&self.node]).cloned().collect(),
+            is_leading: self.has_quorum && self.lead.is_some(),
+            charter: self.consensus.charter(),
+            means: self.duel.means,
+            is_vetoed: self.is_vetoed(),
+        };
+        let (now, mut actions) = (clock::now(), Vec::new());
+        self.duel.pair.handle(now, view, event, &mut actions);
+        self.duel.ready = self.duel.pair.readiness(now, view);
         for action in actions {
             match action {
                 PairAction::Arm { starts } => {
@@ -185,9 +225,28 @@ impl Member {
                     self.shoot(&victim.node, Some(victim.incarnation), &how, Duration::ZERO, true);
                     self.duel.victim = Some((request, victim));
                 }
-                PairAction::Rewrite { charter, lost, since } => self.go_alone(charter, lost, since),
+                PairAction::Mark(mark) => self.mark(mark),
+                PairAction::Rewrite { charter, dead, since } => self.go_alone(charter, dead, since),
             }
         }
+    }
+
+    /// The disk may hang; then nothing else is written there until it answers.
+    fn mark(&self, mark: Mark) {
+        let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
+        let (node, other, events) =
+            (self.node.clone(), self.duel.other.clone().unwrap_or_default(), self.events.clone());
+        tokio::task::spawn_blocking(move || {
+            let found = Disk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
+            let _ = events.send(Event::Marked { disk, found: found.map_err(|error| error.to_string()) });
+        });
+    }
+
+    pub(super) fn on_marked(&mut self, disk: &str, found: Result<Option<Mark>, String>) {
+        let is_ours = self.quorum_disk().is_some_and(|ours| ours.0 == disk);
+        self.duel.disk_error = found.as_ref().err().cloned();
+        self.duel.means = self.means().filter(|_| self.consensus.other_half() == self.duel.other);
+        self.tell_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
     }
 
     /// What became of a node matters here if it is the other one of two.
@@ -205,15 +264,21 @@ impl Member {
     }
 
     /// A person has made sure that the other one is dead.
-    pub(super) fn bury(&mut self, answer: oneshot::Sender<()>) {
+    pub(super) fn bury(&mut self, answer: oneshot::Sender<Result<(), String>>) {
+        if self.duel.pair.vote(clock::now(), self.consensus.charter()) == Vote::Taken {
+            let why = "the quorum disk says that the other node went on alone, so it has writes that are missing here: bring it back, \
+                       or give them up by `shimai cluster promote RESOURCE --alone NODE`";
+            let _ = answer.send(Err(why.into()));
+            return;
+        }
         self.duel.mourners.push(answer);
         self.tell_pair(PairEvent::Buried);
     }
 
-    fn go_alone(&self, charter: Charter, lost: String, since: Instant) {
+    fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
-            while let Err(error) = consensus.go_alone(charter, lost.clone(), since).await {
+            while let Err(error) = consensus.go_alone(charter, dead.clone(), since).await {
                 tracing::error!("this node cannot go on alone yet: {error}");
                 tokio::time::sleep(AGAIN).await;
             }
@@ -224,9 +289,10 @@ impl Member {
     pub(super) fn on_alone(&mut self) {
         tracing::warn!("this node is the only voter from now on, in history {}", self.consensus.charter().number);
         (self.duel.heard, self.duel.is_told) = (None, false);
+        (self.duel.other, self.duel.means) = (None, None);
         self.tell_pair(PairEvent::Rewritten);
         for mourner in self.duel.mourners.drain(..) {
-            let _ = mourner.send(());
+            let _ = mourner.send(Ok(()));
         }
     }
 }

@@ -45,7 +45,7 @@ impl Member {
 
     /// A plan cannot go on before a node does nothing any more.
     pub(super) fn fence(&mut self, node: String, how: &str, delay: Duration, ticket: Ticket) {
-        let incarnation = self.state.members.get(&node).and_then(|member| member.incarnation);
+        let incarnation = self.state.start_of(&node);
         self.shoot(&node, incarnation, how, delay, false);
         self.fenced.insert(node, ticket);
     }

@@ -17,7 +17,7 @@ use crate::cluster::execution::{Demand, Inquiry, Round, Wish};
 use crate::cluster::grants::{Leader, LeaderAction, LeaderEvent, Renewal};
 use crate::cluster::history::Report;
 use crate::cluster::overview::Work;
-use crate::cluster::plan::Plan;
+use crate::cluster::plan::{Plan, Task};
 use crate::cluster::schedule;
 use crate::cluster::state::{ClusterState, Entry, MemberKind, Revision};
 use crate::cluster::words::Change;
@@ -46,6 +46,8 @@ pub(super) struct Lead {
     round: Option<Round>,
     /// Something has changed since the last plan.
     is_stale: bool,
+    /// The last plan fences somebody, and this node must not.
+    is_vetoed: bool,
     /// When a lost node must have stopped something that waits for it.
     doubt_ends: Option<Instant>,
     reviewed: Instant,
@@ -91,6 +93,7 @@ impl Member {
             rounds: self.consensus.incarnation().counter << 40 | reign.number << 20,
             round: None,
             is_stale: true,
+            is_vetoed: false,
             doubt_ends: None,
             reviewed: now,
             turns: Vec::new(),
@@ -127,6 +130,10 @@ impl Member {
             None if !self.has_quorum => idle("a majority does not confirm that this node leads".into()),
             None if !busy.is_empty() => idle(format!("it is not known yet what {} has under way", busy.join(", "))),
             None if !judged.is_empty() => idle(format!("{} comes or goes, and not all know it yet", judged.join(", "))),
+            None if lead.is_vetoed => idle(format!(
+                "a node is to be fenced, and {} must not: `shimai quorum status` there says why",
+                self.node
+            )),
             None => Work::default(),
         }
     }
@@ -257,13 +264,14 @@ impl Member {
     }
 
     fn make_plan(&mut self) {
-        let now = clock::now();
+        let (now, is_vetoed) = (clock::now(), self.is_vetoed());
         let Some(lead) = &mut self.lead else { return };
         if let Some(end) = lead.round.as_ref().and_then(Round::end) {
             lead.round = None;
             lead.is_stale |= end == End::Again;
             lead.turns.clear();
         }
+        lead.is_stale |= lead.is_vetoed && !is_vetoed;
         lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
         let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
@@ -280,6 +288,10 @@ impl Member {
         let heard = heard.map(|(name, member)| (name, member.heard.map_or(since, |at| at.max(since)))).collect();
         lead.doubt_ends = doubt::note(&configuration, &mut status, &heard, (now, date), self.timing);
         let plan = schedule(&configuration, &status, date);
+        lead.is_vetoed = is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
+        if lead.is_vetoed {
+            return;
+        }
         // Who has moved as an operator wanted is free again.
         let settled = domain::settle(&effective::written(&self.state), &status, date, &plan);
         let (consensus, from, by) = (&self.consensus, self.state.revision(), &self.node);

@@ -23,13 +23,14 @@ mod lead;
 pub(in crate::manager) mod message;
 mod news;
 mod seat;
+mod veto;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::address::Addresses;
 use super::agents::Host;
@@ -40,8 +41,9 @@ use super::volumes::{Errand, Facts, Word};
 use crate::cluster::agent;
 use crate::cluster::execution::{self, Executor, inquiry::InFlight, node};
 use crate::cluster::fencing::report as fencing;
-use crate::cluster::grants::{Answer, Grantee, Holder, HolderEvent, HolderSettings, Timing};
+use crate::cluster::grants::{Answer, Grantee, Holder, HolderEvent, HolderSettings, Mark, Timing};
 use crate::cluster::history::Report;
+use crate::cluster::quorum::Readiness;
 use crate::cluster::state::{ClusterState, Entry};
 use crate::io::clock;
 use crate::model::ids::Ticket;
@@ -76,6 +78,12 @@ enum Event {
     Logged(Box<Report>),
     /// Whether each of two voters can have the other's power cut.
     Switches { is_possible: bool },
+    /// This node's mark is on that shared disk, and the other one's was read after it; or why not.
+    Marked { disk: String, found: Result<Option<Mark>, String> },
+    /// Why this node must not act, as a look has found that began then.
+    Looked { begun: Instant, why: Option<String> },
+    /// The log has heard of an attribute of this node.
+    Announced { name: String },
     /// This node is the only voter now.
     Alone,
     /// This node can be told on that disk to end, or why not.
@@ -90,7 +98,7 @@ pub(super) enum Ask {
     /// Whether no majority is heard, and nothing runs here any more because of that.
     IsAtRest { answer: oneshot::Sender<bool> },
     /// The other one of two voters is dead.
-    Bury { answer: oneshot::Sender<()> },
+    Bury { answer: oneshot::Sender<Result<(), String>> },
     /// The daemon ends, and nothing runs here that somebody would have to end.
     StandDown { answer: oneshot::Sender<()> },
 }
@@ -105,6 +113,8 @@ pub(super) struct Surroundings {
     pub(super) fencing: (Service, mpsc::UnboundedReceiver<fencing::Report>),
     /// What operators want.
     pub(super) asks: mpsc::UnboundedReceiver<Ask>,
+    /// Where they read how the tie-breakers do.
+    pub(super) readiness: watch::Sender<Readiness>,
 }
 
 /// The task.
@@ -136,6 +146,10 @@ pub(super) struct Member {
     has_quorum: bool,
     alone: alone::Alone,
     duel: duel::Duel,
+    veto: veto::Veto,
+    readiness: watch::Sender<Readiness>,
+    /// Attributes of this node that are on their way to the log.
+    announcing: BTreeSet<String>,
     guard: guard::Guard,
     /// Results of this node that are not in the log yet, and may never be if it is cut off.
     unlogged: Vec<Report>,
@@ -151,7 +165,7 @@ impl Member {
         mut words: mpsc::UnboundedReceiver<Word>,
         surroundings: Surroundings,
     ) {
-        let Surroundings { timing, host, errands, fencing: (fencing, mut reports), mut asks } = surroundings;
+        let Surroundings { timing, host, errands, fencing: (fencing, mut reports), mut asks, readiness } = surroundings;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
@@ -181,6 +195,9 @@ impl Member {
             has_quorum: false,
             alone: alone::Alone::default(),
             duel: duel::Duel::new(own),
+            veto: veto::Veto::default(),
+            readiness,
+            announcing: BTreeSet::new(),
             guard: guard::Guard::default(),
             unlogged: Vec::new(),
             news,
@@ -233,6 +250,7 @@ impl Member {
         self.tell_resources();
         self.settle_seats();
         self.settle_duel();
+        self.settle_veto();
         self.prolong();
         self.settle_alone();
         self.settle_lead();
@@ -253,6 +271,9 @@ impl Member {
             Event::Decided { resource } => self.on_decided(resource),
             Event::Judged { node } => self.on_judged(&node),
             Event::Switches { is_possible } => self.on_switches(is_possible),
+            Event::Marked { disk, found } => self.on_marked(&disk, found),
+            Event::Looked { begun, why } => self.on_looked(begun, why),
+            Event::Announced { name } => _ = self.announcing.remove(&name),
             Event::Alone => self.on_alone(),
             Event::Listens { disk, watcher } => self.on_listens(disk, watcher),
             Event::Logged(report) => self.unlogged.retain(|other| *other != *report),
@@ -310,6 +331,23 @@ impl Member {
             Some(_) => {}
             None => self.end_lead(),
         }
+    }
+
+    /// How often this node has joined, if this start of it takes part as far as the log was followed.
+    fn joins(&self) -> Option<u64> {
+        let own = self.state.status.nodes.get(&self.node)?;
+        (own.is_member && own.daemon == Some(self.consensus.incarnation())).then_some(own.joins)
+    }
+
+    /// Keeps an attribute of this node as it is said here. The log forgets it whenever the node joins, so it is said again and again.
+    fn announce(&mut self, name: &str, value: Option<String>) {
+        let is_known = self.state.attribute(&self.node, name) == value.as_deref();
+        if is_known || self.joins().is_none() || !self.announcing.insert(name.to_owned()) {
+            return;
+        }
+        let (node, name) = (self.node.clone(), name.to_owned());
+        let report = Report::Attribute { node, name: name.clone(), value };
+        self.insist(Entry::Report(report), || Some(Event::Announced { name }));
     }
 
     /// Has an entry followed, whoever leads, and does not let go before that is certain. It must do no harm if it is followed twice.

@@ -6,10 +6,13 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::{
+    EntryPayload, ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
+};
 
 use super::journal::{Change, LogEntry};
 use super::{Shared, Types, held};
+use crate::cluster::state::Entry;
 
 /// What is sent to a member at once, in bytes. Small, since a heartbeat waits for it.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -27,6 +30,20 @@ impl LogStore {
     pub(in crate::manager) fn close(&self) {
         held(&self.0.journal).close();
         held(&self.0.lock).take();
+    }
+
+    /// Whether that leader is the last one who was promised anything here, and this entry is durable.
+    pub(in crate::manager) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
+        let log = held(&self.0.log);
+        let is_here =
+            |id: LogId<u64>| Some(id) <= log.purged || log.entries.get(&id.index).is_some_and(|it| it.log_id == id);
+        log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_here)
+    }
+
+    /// Whether there is such an entry from this index on.
+    pub(in crate::manager) fn any_since(&self, index: u64, is_meant: impl Fn(&Entry) -> bool) -> bool {
+        let log = held(&self.0.log);
+        log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if is_meant(entry)))
     }
 
     /// Writes on a thread that may wait for a disk.

@@ -168,7 +168,7 @@ impl Store {
     }
 
     /// Opens a store again for a daemon that goes on, with the state that it has, and makes its member the only voter of a new history.
-    /// Whoever took part in the old one is refused from then on. Right only if the other voter is known to be down and to have agreed to
+    /// Whoever took part in the old one is refused from then on. Right only if the other voter can never do the same, and has agreed to
     /// nothing that this one lacks. May be done again if it is not known whether it was.
     ///
     /// # Errors
@@ -176,7 +176,7 @@ impl Store {
     pub(in crate::manager) fn rewrite(
         folder: &Path,
         charter: Charter,
-        lost: String,
+        dead: Option<String>,
         machine: Machine,
     ) -> Result<Self, StoreError> {
         let (lock, path) = (claim(folder)?, folder.join("log"));
@@ -187,7 +187,7 @@ impl Store {
             let term = voted.max(last.map_or(0, |last| last.leader_id.term));
             let next = last.map_or(0, |last| last.index + 1);
             let mut changes = vec![Change::Charter(charter)];
-            changes.extend(alone(log.head.number, term, next, vec![Entry::Rewrite { charter, lost }]));
+            changes.extend(alone(log.head.number, term, next, vec![Entry::Rewrite { charter, dead }]));
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
             changes.into_iter().for_each(|change| log.follow(change));
         }

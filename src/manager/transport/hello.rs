@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::cluster::state::{Charter, Incarnation, Member};
 
 /// Of what is spoken behind it.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// What both ends say first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,18 @@ pub(in crate::manager) struct Directory {
     pub(in crate::manager) members: BTreeMap<String, Member>,
 }
 
+impl Rejection {
+    /// Whether who hears this about itself has a store that does not count, and never will again.
+    pub(super) fn ends_the_store(&self) -> bool {
+        match self {
+            Self::Charter { expected, found, .. } => expected.number > found.number,
+            Self::Number { expected, found, .. } => expected > found,
+            Self::Forgetful { .. } => true,
+            Self::Version { .. } | Self::Stranger(_) | Self::Certificate(_) => false,
+        }
+    }
+}
+
 impl Hello {
     pub(super) fn new(node: &str, number: u64, charter: Charter, starts: Vec<Incarnation>) -> Self {
         Self { version: VERSION, node: node.to_owned(), number, charter, starts }
@@ -150,6 +162,9 @@ mod tests {
             directory.judge(&hello, "f", seen)
         };
         assert_eq!(judge(&|_| (), None), Ok(()));
+        let older = judge(&|hello| hello.version = 1, None).unwrap_err();
+        assert_eq!(older.to_string(), "b speaks version 1, and version 2 is spoken here");
+        assert!(!older.ends_the_store(), "another program makes it a member again");
         assert_eq!(directory.judge(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(judge(&|hello| hello.node = "c".into(), None), Err(Rejection::Stranger(_))));
         assert!(matches!(judge(&|hello| hello.number = 2, None), Err(Rejection::Number { expected: 3, found: 2, .. })));

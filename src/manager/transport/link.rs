@@ -119,8 +119,8 @@ impl Link {
         let mut pause = PAUSES.0;
         loop {
             let Err(reason) = self.talk(&shared, &node).await;
-            if let Break::TurnedAway(Rejection::Charter { expected, found, .. }) = &reason {
-                shared.supersede(expected.number > found.number);
+            if let Break::TurnedAway(rejection) = &reason {
+                shared.supersede(rejection.ends_the_store());
             }
             let was_up = self.go_down(&node, reason.to_string());
             pause = if was_up { PAUSES.0 } else { (2 * pause).min(PAUSES.1) };
