@@ -73,7 +73,7 @@ fn time_to_stop(service: &Service) -> Duration {
 
 /// Whether it must be where a volume is promoted, itself or with others.
 fn follows_volume(configuration: &Configuration, service: &str) -> bool {
-    let volumes: BTreeSet<String> = effective::volumes(configuration).into_keys().collect();
+    let volumes: BTreeSet<String> = effective::granted_volumes(configuration).into_keys().collect();
     let has_volume = |id: &str| effective::primitives(configuration, id).iter().any(|inner| volumes.contains(inner));
     let (mut known, mut left) = (BTreeSet::new(), vec![service.to_owned()]);
     while let Some(id) = left.pop() {

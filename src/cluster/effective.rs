@@ -20,7 +20,7 @@ const BY_HAND: Duration = Duration::from_secs(20);
 const COUNTED: &str = "1000";
 
 /// What the instance that serves says of itself: it stays where it is, if nobody has another wish.
-const SERVING: &str = "1010";
+pub const SERVING: &str = "1010";
 
 /// What one says whose daemon has started again since it was counted: what nobody had flushed may be missing there.
 const RESTARTED: &str = "10";
@@ -79,7 +79,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();
     }
-    for (service, resource) in state.configuration().map(volumes).unwrap_or_default() {
+    for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
         for (name, node) in &mut status.nodes {
             let latest = state.start_of(name);
@@ -162,11 +162,37 @@ pub fn target_role(configuration: &Configuration, service: &str) -> Option<Role>
 /// The services that are replicated volumes, each with its resource.
 #[must_use]
 pub fn volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, |_| true)
+}
+
+/// Those of them that the cluster grants.
+#[must_use]
+pub fn granted_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, has_grants)
+}
+
+/// Those that people promote.
+#[must_use]
+pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, |parameters| !has_grants(parameters))
+}
+
+/// Whether a volume with these parameters is granted. A kernel's DRBD knows no grants, and can be promoted by hand at any time: beside it
+/// the manager only watches.
+#[must_use]
+pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
+    parameters.get("peer-kind").is_none_or(|kind| kind != "kernel")
+}
+
+fn volumes_with(
+    configuration: &Configuration,
+    is_meant: fn(&BTreeMap<String, String>) -> bool,
+) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut left: Vec<&Service> = configuration.services.iter().collect();
     while let Some(service) = left.pop() {
         match &service.kind {
-            ServiceKind::Primitive(primitive) if is_volume(primitive) => {
+            ServiceKind::Primitive(primitive) if is_volume(primitive) && is_meant(&primitive.parameters) => {
                 found.insert(service.id.clone(), resource_of(&service.id, &primitive.parameters));
             }
             ServiceKind::Primitive(_) => {}

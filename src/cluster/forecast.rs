@@ -145,7 +145,7 @@ pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble
         let _ = write!(text, "\n  * {node} is cut off from them: {then}");
     }
     let plan = plan(state, &sides, now);
-    let records: Vec<_> = effective::volumes(&effective::configuration(state)).into_iter().collect();
+    let records: Vec<_> = effective::granted_volumes(&effective::configuration(state)).into_iter().collect();
     if !records.is_empty() {
         text.push_str("\n\nVolumes:");
     }

@@ -50,6 +50,9 @@ pub enum Report {
     Fenced {
         /// Which.
         node: String,
+        /// The start of its daemon that was meant, if one was known.
+        #[serde(default)]
+        daemon: Option<Incarnation>,
         /// When.
         at: Moment,
     },
@@ -177,7 +180,9 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             {
                 let is_meant = |name: &str| service.as_ref().is_none_or(|service| service == name);
                 known.failures.retain(|failure| !is_meant(&failure.service));
-                known.history.retain(|name, _| !is_meant(name));
+                // What a lost node may still run cannot be looked at anew.
+                let is_lost = !known.is_member && known.is_expected;
+                known.history.retain(|name, _| is_lost || !is_meant(name));
                 known.reasons.retain(|name, _| !is_meant(name));
             }
         }
@@ -385,7 +390,7 @@ mod tests {
         let join = Report::Joined { node: "a".into(), daemon: None, at: None };
         apply(&mut status, None, &join);
         assert!(!is_known(&status, &wanted(1, 4)));
-        apply(&mut status, None, &Report::Fenced { node: "a".into(), at: Moment(0) });
+        apply(&mut status, None, &Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
         apply(&mut status, None, &join);
         assert!(is_known(&status, &wanted(1, 5)));
         assert!(!is_known(&status, &wanted(2, 6)));

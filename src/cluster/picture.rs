@@ -151,19 +151,27 @@ fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan
 
 /// Who may write, and whose copies count.
 fn volumes(text: &mut String, state: &ClusterState) {
-    let records = state.grants.records().filter(|(_, record)| !record.counted.is_empty());
+    let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
+    let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
+    let records =
+        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.counted.is_empty());
     let mut lines: Vec<String> = Vec::new();
     for (resource, record) in records {
         let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
         let counted: Vec<&str> = record.counted.keys().map(String::as_str).collect();
         lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", counted.join(" ")));
     }
-    for resource in state.configuration().map(effective::volumes).unwrap_or_default().into_values() {
+    for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
         if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             lines.push(format!(
                 "  * {resource}: WAITS until somebody says which data is good: `shimai primary --force {resource}` on that node"
             ));
         }
+    }
+    for resource in unprotected.values() {
+        lines.push(format!(
+            "  * {resource}: NOT PROTECTED: its peer is a kernel, so only `shimai primary {resource}` promotes it"
+        ));
     }
     if !lines.is_empty() {
         let _ = writeln!(text, "\nReplicated Volumes:\n{}", lines.join("\n"));

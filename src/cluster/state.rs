@@ -392,8 +392,14 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Results count once, and those of a daemon that has been started anew not at all.
+    /// Results count once, and those of a daemon that has been started anew not at all. Nor does its end say anything about the next.
     fn judge(&self, report: &Report) -> Result<(), Refusal> {
+        if let Report::Fenced { node, daemon: Some(found), .. } = report
+            && let Some(latest) = self.start_of(node).filter(|latest| latest != found)
+            && self.status.nodes.get(node).is_some_and(|known| known.daemon == Some(latest))
+        {
+            return Err(Refusal::OldStart { node: node.clone(), latest, found: *found });
+        }
         let Report::Operation { node, incarnation, .. } = report else { return Ok(()) };
         if let Some(latest) = self.members.get(node).and_then(|member| member.incarnation)
             && latest != *incarnation
@@ -528,8 +534,22 @@ mod tests {
         assert!(matches!(follow(&mut state, result(1, 9)), Err(Refusal::OldStart { .. })));
         follow(&mut state, result(2, 6)).unwrap();
         assert_eq!(state.status.nodes["a"].failures[0].count, "2".parse().unwrap());
-        follow(&mut state, Entry::Report(Report::Fenced { node: "a".into(), at: Moment(1) })).unwrap();
+        follow(&mut state, Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(1) })).unwrap();
         assert_eq!(follow(&mut state, result(2, 7)), Err(Refusal::Absent("a".into())));
+    }
+
+    #[test]
+    fn a_late_word_of_fencing_does_not_erase_who_has_joined_since() {
+        let mut state = ClusterState::default();
+        follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
+        let start = |counter| Incarnation { counter, random: 7 };
+        follow(&mut state, Entry::Start { node: "a".into(), incarnation: start(2) }).unwrap();
+        follow(&mut state, Entry::Report(Report::Joined { node: "a".into(), daemon: Some(start(2)), at: None }))
+            .unwrap();
+        let fenced =
+            |counter| Entry::Report(Report::Fenced { node: "a".into(), daemon: Some(start(counter)), at: Moment(1) });
+        assert!(matches!(follow(&mut state, fenced(1)), Err(Refusal::OldStart { .. })));
+        follow(&mut state, fenced(2)).unwrap();
     }
 
     #[test]

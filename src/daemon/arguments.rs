@@ -32,6 +32,9 @@ pub struct Arguments {
     /// Run this, with `reboot` or `off`, instead of ending the machine when a poison pill says so: for nodes that are containers
     #[arg(long, value_name = "PROGRAM", env = "SHIMAI_SELF_FENCE")]
     pub self_fence: Option<PathBuf>,
+    /// Only vote: read no configuration, serve no volume, and join a cluster as its arbiter
+    #[arg(long, conflicts_with_all = ["up", "nbd_listen"])]
+    pub arbiter: bool,
     /// Use the page cache for backing stores
     #[arg(long)]
     pub buffered: bool,

@@ -1,40 +1,28 @@
-//! The cluster manager of this node: begun when the node belongs to a cluster, and asked what people type.
+//! What people type for the cluster manager of this node.
 //!
 //! Who comes and goes is typed on nodes that may have no manager yet, so it is understood here. Everything else is the manager's.
 //!
-//! Not here: what the manager decides (`cluster`), what it does with replicas (`tenure`).
+//! Not here: what the manager decides (`cluster`), what it does with replicas (`tenure`), when it runs (`member`).
 
-use std::fs::DirBuilder;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc::unbounded_channel;
-
+use super::member::{self, begin, end, failed, folder};
 use super::node::Node;
-use super::operate;
 use super::problem::Problem;
 use super::server::Out;
-use super::tenure;
+use super::{alone, tenure};
 use crate::cluster::configuration::Configuration;
-use crate::cluster::grants::Timing;
 use crate::cluster::state::MemberKind;
 use crate::cluster::words::{self, Command, Membership, Wish};
 use crate::control::{Request, Response};
-use crate::io::files;
-use crate::manager::agents::Host;
 use crate::manager::joining::{self, JoinError, Newcomer, Token};
-use crate::manager::{DeskError, Manager, Settings, Tell, consensus};
+use crate::manager::{DeskError, Manager, Tell};
 use crate::model::state::DiskState;
 
 /// Where members call each other, if nobody says another port.
 const PORT: u16 = 7780;
-
-/// How long to wait before others are asked again to let this node come back.
-const AGAIN: Duration = Duration::from_secs(5);
 
 /// How long a volume may take to come up that has only just been given to the manager, and how often is looked.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -46,105 +34,6 @@ const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2
 /// What a new cluster begins with. Everybody sees it in the configuration, and can change it.
 const BEGINNING: &[&str] =
     &["property set stonith-enabled=false no-quorum-policy=stop", "resource defaults resource-stickiness=1"];
-
-/// What the member was told when it was made, and the log does not say.
-#[derive(Debug, Serialize, Deserialize)]
-struct Notes {
-    /// Where it listens.
-    listen: Vec<SocketAddr>,
-    /// Whether it loses patience early, as all members do.
-    #[serde(default)]
-    is_tight: bool,
-}
-
-/// Begins the manager, if this node belongs to a cluster.
-pub(super) async fn begin(node: &Arc<Node>) -> Result<(), Problem> {
-    if folder(node).join("log").exists() {
-        let manager = start(node).await?;
-        tokio::spawn(come_back(Arc::clone(node), Arc::downgrade(&manager)));
-    }
-    Ok(())
-}
-
-async fn start(node: &Arc<Node>) -> Result<Arc<Manager>, Problem> {
-    let folder = folder(node);
-    let Notes { listen, is_tight } = notes(&folder)?;
-    let (errands, orders) = unbounded_channel();
-    let (heard, words) = unbounded_channel();
-    // Agents run in other folders than we do.
-    let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
-    let host = Host {
-        run: run_dir.join("agents"),
-        tools: run_dir.join("tools"),
-        daemon: run_dir,
-        watchdog: node.arguments().watchdog.clone(),
-        self_fence: node.arguments().self_fence.clone(),
-        ocf_root: std::env::var_os("OCF_ROOT").map_or_else(|| Host::default().ocf_root, PathBuf::from),
-        ..Host::default()
-    };
-    let installed = std::env::current_exe().and_then(|program| host.provide_tools(&program));
-    if let Err(error) = installed {
-        tracing::warn!("agents will not find the tools that they call, in {}: {error}", host.tools.display());
-    }
-    let (patience, timing) = match is_tight {
-        true => (consensus::Timing::TIGHT, Timing::TIGHT),
-        false => (consensus::Timing::default(), Timing::ORDINARY),
-    };
-    let settings = Settings { folder, listen, patience, timing, host };
-    let manager = Manager::start(settings, errands, words).await.map_err(|error| failed(error.to_string()))?;
-    tokio::spawn(tenure::follow(Arc::clone(node), orders, heard));
-    let manager = Arc::new(manager);
-    *node.manager.write().await = Some(Arc::clone(&manager));
-    Ok(manager)
-}
-
-/// The others may have gone on without this node: then what it has in its log does not count, and it gets theirs.
-async fn come_back(node: Arc<Node>, mut manager: Weak<Manager>) {
-    loop {
-        let Some(current) = manager.upgrade() else { return };
-        let (mut superseded, state) = (current.consensus().is_superseded(), current.consensus().state());
-        drop(current);
-        if superseded.wait_for(|is_superseded| *is_superseded).await.is_err() {
-            return;
-        }
-        tracing::warn!("the cluster has gone on without this node, which begins anew");
-        let members = state.borrow().members.clone();
-        let others = members.iter().filter(|(name, _)| *name != node.name());
-        let through: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();
-        if let Err(problem) = end(&node).await {
-            return tracing::error!("this node cannot take part in its cluster again: {problem}");
-        }
-        while let Err(error) = joining::rejoin(&folder(&node), &through, None).await {
-            tracing::warn!("this node cannot take part in its cluster yet: {error}");
-            tokio::time::sleep(AGAIN).await;
-        }
-        manager = match start(&node).await {
-            Ok(manager) => Arc::downgrade(&manager),
-            Err(problem) => return tracing::error!("this node takes no part in its cluster: {problem}"),
-        };
-    }
-}
-
-/// Ends the manager, and brings down the volumes that it has looked after: they would wait for it.
-async fn end(node: &Arc<Node>) -> Result<(), Problem> {
-    let manager = node.manager.write().await.take();
-    if let Some(manager) = manager {
-        manager.stop().await;
-    }
-    let names = node.unmanage();
-    for name in names {
-        operate::bring_down(node, &name, &Out::unread()).await?;
-    }
-    Ok(())
-}
-
-/// What runs here goes to others before the daemon ends.
-pub(super) async fn hand_over(node: &Node) {
-    let manager = node.manager.read().await.clone();
-    if let Some(manager) = manager {
-        manager.hand_over().await;
-    }
-}
 
 /// What was typed, by whom it concerns.
 pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
@@ -164,6 +53,12 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>)
     if !text.is_empty() {
         out.say(Response::Text(text)).await;
     }
+    if typed == &["config", "lint"] {
+        // What only this node's own disks show.
+        for hazard in member::store_hazards(node) {
+            out.say(Response::Text(hazard.to_string())).await;
+        }
+    }
     Ok(())
 }
 
@@ -182,8 +77,8 @@ pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) 
 
 /// What is to be said about the cluster before the volumes; nothing where there is none.
 pub(super) async fn picture(node: &Node) -> Option<String> {
-    let manager = node.manager.read().await.clone()?;
-    Some(manager.status(&[]))
+    let manager = node.manager.read().await.clone();
+    manager.map(|manager| manager.status(&[])).or_else(|| member::is_one(node).then(|| absence(node)))
 }
 
 /// Only `nodes`, `resources`, or one service; `None` if there is no such thing.
@@ -198,11 +93,10 @@ pub(super) async fn why(node: &Node, service: &str) -> Option<String> {
     manager.why(service)
 }
 
-/// Whether the cluster manager decides about a resource, or is about to.
+/// Whether the cluster manager decides who writes to a resource, or is about to.
 pub(super) async fn looks_after(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
-    let manager = node.manager.read().await.clone();
-    node.is_managed(resource) || manager.is_some_and(|manager| manager.has_volume(resource))
+    tenure::has_grants(node, resource).await == Some(true)
 }
 
 /// A volume that was only just given to the manager comes up by itself; whoever types fast should not have to wait and try again.
@@ -232,15 +126,21 @@ pub(super) async fn force(node: &Node, resource: &str) -> Result<(), Problem> {
 
 async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
     let manager = node.manager.read().await.clone();
-    let lacks = |sentence: &str, next: &str| Problem::Cluster {
-        sentence: sentence.into(),
-        is_usage: false,
-        next: Some(next.into()),
-    };
-    manager.ok_or_else(|| match folder(node).join("log").exists() {
-        true => lacks("the manager of this node does not run; the daemon's log says why", "shutdown"),
-        false => lacks("this node belongs to no cluster: begin one here, or join one", "cluster init NAME"),
+    manager.ok_or_else(|| match member::is_one(node) {
+        true => failed(absence(node)),
+        false => Problem::Cluster {
+            sentence: "this node belongs to no cluster: begin one here, or join one".into(),
+            is_usage: false,
+            next: Some("cluster init NAME".into()),
+        },
     })
+}
+
+/// Of a member whose manager does not run.
+fn absence(node: &Node) -> String {
+    let unknown =
+        "the manager of this node does not run, or waits for a majority to take it in anew; the daemon's log says why";
+    alone::warning(node).unwrap_or_else(|| unknown.to_owned())
 }
 
 async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) -> Result<String, Problem> {
@@ -248,7 +148,7 @@ async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) 
     match wanted {
         Membership::Found { name, addresses, is_tight } => found(node, &name, &addresses, is_tight).await,
         Membership::Join { token, is_arbiter, addresses } => {
-            let kind = if is_arbiter { MemberKind::Arbiter } else { MemberKind::Node };
+            let kind = if is_arbiter || node.arguments().arbiter { MemberKind::Arbiter } else { MemberKind::Node };
             join(node, token.as_deref().unwrap_or_default(), kind, &addresses).await
         }
         Membership::Invite { node: name } => manager(node).await?.invite(name).map_err(complain),
@@ -263,14 +163,19 @@ async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) 
                 false => format!("{}\n\n{}", manager.status(&[]), overview.members_and_work()),
             })
         }
+        Membership::Promote { resource, lost } => alone::promote(node, &resource, &lost).await,
+        Membership::Resume => alone::resume(node).await,
         Membership::Destroy { name, is_forced } => destroy(node, &name, is_forced).await,
     }
 }
 
 async fn found(node: &Arc<Node>, name: &str, addresses: &[String], is_tight: bool) -> Result<String, Problem> {
+    if node.arguments().arbiter {
+        return Err(failed("an arbiter begins no cluster: do that on a node, and `shimai cluster join` here".into()));
+    }
     let founder = newcomer(node, MemberKind::Node, addresses, ELSEWHERE)?;
     let folder = folder(node);
-    note(&folder, &Notes { listen: founder.addresses.clone(), is_tight })?;
+    member::prepare(node, &founder.addresses, is_tight)?;
     joining::found(&folder, name, &founder).map_err(|error| not_joined(&error, "cluster init NAME"))?;
     begin(node).await?;
     let (manager, silent): (_, Tell) = (manager(node).await?, Arc::new(|_| {}));
@@ -294,7 +199,7 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
     let way = token.addresses().first().copied().unwrap_or(ELSEWHERE);
     let newcomer = newcomer(node, kind, addresses, way)?;
     let folder = folder(node);
-    note(&folder, &Notes { listen: newcomer.addresses.clone(), is_tight: token.is_tight() })?;
+    member::prepare(node, &newcomer.addresses, token.is_tight())?;
     joining::join(&folder, &token, &newcomer).await.map_err(|error| not_joined(&error, "cluster join"))?;
     begin(node).await?;
     let kind = if kind == MemberKind::Arbiter { "an arbiter" } else { "a member" };
@@ -391,26 +296,6 @@ fn listed(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-fn folder(node: &Node) -> PathBuf {
-    node.state_dir().join("cluster")
-}
-
-fn notes(folder: &Path) -> Result<Notes, Problem> {
-    let path = folder.join("listen.json");
-    let text = std::fs::read(&path).map_err(|error| failed(format!("{}: {error}", path.display())))?;
-    serde_json::from_slice(&text).map_err(|error| failed(format!("{}: {error}", path.display())))
-}
-
-/// Comes before the member's store, which makes a member: whatever interrupts us, a member finds its notes.
-fn note(folder: &Path, notes: &Notes) -> Result<(), Problem> {
-    let text = serde_json::to_vec(notes).expect("addresses are text");
-    let path = folder.join("listen.json");
-    let is_made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    is_made
-        .and_then(|()| files::replace(&path, &text))
-        .map_err(|source| Problem::System { action: format!("write {}", path.display()), source })
-}
-
 fn told(error: &DeskError, typed: &[String]) -> Problem {
     Problem::Cluster { sentence: error.to_string(), is_usage: error.is_usage(), next: error.next(typed) }
 }
@@ -425,8 +310,4 @@ fn not_joined(error: &JoinError, typed: &str) -> Problem {
         JoinError::Unreachable(_) | JoinError::Identity(_) | JoinError::Store(_) => None,
     };
     Problem::Cluster { sentence: error.to_string(), is_usage: false, next }
-}
-
-fn failed(sentence: String) -> Problem {
-    Problem::Cluster { sentence, is_usage: false, next: None }
 }

@@ -15,12 +15,14 @@
 //! Not here: decisions about data (`replica`), sockets of peers and NBD clients (`engine`), what is typed (`cli`).
 
 mod adjust;
+mod alone;
 mod arguments;
 mod cluster;
 mod events;
 mod files;
 mod identifiers;
 mod life;
+mod member;
 mod node;
 mod operate;
 mod options;

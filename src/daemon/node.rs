@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
 use crate::config::{Config, ResolveError, Resource};
 use crate::control::status::events::HandlerCall;
-use crate::engine::{NbdListen, ResyncOrder, TenureWord};
+use crate::engine::{NbdListen, ResyncOrder};
 use crate::io::interfaces;
 use crate::io::random::fill_random;
 use crate::manager::Manager;
@@ -21,7 +20,7 @@ use super::life::Lives;
 use super::problem::Problem;
 use super::resync_circle;
 use super::running::Running;
-use super::settings::{Surroundings, specification};
+use super::settings::{Charge, Surroundings, specification};
 
 /// Calls and ends of handlers that are kept for those who watch events. A resource has a few in an incident; a hundred of them
 /// may have one at once.
@@ -40,7 +39,7 @@ pub(super) struct Node {
     /// What the resources say of their handlers.
     handler_calls: broadcast::Sender<HandlerCall>,
     /// The resources that the cluster manager has in its hands, and where it hears of them.
-    managed: Mutex<BTreeMap<String, UnboundedSender<TenureWord>>>,
+    managed: Mutex<BTreeMap<String, Charge>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: tokio::sync::RwLock<Option<Arc<Manager>>>,
     /// Whose turn it is to bring which resource up or down.
@@ -109,13 +108,18 @@ impl Node {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, UnboundedSender<TenureWord>>> {
+    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, Charge>> {
         self.managed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// From its next start on, the cluster manager decides about this resource, and hears of it there.
-    pub(super) fn manage(&self, name: &str, words: UnboundedSender<TenureWord>) {
-        self.managed().insert(name.to_owned(), words);
+    pub(super) fn manage(&self, name: &str, charge: Charge) {
+        self.managed().insert(name.to_owned(), charge);
+    }
+
+    /// The cluster manager has brought it down.
+    pub(super) fn discharge(&self, name: &str) {
+        self.managed().remove(name);
     }
 
     /// The cluster manager decides about nothing any more; about what it did so far.
@@ -123,9 +127,9 @@ impl Node {
         std::mem::take(&mut *self.managed()).into_keys().collect()
     }
 
-    /// Whether the cluster manager decides about a resource.
-    pub(super) fn is_managed(&self, name: &str) -> bool {
-        self.managed().contains_key(name)
+    /// Whether grants say who writes to a resource; `None` unless the cluster manager runs it.
+    pub(super) fn has_grants(&self, name: &str) -> Option<bool> {
+        self.managed().get(name).map(|charge| charge.has_grants)
     }
 
     /// A resource that is up.
@@ -181,6 +185,11 @@ impl Node {
 
     /// Reads the configuration: the file of the request, or the daemon's own.
     pub(super) fn config(&self, path: Option<&str>) -> Result<Config, Problem> {
+        if self.arguments.arbiter {
+            return Err(Problem::NoConfiguration {
+                sentence: "this daemon is an arbiter (--arbiter), and has no volumes".into(),
+            });
+        }
         let config = files::load(path.map(Path::new).or(self.arguments.config.as_deref()))?;
         // Whoever plays another node has not that one's addresses.
         let addresses = match self.arguments.node {

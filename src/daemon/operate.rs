@@ -9,6 +9,7 @@ use super::node::{Ending, Node};
 use super::problem::Problem;
 use super::running::{Running, volumes};
 use super::server::Out;
+use super::tenure;
 use crate::config::{Config, Resource};
 use crate::control::refusal::StateRefusal;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
@@ -83,10 +84,11 @@ pub(super) async fn each_in_turn<F>(
 where
     F: Future<Output = Result<(), Problem>> + Send + 'static,
 {
-    let verb = request.verb;
+    let (verb, asked) = (request.verb, Arc::new(request.clone()));
     let in_turn = move |node: Arc<Node>, name: String, out: Arc<Out>| {
-        let work = work.clone();
+        let (work, asked) = (work.clone(), Arc::clone(&asked));
         async move {
+            tenure::refuse_by_hand(&node, &asked, &name).await?;
             let turn = node.lives.turn(&name, verb, &out).await;
             to_its_end(async move {
                 let _turn = turn;
@@ -126,6 +128,7 @@ impl Drop for Task {
 
 async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Result<(), Problem> {
     let running = node.need(name)?;
+    tenure::refuse_by_hand(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
     let alone = |status: &ResourceStatus| alone(status).filter(|_| !request.options.wait_after_sb);
     match request.verb {

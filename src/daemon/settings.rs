@@ -102,6 +102,16 @@ pub enum SettingsError {
         /// What is to happen.
         policy: OnCongestion,
     },
+    /// An option that does not go with the cluster manager.
+    #[error("resource {resource} belongs to the cluster manager, and {why}; write {wanted}")]
+    Unmanageable {
+        /// The resource.
+        resource: String,
+        /// What is in the way.
+        why: &'static str,
+        /// What has to stand in its configuration.
+        wanted: &'static str,
+    },
     /// An option that promises safety, which nobody here would keep.
     #[error(
         "resource {resource}: {option} {value} is not served yet, and without it {danger}; write {option} {instead}"
@@ -147,12 +157,36 @@ pub struct Surroundings {
     pub direct: bool,
     /// What all resources of the daemon share.
     pub resync_order: ResyncOrder,
-    /// Where the cluster manager hears of the resource, if that has one.
-    pub manager: Option<UnboundedSender<TenureWord>>,
+    /// The cluster manager's part in the resource, if it has one.
+    pub manager: Option<Charge>,
     /// Where those who watch events hear of handlers.
     pub handler_calls: broadcast::Sender<HandlerCall>,
     /// Seed of everything random in the machine.
     pub seed: [u8; 32],
+}
+
+/// A resource in the hands of the cluster manager.
+#[derive(Clone, Debug)]
+pub struct Charge {
+    /// Where that hears of it.
+    pub words: UnboundedSender<TenureWord>,
+    /// Whether grants say who writes; else DRBD's own rules do.
+    pub has_grants: bool,
+}
+
+impl Charge {
+    /// Refuses options that would let two nodes write.
+    fn judge(&self, settings: &Settings) -> Result<(), SettingsError> {
+        let refuse = |why, wanted| Err(SettingsError::Unmanageable { resource: settings.name.clone(), why, wanted });
+        if settings.peers.iter().any(|peer| peer.allow_two_primaries) {
+            return refuse("that lets one node write", "allow-two-primaries no");
+        }
+        if !self.has_grants && settings.peers.iter().any(|peer| peer.fencing != Fencing::ResourceAndStonith) {
+            let why = "would be written to alone while somebody promotes the kernel that is its peer";
+            return refuse(why, "fencing resource-and-stonith, with a handler fence-peer");
+        }
+        Ok(())
+    }
 }
 
 /// All that the engine needs to run the resource.
@@ -172,9 +206,11 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
         ("SHIMAI_NODE", surroundings.node),
         ("SHIMAI_RUN_DIR", surroundings.run_dir.display().to_string()),
     ];
-    let is_managed = surroundings.manager.is_some();
+    let is_managed = surroundings.manager.as_ref().is_some_and(|charge| charge.has_grants);
+    let settings = Settings { is_managed, ..settings(resource, surroundings.seed)? };
+    surroundings.manager.iter().try_for_each(|charge| charge.judge(&settings))?;
     Ok(ResourceSpec {
-        settings: Settings { is_managed, ..settings(resource, surroundings.seed)? },
+        settings,
         peers: resource.peers.iter().map(addresses).collect::<Result<_, _>>()?,
         backing: resource.volumes.iter().map(backing_paths).collect(),
         nbd: surroundings.nbd,
@@ -182,7 +218,7 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
         tool_environment: tool_environment.map(|(name, value)| (name.to_owned(), value)).into(),
         direct: surroundings.direct,
         resync_order: surroundings.resync_order,
-        manager: surroundings.manager,
+        manager: surroundings.manager.map(|charge| charge.words),
         handler_calls: surroundings.handler_calls,
         lock_patience: LOCK_PATIENCE,
         undo: surroundings.state_dir.clone().map(|state_directory| UndoSpec {

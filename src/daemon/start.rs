@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use super::arguments::Arguments;
-use super::cluster;
+use super::member;
 use super::node::{Ending, Node};
 use super::operate;
 use super::server;
@@ -122,7 +122,9 @@ fn serve(arguments: Arguments) -> anyhow::Result<()> {
         .build()
         .context("cannot start the control threads")?;
     let node = Arc::new(Node::new(arguments, name));
-    if let Err(problem) = node.config(None).and_then(|config| node.configured(&config)) {
+    if !node.arguments().arbiter
+        && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
+    {
         tracing::warn!("nothing can be brought up yet: {problem}");
     }
     runtime.block_on(live(node, listener, is_up_wanted))?;
@@ -136,7 +138,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     let mut hang_up = signal(SignalKind::hangup())?;
     let mut ending = node.ending.subscribe();
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
-    if let Err(problem) = cluster::begin(&node).await {
+    if let Err(problem) = member::begin(&node).await {
         tracing::error!("this node takes no part in its cluster: {problem}");
     }
     if is_up_wanted {
@@ -155,7 +157,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     }
     node.ending.send_replace(Ending::Begun);
     tokio::select! {
-        () = cluster::hand_over(&node) => {}
+        () = member::hand_over(&node) => {}
         _ = terminate.recv() => tracing::warn!("terminated again: what the cluster runs here is left as it is"),
         _ = interrupt.recv() => tracing::warn!("interrupted again: what the cluster runs here is left as it is"),
     }

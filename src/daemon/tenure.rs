@@ -13,8 +13,9 @@ use super::operate;
 use super::problem::Problem;
 use super::running::Running;
 use super::server::Out;
+use super::settings::Charge;
 use crate::cluster::grants::Permit;
-use crate::control::Verb;
+use crate::control::{Request, Verb};
 use crate::engine::TenureWord;
 use crate::manager::volumes::{Acquaintance, Errand, Facts, Order, Volume, Word};
 use crate::model::generation_id::GenerationId;
@@ -40,18 +41,39 @@ pub(super) async fn follow(node: Arc<Node>, mut errands: UnboundedReceiver<Erran
     }
 }
 
+/// Whether grants say who writes to a resource; `None` if the cluster manager neither runs it nor is about to.
+pub(super) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
+    let manager = node.manager.read().await.clone();
+    node.has_grants(resource).or_else(|| manager?.has_grants(resource))
+}
+
+/// Refuses what would change a resource behind the back of the cluster manager.
+pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -> Result<(), Problem> {
+    let is_running = node.has_grants(name).is_some();
+    let (what, next) = match (request.verb, has_grants(node, name).await) {
+        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("resource enable {name}")),
+        (Verb::Down, Some(_)) if is_running => ("brings it down", format!("node standby {}", node.name())),
+        (Verb::Primary, Some(true)) if request.options.force && is_running && request.resource.is_some() => {
+            return Ok(());
+        }
+        (Verb::Primary | Verb::Secondary, Some(true)) => {
+            ("says who is Primary", format!("resource move {name} NODE --promoted"))
+        }
+        _ => return Ok(()),
+    };
+    let sentence = format!("{name} belongs to the cluster, which {what}");
+    Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
+}
+
 fn begin(node: &Arc<Node>, errand: Errand, words: &UnboundedSender<TenureWord>) {
     let Errand { resource, order, done } = errand;
-    if matches!(order, Order::Start) {
-        node.manage(&resource, words.clone());
-    }
     if let Some(told) = tell(node, &resource, &order) {
         let _ = done.send(told.map_err(|problem| problem.to_string()));
         return;
     }
-    let node = Arc::clone(node);
+    let (node, words) = (Arc::clone(node), words.clone());
     tokio::spawn(async move {
-        let result = carry_out(&node, &resource, order).await;
+        let result = carry_out(&node, &resource, order, words).await;
         let _ = done.send(result.map_err(|problem| problem.to_string()));
     });
 }
@@ -68,17 +90,27 @@ fn tell(node: &Node, resource: &str, order: &Order) -> Option<Result<(), Problem
     }
 }
 
-async fn carry_out(node: &Arc<Node>, name: &str, order: Order) -> Result<(), Problem> {
+async fn carry_out(
+    node: &Arc<Node>,
+    name: &str,
+    order: Order,
+    words: UnboundedSender<TenureWord>,
+) -> Result<(), Problem> {
     let out = Out::unread();
     match order {
-        Order::Start => {
+        Order::Start { has_grants } => {
             let _turn = node.lives.turn(name, Verb::Up, &out).await;
             let config = node.config(None)?;
+            if node.has_grants(name) != Some(has_grants) {
+                // What somebody has brought up by hand asks nobody before it answers.
+                operate::bring_down(node, name, &out).await?;
+            }
+            node.manage(name, Charge { words, has_grants });
             operate::bring_up(node, &config, name, None, &out).await
         }
         Order::Stop => {
             let _turn = node.lives.turn(name, Verb::Down, &out).await;
-            operate::bring_down(node, name, &out).await
+            operate::bring_down(node, name, &out).await.inspect(|()| node.discharge(name))
         }
         // Nothing is connected to a resource that is down, and nobody uses it.
         Order::Part { .. } | Order::StepDown if node.find(name).is_none() => Ok(()),
@@ -95,7 +127,7 @@ fn grant(permit: &Permit, running: &Running) -> Grant {
     let counts = |name: &str| permit.counted.contains(name);
     let peers = resource.peers.iter().enumerate().filter(|(_, peer)| counts(&peer.name));
     Grant {
-        epoch: permit.epoch,
+        tenure: permit.tenure,
         lease_end: permit.ends,
         counts_own: counts(&resource.me.name),
         counted_peers: peers.fold(0, |mask, (index, _)| mask | 1 << index),
@@ -104,13 +136,13 @@ fn grant(permit: &Permit, running: &Running) -> Grant {
 
 /// The machine knows its peers by their places.
 fn expected(known: &Acquaintance, running: &Running) -> Vec<Expectation> {
-    let Acquaintance { own, starts, epoch } = known;
+    let Acquaintance { own, starts, epoch, counted } = known;
     let peer = |peer: crate::config::Peer| Expectation {
         own: own.clone(),
         latest: starts.get(&peer.name).copied(),
+        is_outdated: counted.contains(&own.node) && !counted.contains(&peer.name),
         peer: peer.name,
         epoch: *epoch,
-        is_kernel: false,
     };
     running.resource().peers.into_iter().map(peer).collect()
 }

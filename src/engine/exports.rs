@@ -1,4 +1,7 @@
 //! A resource's volumes as NBD exports: `resource` (its first volume) and `resource/volume`.
+//!
+//! Under the cluster manager either may end with `@TENURE`. That name is open in this tenure only: a client with a cache that connects anew
+//! by it cannot write old pages over what another node has served meanwhile.
 
 use std::collections::BTreeSet;
 
@@ -47,6 +50,7 @@ impl Exports<'_> {
         let bytes = self.resource.device_sectors(volume) * SECTOR_BYTES;
         let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
         Export {
+            refusal: self.refusal(bytes, split_tenure(&name).1),
             description: format!("volume {number} of {}", self.settings.name),
             name,
             bytes,
@@ -56,7 +60,6 @@ impl Exports<'_> {
             may_trim: self.disks.zeroes_fast(volume),
             may_write_zeroes: true,
             multi_conn: true,
-            refusal: self.refusal(bytes),
         }
     }
 
@@ -84,10 +87,15 @@ impl Exports<'_> {
         }
     }
 
-    fn refusal(&self, bytes: u64) -> Option<String> {
+    fn refusal(&self, bytes: u64, tenure: Option<u64>) -> Option<String> {
         let name = &self.settings.name;
         if self.resource.role() != Role::Primary {
             return Some(not_primary(&self.resource.status(self.now)));
+        }
+        if let Some(asked) = tenure.filter(|_| tenure != self.resource.tenure()) {
+            return Some(format!(
+                "{name} is not served in tenure {asked}: others may have written since, so drop what is cached and mount it anew"
+            ));
         }
         (bytes == 0).then(|| format!("{name} has no disk here, and its size is not known"))
     }
@@ -127,8 +135,15 @@ pub(super) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(S
 
 /// The volume that a client means; the empty name is the first volume's.
 pub(super) fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
+    let (name, _) = split_tenure(name);
     if name.is_empty() {
         return (!settings.volumes.is_empty()).then_some(0);
     }
     names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
+}
+
+/// A name without its tenure, and that, if it has one.
+fn split_tenure(name: &str) -> (&str, Option<u64>) {
+    let split = name.rsplit_once('@').and_then(|(plain, tenure)| Some((plain, Some(tenure.parse().ok()?))));
+    split.unwrap_or((name, None))
 }

@@ -42,7 +42,7 @@ pub struct ResourceSpec {
     pub direct: bool,
     /// What all resources of this daemon share.
     pub resync_order: ResyncOrder,
-    /// Where the cluster manager hears of this resource, if it has one (`settings.is_managed`).
+    /// Where the cluster manager hears of this resource, if it has one.
     pub manager: Option<UnboundedSender<TenureWord>>,
     /// Where those who watch events hear of handlers. Sending never waits for them.
     pub handler_calls: broadcast::Sender<HandlerCall>,

@@ -29,6 +29,7 @@ pub mod process;
 pub mod random;
 pub mod raw_socket;
 pub mod ring;
+pub mod stack;
 pub mod tcp;
 pub mod terminal;
 pub mod unix;

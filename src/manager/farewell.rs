@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::Manager;
-use super::member::Ask;
+use super::member::{Ask, Rest};
 use super::outlook::now;
 use crate::cluster::history::{Report, SHUTDOWN};
 use crate::cluster::state::{ClusterState, Entry};
@@ -30,18 +30,36 @@ impl Manager {
     pub async fn hand_over(&self) {
         let is_over = async {
             tokio::select! {
-                () = self.leave_in_order() => tracing::info!("nothing runs here any more, and the others know it"),
-                () = self.come_to_rest() => tracing::warn!("nobody could take over what ran here: it is stopped"),
+                () = self.leave_in_order() => Rest::Empty,
+                rest = self.come_to_rest() => {
+                    tracing::warn!("nobody could take over what ran here");
+                    rest
+                }
             }
         };
-        let has_left = tokio::time::timeout(PATIENCE, is_over).await.is_ok();
-        if has_left {
+        if tokio::time::timeout(PATIENCE, is_over).await == Ok(Rest::Empty) {
+            tracing::info!("nothing runs here any more");
             self.stand_down().await;
         } else {
             tracing::error!(
-                "something has not left this node for {} minutes: it goes on without the cluster",
-                PATIENCE.as_secs() / 60
+                "something has not left this node: it goes on without the cluster, and a watchdog is not stopped"
             );
+        }
+    }
+
+    /// The same for a member that hears no majority, and whose manager is about to end. Returns if one is heard after all.
+    pub async fn retire(&self) {
+        let consensus = &self.consensus;
+        let has_taken_part = consensus.latest().start_of(consensus.node()) == Some(consensus.incarnation());
+        let mut quorum = consensus.has_quorum();
+        let is_back = async { _ = quorum.wait_for(|has| *has && !*consensus.is_superseded().borrow()).await };
+        let is_empty = !has_taken_part
+            || tokio::select! {
+                rest = self.come_to_rest() => rest == Rest::Empty,
+                () = is_back => false,
+            };
+        if is_empty {
+            self.stand_down().await;
         }
     }
 
@@ -83,12 +101,13 @@ impl Manager {
         names.len() == 2 && names.contains(&self.consensus.node())
     }
 
-    async fn come_to_rest(&self) {
+    async fn come_to_rest(&self) -> Rest {
         loop {
             tokio::time::sleep(LOOK).await;
             let (answer, outcome) = oneshot::channel();
-            if self.asks.send(Ask::IsAtRest { answer }).is_err() || outcome.await != Ok(false) {
-                return;
+            let _ = self.asks.send(Ask::Rest { answer });
+            if let Some(rest) = outcome.await.unwrap_or(Some(Rest::Occupied)) {
+                return rest;
             }
         }
     }

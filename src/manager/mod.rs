@@ -88,7 +88,7 @@ impl Manager {
         let Settings { folder, listen, patience, timing, host } = settings;
         let (consensus, calls) = Consensus::start(consensus::Settings { folder, listen, timing: patience }).await?;
         let entries = consensus.entries();
-        let (fencing, reports) = Service::start(Agents::new(consensus.node()));
+        let (fencing, reports) = Service::start(Agents::of_member(&consensus));
         let (asks, asked) = mpsc::unbounded_channel();
         let (told, readiness) = watch::channel(Readiness::default());
         let surroundings = Surroundings {

@@ -109,6 +109,13 @@ impl Manager {
         Electorate::of(state, &voters, self.readiness.borrow().clone())
     }
 
+    /// Members that are not heard here.
+    #[must_use]
+    pub fn missing(&self) -> Vec<String> {
+        let members = self.consensus().members().into_iter();
+        members.filter(|(_, member)| !is_heard(clock::now(), member)).map(|(name, _)| name).collect()
+    }
+
     /// Who has a vote, who is missing; explained, what would follow if one more were lost.
     #[must_use]
     pub fn votes(&self, is_explained: bool) -> String {
@@ -123,11 +130,13 @@ impl Manager {
         Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
     }
 
-    /// Whether a service looks after this replicated resource.
+    /// Whether grants say who writes to this replicated resource; `None` if no service looks after it.
     #[must_use]
-    pub fn has_volume(&self, resource: &str) -> bool {
-        let state = self.consensus().state().borrow().clone();
-        state.configuration().map(effective::volumes).unwrap_or_default().values().any(|found| found == resource)
+    pub fn has_grants(&self, resource: &str) -> Option<bool> {
+        let state = self.consensus().latest();
+        let configuration = state.configuration()?;
+        let (service, _) = effective::volumes(configuration).into_iter().find(|(_, found)| found == resource)?;
+        Some(effective::granted_volumes(configuration).contains_key(&service))
     }
 
     /// Why a service is where it is, or runs nowhere; `None` if there is no such service.

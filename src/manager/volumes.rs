@@ -1,6 +1,6 @@
 //! What the manager wants of replicated resources, and hears of them. Whoever runs them is at the other end of both channels.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::oneshot;
 
@@ -22,7 +22,10 @@ pub struct Errand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Run it, Secondary, with its disks, and look for its peer.
-    Start,
+    Start {
+        /// Whether grants say who writes. If not, people do, under DRBD's own rules.
+        has_grants: bool,
+    },
     /// Let its peer and its disks go.
     Stop,
     /// Whether the copy here counts: a node that is alone takes its disk for current, or for old.
@@ -55,6 +58,8 @@ pub struct Acquaintance {
     pub starts: BTreeMap<String, Incarnation>,
     /// The last grant, as far as the log was followed.
     pub epoch: u64,
+    /// Whose copies count, as far as the log was followed.
+    pub counted: BTreeSet<String>,
 }
 
 /// What is heard of a resource.

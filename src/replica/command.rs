@@ -378,6 +378,12 @@ impl Resource {
     }
 
     fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
+        if !suspended && self.awaits_manager() {
+            let sentence = "a copy that counts is lost, and could be promoted without what is answered now: I/O goes on by itself \
+                            when a majority of the cluster has heard of that";
+            let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
+            return Err(Refusal { next: Some("quorum status".into()), ..refusal });
+        }
         if !suspended && self.door.is_frozen() {
             (0..self.peers.len()).for_each(|peer| self.end_silent_handshake(peer));
             if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {

@@ -71,7 +71,8 @@ impl Resource {
             let is_agreed = matches!(link.phase, Phase::Up);
             !is_agreed || link.version >= VERSION_MIN
         });
-        settings.allow_two_primaries && settings.protocol == ReplicationProtocol::C && is_new_enough
+        let is_allowed = settings.allow_two_primaries && !self.door.is_managed();
+        is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
     }
 
     /// Whether the peer's writes need not come to an end before we write as well.

@@ -18,6 +18,10 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
+/// Why nobody syncs, if the two ways to know who has the data do not agree.
+const AGAINST_RECORD: &str = "by their generations the peer has the newer data, by the cluster's record only this node has all that was \
+                              acknowledged; `shimai primary --force` there keeps the peer's, `shimai invalidate` there this node's";
+
 /// A P_STATE that has been understood.
 #[derive(Clone, Copy, Debug)]
 struct Theirs {
@@ -56,6 +60,8 @@ enum NoWay {
     GiveUpFirst,
     /// Ours has decided that the peer is to lose: it has heard, and ends the connection.
     PeerFirst,
+    /// The generations would have the only copy overwritten that the manager's record counts.
+    AgainstRecord,
 }
 
 /// What a comparison that finds no difference says of a disk.
@@ -140,6 +146,7 @@ impl Resource {
                 Err(NoWay::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
                 Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
                 Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
+                Err(NoWay::AgainstRecord) => return self.turn_away(peer, AGAINST_RECORD),
                 Err(NoWay::PeerFirst) => return self.await_verdict(peer),
             }
             self.note_equal_generations(volume, peer);
@@ -258,9 +265,12 @@ impl Resource {
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
+        // A disk that is being attached is refused by itself; operators and the record decide between nodes that meet.
+        let meets = self.view(volume, peer).conn < ConnectionState::Connected;
+        if meets && matches!(decision.outcome, Outcome::Target { .. }) && self.outranks(peer) {
+            return Err(NoWay::AgainstRecord);
+        }
         if let Outcome::Refuse(reason) = decision.outcome {
-            // A disk that is being attached is refused by itself; operators decide between nodes that meet.
-            let meets = self.view(volume, peer).conn < ConnectionState::Connected;
             if meets && reason == RefuseReason::SplitBrain {
                 if self.is_told_to_give_up(peer) && self.may_give_up() {
                     return Err(NoWay::GiveUpFirst);
@@ -335,6 +345,10 @@ impl Resource {
 
     /// What the operator configured for a split brain. The words were compared with the peer's at the handshake.
     fn policies(&self, peer: usize) -> Policies {
+        if self.door.is_managed() {
+            // Only a person can have made it, by going past the record, and no policy knows which copy counts.
+            return Policies::default();
+        }
         let [none, one, two] = self.peers[peer].settings.after_split_brain;
         Policies {
             none: none_primary(none),

@@ -4,7 +4,8 @@
 //! cannot write behind its successor's back, however late its packets arrive; and it hears here that it was followed, though it may
 //! hear nothing else.
 //!
-//! Without a cluster manager nobody says or expects any of this. DRBD's kernel module never does.
+//! Without a cluster manager nobody says or expects any of this. DRBD's kernel module never does, so a resource with such a peer has no
+//! grants.
 //!
 //! Not here: the packet's bytes (`wire`), who is granted what (`cluster::grants`).
 
@@ -33,8 +34,8 @@ pub struct Expectation {
     pub latest: Option<Incarnation>,
     /// The last grant, as far as the log was followed.
     pub epoch: u64,
-    /// Whether the configuration says that the peer is a kernel, which cannot introduce itself.
-    pub is_kernel: bool,
+    /// Whether the record counts our copy and not the peer's: then nothing of the peer's may replace it.
+    pub is_outdated: bool,
 }
 
 /// What follows.
@@ -87,7 +88,8 @@ impl fmt::Display for Objection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Silent => f.write_str(
-                "the peer does not say which grant it has: its manager is off, or something on the way has removed the offer",
+                "the peer does not say which grant it has: its manager is off, or something on the way has removed the offer; \
+                 a kernel with DRBD has to be declared, by `shimai resource update VOLUME peer-kind=kernel`",
             ),
             Self::Stranger { expected, found } => write!(f, "this is {found:?}, not {expected:?}"),
             Self::Charter { own, found } => {
@@ -103,7 +105,7 @@ impl fmt::Display for Objection {
 #[must_use]
 pub fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     let Some(found) = found else {
-        return if expected.is_kernel { Verdict::Accept } else { Verdict::Refuse(Objection::Silent) };
+        return Verdict::Refuse(Objection::Silent);
     };
     let own = &expected.own;
     for (expected, found) in [(&own.resource, &found.resource), (&expected.peer, &found.node)] {
@@ -169,9 +171,7 @@ impl Resource {
     /// Whether the connection goes on; `None`: the peer does not say who it is.
     pub(super) fn on_introduction(&mut self, peer: usize, found: Option<&Introduction>) -> bool {
         let Some(expected) = self.expected.get(peer).filter(|_| self.door.is_managed()) else { return true };
-        // A shimai node that offers no grants has no manager, or another version. Everybody else cannot know what that is.
-        let is_kernel = !self.has_feature(peer, Features::WORDS);
-        let objection = match judge(&Expectation { is_kernel, ..expected.clone() }, found) {
+        let objection = match judge(expected, found) {
             // Of a grant that our log does not know yet the peer has read there, so it is right; and before this node serves itself it
             // ends every connection.
             Verdict::Accept | Verdict::WaitForLog(_) => return true,
@@ -182,11 +182,21 @@ impl Resource {
         {
             self.actions.push(Action::TellOvertaken { floor });
         }
-        self.lose_connection(peer, ConnectionState::NetworkFailure, &objection.to_string());
+        self.turn_away(peer, &objection.to_string());
+        false
+    }
+
+    /// Whether the record forbids that this node becomes the peer's target, whatever their generations say.
+    pub(super) fn outranks(&self, peer: usize) -> bool {
+        self.expected.get(peer).is_some_and(|expected| expected.is_outdated)
+    }
+
+    /// Ends a connection for what the log says now; it may say something else soon.
+    pub(super) fn turn_away(&mut self, peer: usize, reason: &str) {
+        self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, AGAIN);
         }
-        false
     }
 }
 
@@ -210,7 +220,7 @@ mod tests {
     /// We are `b`, have sealed ourselves for grant 7, and know of it.
     fn expectation() -> Expectation {
         let own = introduction("b", None, 7);
-        Expectation { own, peer: "a".into(), latest: Some(LATEST), epoch: 7, is_kernel: false }
+        Expectation { own, peer: "a".into(), latest: Some(LATEST), epoch: 7, is_outdated: false }
     }
 
     fn check(found: &Introduction, expected: Verdict) {
@@ -261,8 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_kernel_may_say_nothing() {
+    fn who_says_nothing_is_refused() {
         assert_eq!(judge(&expectation(), None), Verdict::Refuse(Objection::Silent));
-        assert_eq!(judge(&Expectation { is_kernel: true, ..expectation() }, None), Verdict::Accept);
     }
 }

@@ -10,8 +10,8 @@ use crate::model::time::Instant;
 /// What the manager has granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Number of the grant; grows.
-    pub epoch: u64,
+    /// The first of the grants that this process has had in a row: nobody else has written since.
+    pub tenure: u64,
     /// Nothing is answered at or after this instant, unless a later end has been heard of.
     pub lease_end: Instant,
     /// Whether our own copy counts: a disk that has failed under us does not.
@@ -83,6 +83,10 @@ impl Door {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts_own)
     }
 
+    pub(super) fn tenure(self) -> Option<u64> {
+        self.grant.map(|grant| grant.tenure)
+    }
+
     /// Takes what the manager grants now.
     pub(super) fn grant(&mut self, grant: Option<Grant>) {
         self.grant = grant;
@@ -116,7 +120,7 @@ mod tests {
     fn under_a_manager_the_door_is_open_as_long_as_the_lease_lasts() {
         let mut door = Door::new(true);
         assert!(!door.is_open(EARLY));
-        door.grant(Some(Grant { epoch: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
+        door.grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
         assert!(door.counts(0) && !door.counts(1) && door.counts_own());
         assert!(door.is_open(EARLY) && !door.is_open(LATE), "its end is not in it");
         door.freeze(true);

@@ -286,6 +286,12 @@ impl Resource {
         }
     }
 
+    /// The tenure that requests are carried out in; `None` without a manager, or without its grant.
+    #[must_use]
+    pub fn tenure(&self) -> Option<u64> {
+        self.door.tenure()
+    }
+
     /// What the manager goes by. Cheap: asked for after each pass of the loop.
     #[must_use]
     pub fn tenure_facts(&self) -> TenureFacts {

@@ -1,22 +1,11 @@
 //! Two members without a third vote: nothing is taken over by itself, and a person decides.
 
-use crate::harness::configuration::RESOURCE;
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE, told};
+use crate::lab::{Lab, PATIENCE};
 
 #[test]
 fn of_two_members_the_one_that_is_left_goes_on_when_a_person_says_so() {
-    let mut lab = Lab::apart();
-    lab.start(0);
-    lab.start(1);
-    lab.nodes[0].ok(&["cluster", "init", "pair"]);
-    let token = lab.nodes[0].ok(&["cluster", "token"]);
-    told(&lab.nodes[1], &["cluster", "join"], &token);
-    // Typed without a pause: the force waits until the volume is there.
-    lab.nodes[0].ok(&["resource", "create", "data", "volume", "promotable"]);
-    lab.nodes[0].ok(&["primary", "--force", RESOURCE]);
-    lab.wait_served_by(0);
-    lab.wait_in_sync();
+    let mut lab = Lab::apart().begun_as_two(&[]);
     assert!(lab.nodes[1].ok(&["status"]).contains("WARNING: two members vote, and there is no third"));
     let alive = lab.nodes[1].shimai(&["stonith", "confirm", "alpha"]);
     assert!(alive.err.contains("alpha is alive"), "{alive:?}");
@@ -28,7 +17,7 @@ fn of_two_members_the_one_that_is_left_goes_on_when_a_person_says_so() {
     });
     assert!(!lab.is_primary(1), "nobody has said that alpha is dead");
     until("bravo goes on alone", PATIENCE, || {
-        let answer = lab.nodes[1].shimai(&["stonith", "confirm", "alpha"]);
+        let answer = lab.nodes[1].shimai(&["fence", "ack", "alpha"]);
         if answer.exit == Some(0) { Ok(()) } else { Err(answer.err) }
     });
     lab.wait_served_by(1);

@@ -36,32 +36,29 @@ impl Dog {
     }
 }
 
-#[test]
-fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_it() {
+/// A cluster that counts on the watchdogs of its nodes, with a service on alpha.
+fn watched() -> (Lab, [Dog; 2], Diary) {
     let mut lab = Lab::apart();
     let mut dogs = [0, 1].map(|side: usize| {
         let path = lab.scratch().join(format!("dog{side}"));
         lab.nodes[side].daemon_arguments.extend(["--watchdog".into(), path.display().to_string()]);
         Dog::at(&path)
     });
-    let mut lab = lab.begun();
+    let lab = lab.begun();
     let diary = Diary::begin(&lab);
     diary.wait_at(0);
     let timeout = format!("timeout={}", TIMEOUT.as_secs());
     lab.nodes[0].ok(&["stonith", "create", "dog", "watchdog", &timeout, "pcmk_host_list=alpha,bravo"]);
     lab.nodes[0].ok(&["property", "set", "stonith-enabled=true"]);
-    let (writer, witnesses) = (lab.writer(60), lab.witnesses());
     for dog in &mut dogs {
         until("the watchdog is fed", PATIENCE, || dog.hunger().ok_or("it has never had anything"));
     }
-    let begun = Instant::now();
-    until("it is fed all the time", PATIENCE, || {
-        let hunger = dogs.iter_mut().filter_map(Dog::hunger).max().expect("both have been fed");
-        assert!(hunger < TIMEOUT, "a node that is well would have been ended after {hunger:?}");
-        if begun.elapsed() > 2 * TIMEOUT { Ok(()) } else { Err("not long enough yet") }
-    });
-    lab.stand_still(0, true);
-    until("the watchdog of a node that hangs gets nothing", PATIENCE, || match dogs[0].hunger() {
+    (lab, dogs, diary)
+}
+
+/// Alpha's watchdog gets nothing and ends it; only then its service starts on bravo.
+fn starves(lab: &mut Lab, dog: &mut Dog, diary: &Diary) {
+    until("the watchdog gets nothing", PATIENCE, || match dog.hunger() {
         Some(hunger) if hunger >= TIMEOUT => Ok(()),
         hunger => Err(format!("it was fed {hunger:?} ago")),
     });
@@ -71,6 +68,39 @@ fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_i
     lab.wait_served_by(1);
     diary.wait_at(1);
     diary.assert_never_twice();
+}
+
+#[test]
+fn a_node_on_which_a_stop_fails_is_told_to_starve_its_watchdog() {
+    let (mut lab, mut dogs, diary) = watched();
+    diary.jam(0);
+    lab.types(1, "node standby alpha");
+    starves(&mut lab, &mut dogs[0], &diary);
+}
+
+#[test]
+fn a_node_that_is_cut_off_feeds_its_watchdog_only_if_nothing_runs_there() {
+    let (lab, mut dogs, diary) = watched();
+    diary.jam(0);
+    (0..2).for_each(|side| lab.network.unplug(side));
+    until("alpha's watchdog gets nothing, and bravo's does", PATIENCE, || match dogs.each_mut().map(Dog::hunger) {
+        [Some(alpha), Some(bravo)] if alpha >= 2 * TIMEOUT && bravo < TIMEOUT => Ok(()),
+        hunger => Err(format!("they were fed {hunger:?} ago")),
+    });
+}
+
+#[test]
+fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_it() {
+    let (mut lab, mut dogs, diary) = watched();
+    let (writer, witnesses) = (lab.writer(60), lab.witnesses());
+    let begun = Instant::now();
+    until("it is fed all the time", PATIENCE, || {
+        let hunger = dogs.iter_mut().filter_map(Dog::hunger).max().expect("both have been fed");
+        assert!(hunger < TIMEOUT, "a node that is well would have been ended after {hunger:?}");
+        if begun.elapsed() > 2 * TIMEOUT { Ok(()) } else { Err("not long enough yet") }
+    });
+    lab.stand_still(0, true);
+    starves(&mut lab, &mut dogs[0], &diary);
     lab.recover(&writer);
     lab.end_daemon(1);
     dogs[1].hunger();
@@ -82,14 +112,29 @@ fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_i
 /// Stands for the end of a machine: its daemon ends, and it is written down how.
 const END: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
 
-#[test]
-fn a_node_ends_when_a_shared_disk_says_so() {
+/// A cluster whose members can end themselves, and not the machine that the test runs on.
+fn mortal() -> Lab {
     let mut lab = Lab::apart();
     let program = lab.scratch().join("end");
     fs::write(&program, END).expect("the folder is ours");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it is ours");
-    lab.nodes[0].daemon_arguments.extend(["--self-fence".into(), program.display().to_string()]);
-    let mut lab = lab.begun();
+    for node in &mut lab.nodes {
+        node.daemon_arguments.extend(["--self-fence".into(), program.display().to_string()]);
+    }
+    lab.begun()
+}
+
+#[test]
+fn a_node_without_a_majority_ends_itself_if_the_policy_says_so() {
+    let lab = mortal();
+    lab.types(0, "property set stonith-enabled=true no-quorum-policy=suicide");
+    lab.network.unplug(0);
+    until("it has ended itself", PATIENCE, || fs::read(lab.scratch().join("ended")));
+}
+
+#[test]
+fn a_node_ends_when_a_shared_disk_says_so() {
+    let mut lab = mortal();
     let disk = lab.scratch().join("shared").display().to_string();
     lab.nodes[0].ok(&["stonith", "prepare", &disk, "alpha", "bravo"]);
     lab.nodes[0].ok(&["stonith", "create", "pill", "poison-pill", &format!("disk={disk}")]);

@@ -62,6 +62,34 @@ impl Lab {
         self
     }
 
+    /// Alpha and bravo start, and become a cluster without the arbiter; `lines` are typed before it gets the volume.
+    pub(crate) fn begun_as_two(mut self, lines: &[&str]) -> Self {
+        (0..2).for_each(|side| self.start(side));
+        self.types(0, "cluster init pair");
+        told(&self.nodes[1], &["cluster", "join"], &self.types(0, "cluster token"));
+        // Typed without a pause: the force waits until the volume is there.
+        for line in lines.iter().chain(&["resource create data volume promotable", "primary --force data"]) {
+            self.types(0, line);
+        }
+        self.wait_served_by(0);
+        self.wait_in_sync();
+        self
+    }
+
+    /// What `shimai` prints for these words; it must succeed.
+    pub(crate) fn types(&self, side: usize, line: &str) -> String {
+        self.nodes[side].ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Types them again and again, until the answer or the refusal has this in it.
+    pub(crate) fn wait_to_read(&self, side: usize, line: &str, expected: &str) {
+        until(&format!("`{line}` on {} says {expected:?}", self.nodes[side].name), PATIENCE, || {
+            let answer = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+            let words = answer.out + &answer.err;
+            if words.contains(expected) { Ok(()) } else { Err(words) }
+        });
+    }
+
     /// Files and namespaces; nothing runs.
     pub(crate) fn apart() -> Self {
         assert_root();
@@ -91,6 +119,8 @@ impl Lab {
             if side != ARBITER {
                 node.ok(&["create-md", "--force", RESOURCE]);
                 node.daemon_arguments = vec!["--nbd-listen".into(), "0.0.0.0:10809".into()];
+            } else {
+                node.daemon_arguments = vec!["--arbiter".into()];
             }
             node
         };
@@ -102,7 +132,7 @@ impl Lab {
     fn found(&self) {
         let words = ["cluster", "init", "lab"].into_iter().chain(self.pace);
         self.nodes[0].ok(&words.collect::<Vec<_>>());
-        let words: [&[&str]; 2] = [&["cluster", "join"], &["cluster", "join", "--arbiter", "--address", "10.77.0.3"]];
+        let words: [&[&str]; 2] = [&["cluster", "join"], &["cluster", "join", "--address", "10.77.0.3"]];
         for (node, words) in self.nodes[1..].iter().zip(words) {
             let token = self.nodes[0].ok(&["cluster", "token"]);
             told(node, words, &token);
@@ -118,6 +148,7 @@ impl Lab {
         });
         self.wait_served_by(0);
         self.wait_in_sync();
+        self.wait_to_read(ARBITER, "quorum status", "3 of 3");
     }
 
     /// A client that takes the nodes' own sockets in turn.
@@ -231,7 +262,7 @@ impl Lab {
     }
 
     /// Starts who does not run. Somebody's power may have been cut by another one, be it a moment ago.
-    fn revive(&mut self) {
+    pub(crate) fn revive(&mut self) {
         for side in 0..3 {
             if self.is_running[side] && has_ended(self.nodes[side].process()) {
                 println!("{} has lost its power", self.nodes[side].name);
@@ -309,11 +340,16 @@ fn stands_still(process: u32) -> bool {
 
 /// Runs `shimai` with something on its standard input, which must succeed.
 pub(crate) fn told(node: &Node, words: &[&str], input: &str) {
+    let output = telling(node, words, input).wait_with_output().expect("it is our child");
+    assert!(output.status.success(), "{}: {words:?}: {output:?}", node.name);
+}
+
+/// The same, without waiting for it.
+pub(crate) fn telling(node: &Node, words: &[&str], input: &str) -> std::process::Child {
     let mut command = inside(&node.namespace, SHIMAI);
     command.arg("--config").arg(node.config()).args(["--node", node.name, "--run-dir"]).arg(node.run_dir());
     command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("shimai can be run");
     child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("it reads what it is told");
-    let output = child.wait_with_output().expect("it is our child");
-    assert!(output.status.success(), "{}: {words:?}: {output:?}", node.name);
+    child
 }

@@ -18,8 +18,12 @@ mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
+#[path = "../grants/history.rs"]
+mod history;
+mod idle;
 mod lab;
 mod machine;
+mod members;
 mod moves;
 mod network;
 mod pairs;
@@ -28,6 +32,8 @@ mod random;
 mod recipes;
 mod services;
 mod site;
+mod tenures;
+mod tiebreakers;
 mod topologies;
 mod wires;
 mod witness;

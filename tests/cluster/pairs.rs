@@ -1,8 +1,7 @@
 //! Two members without a third vote, each of which can have the other's power cut: one that is left goes on by itself.
 
-use crate::harness::configuration::RESOURCE;
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE, told};
+use crate::lab::{Lab, PATIENCE};
 use std::fs;
 use std::path::Path;
 
@@ -12,31 +11,17 @@ pub(crate) fn pair() -> Lab {
     let agents = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").display().to_string();
     for side in 0..2 {
         lab.nodes[side].environment.push(("SHIMAI_FENCE_AGENTS", agents.clone()));
-        lab.start(side);
     }
-    lab.nodes[0].ok(&["cluster", "init", "pair"]);
-    let token = lab.nodes[0].ok(&["cluster", "token"]);
-    told(&lab.nodes[1], &["cluster", "join"], &token);
-    let folder = format!("folder={}", lab.scratch().display());
+    let folder = lab.scratch().display();
     let device =
-        ["stonith", "create", "switch", "fence_lab", "switches-power=yes", "pcmk_host_list=alpha,bravo", &folder];
-    lab.nodes[0].ok(&device);
-    lab.nodes[0].ok(&["property", "set", "stonith-enabled=true"]);
-    lab.nodes[0].ok(&["resource", "create", "data", "volume", "promotable"]);
-    lab.nodes[0].ok(&["primary", "--force", RESOURCE]);
-    lab.wait_served_by(0);
-    lab.wait_in_sync();
+        format!("stonith create switch fence_lab switches-power=yes pcmk_host_list=alpha,bravo folder={folder}");
+    let lab = lab.begun_as_two(&[&device, "property set stonith-enabled=true"]);
     wait_until_armed(&lab);
     lab
 }
 
 fn wait_until_armed(lab: &Lab) {
-    for node in &lab.nodes[..2] {
-        until("either may go on without the other", PATIENCE, || {
-            let words = node.ok(&["quorum", "explain"]);
-            if words.contains("cuts its power") { Ok(()) } else { Err(words) }
-        });
-    }
+    (0..2).for_each(|side| lab.wait_to_read(side, "quorum explain", "cuts its power"));
 }
 
 /// Whose power was cut so far.

@@ -1,8 +1,11 @@
 //! Misfortunes at random, one or two at a time, as a seed has it.
 
 use crate::harness::load::Dice;
-use crate::lab::{ARBITER, Lab};
+use crate::harness::wait::until;
+use crate::lab::{ARBITER, Lab, PATIENCE, telling};
 use crate::pairs::pair;
+use crate::tiebreakers::with_disk;
+use std::process::Child;
 use std::time::Duration;
 
 /// For how long things are broken, at most.
@@ -41,6 +44,17 @@ fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {
     }
 }
 
+/// Now and then an operator is at work, and the misfortune meets some step of that. It may be refused, or never be answered.
+fn operate(lab: &Lab, dice: &mut Dice) -> Option<Child> {
+    let lines =
+        ["resource move data alpha --promoted", "resource move data bravo --promoted", "service freeze data-clone"];
+    let line = lines.get(dice.below(9) as usize)?;
+    println!("somebody types: {line}");
+    let typed = telling(&lab.nodes[dice.below(2) as usize], &line.split(' ').collect::<Vec<_>>(), "");
+    crate::pause(Duration::from_millis(dice.below(150)));
+    Some(typed)
+}
+
 /// Goes on for `SHIMAI_CLUSTER_ROUNDS` rounds, each with so many misfortunes that overlap. Of a pair only its two members suffer.
 fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
     let seed = variable("SHIMAI_CLUSTER_SEED", 50) + story;
@@ -48,7 +62,7 @@ fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
     let (writer, witnesses) = (lab.writer(seed), lab.witnesses());
     for round in 0..variable("SHIMAI_CLUSTER_ROUNDS", 3) {
         println!("round {round}");
-        let mut still = Vec::new();
+        let (mut still, typed) = (Vec::new(), operate(&lab, &mut dice));
         for _ in 0..misfortunes {
             strike(&mut lab, &mut dice, &mut still);
             crate::pause(Duration::from_millis(dice.below(TROUBLE_MS)));
@@ -58,6 +72,23 @@ fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
             lab.start(ARBITER);
         }
         still.into_iter().for_each(|side| lab.stand_still(side, false));
+        if let Some(mut typed) = typed {
+            lab.network.heal();
+            lab.revive();
+            typed.wait().expect("it is our child");
+            until("nothing is frozen", PATIENCE, || {
+                lab.revive();
+                // Who has changed the configuration knows all that was changed before.
+                let is_current =
+                    lab.nodes[0].shimai(&["node", "attribute", "alpha", &format!("round={round}")]).exit == Some(0);
+                let answer = lab.nodes[0].shimai(&["service", "unfreeze", "data-clone", "--force"]);
+                if is_current && (answer.exit == Some(0) || answer.err.contains("unfreeze is not possible")) {
+                    Ok(())
+                } else {
+                    Err(answer.err)
+                }
+            });
+        }
         lab.recover(&writer);
     }
     println!("{} writes were answered", writer.acknowledged());
@@ -82,4 +113,5 @@ stories! {
     whatever_happens_the_laws_hold_in_a_fifth_cluster: Lab::new(), 4, 1;
     whatever_happens_at_once_the_laws_hold: Lab::new(), 5, 2;
     whatever_happens_to_two_without_a_third_the_laws_hold: pair(), 6, 1;
+    whatever_happens_to_two_with_a_quorum_disk_the_laws_hold: with_disk(), 7, 1;
 }

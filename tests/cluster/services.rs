@@ -13,7 +13,7 @@ cd "${0%/*}" || exit 1
 me=$(stat -L -c %i /proc/self/ns/net)
 case $1 in
     start) [ -e "runs-$me" ] || echo "start $me" >>diary; : >"runs-$me" ;;
-    stop) [ ! -e "runs-$me" ] || echo "stop $me" >>diary; rm -f "runs-$me" ;;
+    stop) [ ! -e "stuck-$me" ] || exit 1; [ ! -e "runs-$me" ] || echo "stop $me" >>diary; rm -f "runs-$me" ;;
     monitor) [ -e "runs-$me" ] || exit 7 ;;
 esac
 "#;
@@ -54,6 +54,11 @@ impl Diary {
         until("the service runs where the volume is", PATIENCE, || {
             if self.runs(side) { Ok(()) } else { Err(format!("its diary: {:?}", self.entries())) }
         });
+    }
+
+    /// From now on it cannot be stopped there.
+    pub(crate) fn jam(&self, side: usize) {
+        fs::write(self.folder.join(format!("stuck-{}", self.names[side])), "").expect("the folder is ours");
     }
 
     /// A node has ended without stopping anything.

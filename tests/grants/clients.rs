@@ -3,16 +3,11 @@
 //! A client whose session ends finds the node that serves, by the address or by trying, and says again what was not answered; or it
 //! gives up, and nobody knows whether that write happened.
 
+pub(crate) use crate::history::Kind;
 use crate::replica::BLOCKS;
 use crate::world::{DATA, Happening, HostId, MILLISECOND, SECOND, World};
 
 const CLIENTS: usize = 2;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Read,
-    Write(u64),
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Request {

@@ -243,7 +243,7 @@ fn report_fenced(world: &mut World) {
     let holder = world.laws.record().and_then(|record| record.holder.clone());
     let Some(node) = holder.map(|holder| holder.node) else { return };
     world.tell(|| format!("a device says that {node} is dead"));
-    let entry = Entry::Report(Report::Fenced { node, at: Moment(0) });
+    let entry = Entry::Report(Report::Fenced { node, daemon: None, at: Moment(0) });
     for to in 0..world.hosts.len() {
         let letter = Letter::Propose { entry: entry.clone(), by: None };
         let charter = world.laws.state.charter;

@@ -6,7 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::clients::Kind;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Read,
+    Write(u64),
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Operation {
@@ -88,8 +92,9 @@ fn contradiction(mut zones: Vec<Zone>) -> Option<(Zone, Zone)> {
     let overlap = forward.windows(2).find(|pair| pair[1].first_end < pair[0].last_begin).map(|pair| (pair[0], pair[1]));
     let backward = zones.iter().copied().filter(|zone| zone.first_end >= zone.last_begin);
     let mut within = backward.filter_map(|zone| {
-        let around = forward.iter().find(|it| it.first_end < zone.last_begin && zone.first_end < it.last_begin)?;
-        Some((*around, zone))
+        // Forward zones do not overlap, so only the last one that has begun can be around it.
+        let around = forward[..forward.partition_point(|it| it.first_end < zone.last_begin)].last()?;
+        (zone.first_end < around.last_begin).then_some((*around, zone))
     });
     overlap.or_else(|| within.next())
 }
@@ -118,6 +123,7 @@ mod tests {
         check(&[(Write(1), 0, 1, 2), (Read, 0, 3, 4)], false);
         check(&[(Write(1), 0, 1, 5), (Read, 0, 2, 3), (Read, 1, 4, 6)], true);
         check(&[(Write(1), 0, 1, 9), (Read, 1, 2, 3), (Read, 0, 4, 5)], false);
+        check(&[(Write(1), 0, 1, 2), (Write(2), 0, 3, 4), (Read, 1, 5, 6)], false);
         // A write in doubt happens late or never, but not twice.
         check(&[(Write(1), 0, 1, 0), (Write(2), 0, 2, 3), (Read, 2, 4, 5), (Read, 1, 6, 7)], true);
         check(&[(Write(1), 0, 1, 0), (Read, 1, 2, 3), (Write(2), 0, 4, 5), (Read, 1, 6, 7)], false);

@@ -516,7 +516,7 @@ impl Process {
             latest: self.state.members.get(&peer).and_then(|member| member.incarnation),
             peer,
             epoch: self.state.grants.record(RESOURCE).map_or(0, |record| record.epoch),
-            is_kernel: false,
+            is_outdated: false,
         };
         match judge(&expected, Some(theirs)) {
             Verdict::Accept => {

@@ -10,6 +10,9 @@ use std::time::Duration;
 /// A program and the package it is in; the table of all we use.
 const PACKAGES: &[(&str, &str)] = &[
     ("ip", "iproute2"),
+    ("tc", "iproute2"),
+    ("ping", "iputils-ping"),
+    ("faketime", "faketime"),
     ("iptables", "iptables"),
     ("nsenter", "util-linux"),
     ("prlimit", "util-linux"),

@@ -189,16 +189,24 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "idle",
+        heading: "what a cluster costs while nothing happens (SHIMAI_IDLE_SECONDS)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "cluster", "idle::", "--", "--nocapture"],
+            environment: &[("SHIMAI_IDLE_SECONDS", "60")],
+        },
+    },
+    Step {
         name: "cluster",
         heading: "clusters of real daemons, many misfortunes and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
         work: Work::Target {
             target: "cluster",
             release: true,
             environment: &[
-                // Five clusters, one with two at a time, and a pair.
+                // Five clusters, one with two at a time, a pair that fences and one with a quorum disk.
                 ("SHIMAI_CLUSTER_ROUNDS", "100"),
                 ("SHIMAI_CLUSTER_MOVES", "100"),
-                ("RUST_TEST_THREADS", "6"),
+                ("RUST_TEST_THREADS", "8"),
             ],
         },
     },

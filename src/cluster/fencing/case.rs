@@ -25,6 +25,8 @@ pub(super) struct Case {
     round_start: usize,
     /// Whether a device was told to shoot: from then on nobody knows how the node is.
     pub(super) has_shot: bool,
+    /// Nobody wants it any more: the round that has begun is the last.
+    pub(super) is_withdrawn: bool,
     /// Devices that are to switch on what they may have switched off.
     pub(super) cut: Vec<String>,
     /// How it has ended, if only the way back is left.
@@ -79,6 +81,7 @@ impl Case {
             tries: Vec::new(),
             round_start: 0,
             has_shot: false,
+            is_withdrawn: false,
             cut: Vec::new(),
             end: None,
             stage: Stage::Resting { until: now },
@@ -91,6 +94,7 @@ impl Case {
             self.by.push(request.by);
         }
         self.request.is_persistent |= request.is_persistent;
+        self.is_withdrawn = false;
         if request.wish == Wish::Off {
             // It stays off for who wants that, and who wanted a reboot has no more to fear either.
             self.request.wish = Wish::Off;

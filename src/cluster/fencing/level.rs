@@ -254,7 +254,7 @@ impl Fencing {
             let (device, outcome) = (String::new(), Outcome::Unusable("no device can do it"));
             case.note(Try { level: 0, device, verb: case.request.wish.verb(), outcome, took: Duration::ZERO });
         }
-        let is_final = !case.request.is_persistent && case.round >= self.setup.rounds_max;
+        let is_final = case.is_withdrawn || !case.request.is_persistent && case.round >= self.setup.rounds_max;
         let (incarnation, rounds, tries) = (case.request.incarnation, case.round, case.tries_of_round());
         let failure = Failure { node: node.to_owned(), incarnation, rounds, is_final, tries };
         actions.push(Action::Report(Report::Failed(failure)));

@@ -292,8 +292,9 @@ impl Fencing {
     }
 
     fn on_withdrawn(&mut self, now: Instant, node: String, actions: &mut Vec<Action>) {
-        let Some(case) = self.cases.get(&node) else { return };
-        let report = match case.has_shot {
+        let Some(case) = self.cases.get_mut(&node) else { return };
+        case.is_withdrawn = true;
+        let report = match case.has_shot && !matches!(case.stage, Stage::Resting { .. }) {
             true => Report::Refused { node, refusal: Refusal::TooLate },
             false => {
                 self.close(now, &node, Some(End::Void(VoidReason::Withdrawn)));

@@ -240,6 +240,21 @@ fn who_can_do_nothing_else_tries_for_ever() {
     assert_eq!((world.confirmations().len(), &world.cut[..]), (1, &["a".to_owned()][..]), "it stays off");
 }
 
+/// The peer is back, and somebody repairs the switch.
+#[test]
+fn what_is_withdrawn_after_a_shot_is_not_tried_for_ever() {
+    let mut world = World::new(&[("a", Manner::Fails)], "");
+    let request = Request { is_persistent: true, ..request(Wish::Off) };
+    for event in [Event::Requested(request.clone()), Event::Withdrawn { node: request.node }] {
+        world.tell(event);
+        let later = world.now + Duration::from_secs(600);
+        while world.pass(Some(later)) {}
+    }
+    world.manners.insert("a".into(), Manner::Works);
+    world.settle();
+    assert!(world.cut.is_empty(), "{:?}", world.cut);
+}
+
 #[test]
 fn who_wants_the_same_waits_for_the_same() {
     let mut world = World::new(&[("a", Manner::Works)], "");

@@ -156,7 +156,7 @@ impl Timeline {
             Report::Lost { node, at } => self.lose(status, node, *at),
             Report::Left { node, at } if is_member(status, node) => self.add(*at, Kind::NodeLeft, node, [], ""),
             // A node may be cut off before anybody misses it.
-            Report::Fenced { node, at } => self.lose(status, node, Some(*at)),
+            Report::Fenced { node, at, .. } => self.lose(status, node, Some(*at)),
             Report::Operation { node, service, record, reason, .. } if record.operation != "notify" => {
                 self.on_result(status, node, service, record, reason);
             }

@@ -93,7 +93,7 @@ fn a_fail_over_is_a_story_with_an_end() {
     ] {
         story.follow(&entry);
     }
-    story.report(Report::Fenced { node: "a".into(), at: Moment(4) });
+    story.report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(4) });
     assert_eq!(story.told(), ["Fencing of a begins, by b", "Fencing of a succeeded, as ipmi says"]);
     for call in ["promote data on b", "monitor data on b", "start shop on b"] {
         story.ends(call);
@@ -136,7 +136,7 @@ fn a_node_without_services_is_only_lost() {
     story.report(lost("a"));
     assert_eq!(story.told(), ["Node a is lost"]);
     // Cut off before anybody has missed it.
-    story.report(Report::Fenced { node: "b".into(), at: Moment(4) });
+    story.report(Report::Fenced { node: "b".into(), daemon: None, at: Moment(4) });
     assert_eq!(story.told(), ["Node b is lost", "Start to fail-over from b: clone"]);
 }
 

@@ -7,6 +7,7 @@ use std::fmt;
 
 use super::draft::{all, parts, root};
 use crate::cluster::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
+use crate::cluster::effective;
 use crate::cluster::score::Score;
 
 /// A danger.
@@ -37,6 +38,7 @@ const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 pub fn hazards(configuration: &Configuration) -> Vec<Hazard> {
     let mut found = Vec::new();
     fencing(configuration, &mut found);
+    kernel_peers(configuration, &mut found);
     for service in &configuration.services {
         address_first(service, &mut found);
         single_primary(service, configuration, &mut found);
@@ -239,6 +241,16 @@ fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
                 format!("constraint colocation add {then} with Promoted {first} INFINITY"),
             ));
         }
+    }
+}
+
+fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    for service in effective::unprotected_volumes(configuration).into_keys() {
+        found.push(hazard(
+            "KERNEL-PEER",
+            format!("{service} is not protected: its peer knows no grants, and nobody is promoted by itself; once that runs shimai too:"),
+            format!("resource update {service} peer-kind="),
+        ));
     }
 }
 

@@ -45,6 +45,15 @@ pub enum Membership {
         /// For programs.
         is_json: bool,
     },
+    /// This node serves a volume although no majority can grant it.
+    Promote {
+        /// Which.
+        resource: String,
+        /// The members that are missing, typed by who answers for them.
+        lost: Vec<String>,
+    },
+    /// This node takes part again after that.
+    Resume,
     /// This node forgets the cluster.
     Destroy {
         /// The cluster's name, typed to confirm it.
@@ -99,6 +108,19 @@ pub(super) fn destroy(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     let name = phrase.option("--confirm", "the cluster's name")?;
     let name = name.ok_or_else(|| phrase.missing("--confirm with the cluster's name"))?.text.to_owned();
     wish(Membership::Destroy { name, is_forced })
+}
+
+pub(super) fn promote(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let resource = phrase.next("a replicated resource")?.text.to_owned();
+    if !phrase.follows("--alone") {
+        return Err(phrase.missing("--alone"));
+    }
+    let lost = phrase.rest("the members that are missing")?.iter().map(|word| word.text.to_owned()).collect();
+    wish(Membership::Promote { resource, lost })
+}
+
+pub(super) fn resume(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    wish(Membership::Resume)
 }
 
 pub(super) fn votes(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {

@@ -52,6 +52,10 @@ pub const VERBS: &[Verb] = verbs! {
         "Shows the cluster, its members and the paths to them, and what is being done now." "";
     "cluster leave" "NODE [--force]" member::leave,
         "Lets a member go for good: it loses its vote and its place." "c";
+    "cluster promote" "RESOURCE --alone NODE..." member::promote,
+        "Has this node serve a replicated volume although there is no majority. All members that are missing must be named, and be off: else two nodes write. The manager ends here." "data --alone b c";
+    "cluster resume" "" member::resume,
+        "Has this node take part again after that." "";
     "cluster destroy" "--confirm NAME [--force]" member::destroy,
         "Has this node forget the cluster, whose name must be typed. Volumes and their data stay." "--confirm lab";
     "quorum status" "" member::votes,

@@ -19,8 +19,8 @@ use nix::libc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Host;
 use super::script::{answer, heard, plain_environment};
+use super::{Host, TENURE};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::status::code;
 
@@ -48,7 +48,7 @@ impl Host {
             return Answer::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
         };
         let link = said("device").map_or_else(|| Path::new(FOLDER).join(volume.replace('/', ".")), PathBuf::from);
-        let disk = match self.disk(volume) {
+        let disk = match self.disk(volume, call) {
             Ok(disk) => disk,
             Err(why) => return why,
         };
@@ -64,8 +64,8 @@ impl Host {
         done.map_or_else(|why| why, |()| Answer::of(code::OK))
     }
 
-    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named.
-    pub(super) fn disk(&self, volume: &str) -> Result<Disk, Answer> {
+    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named. The disk is one of the tenure that the call names.
+    pub(super) fn disk(&self, volume: &str, call: &Call) -> Result<Disk, Answer> {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
@@ -73,7 +73,8 @@ impl Host {
             return Err(Answer::because(code::NOT_CONFIGURED, words));
         }
         let socket = self.daemon.join(format!("{resource}.nbd"));
-        let uri = format!("nbd+unix:///{volume}?socket={}", socket.display());
+        let tenure = call.meta.get(TENURE).map(|tenure| format!("@{tenure}")).unwrap_or_default();
+        let uri = format!("nbd+unix:///{volume}{tenure}?socket={}", socket.display());
         Ok(Disk { uri, file: self.run.join("disks").join(format!("{resource}.{number}")) })
     }
 }

@@ -38,6 +38,9 @@ use crate::cluster::status::code;
 /// How long an agent may take to describe itself.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Tells an agent that has the parameter `volume` in which tenure this node serves that.
+pub(super) const TENURE: &str = "tenure";
+
 /// Where agents are, and where they find things.
 #[derive(Clone, Debug)]
 pub struct Host {

@@ -62,7 +62,7 @@ impl Host {
         let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         match (said("device"), said("volume")) {
             (Some(device), None) => run(call, device).await,
-            (None, Some(volume)) => match self.disk(volume) {
+            (None, Some(volume)) => match self.disk(volume, call) {
                 Ok(disk) => run_on(call, &disk).await,
                 Err(why) => why,
             },

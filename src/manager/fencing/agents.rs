@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::pill;
-use crate::cluster::fencing::built_in::{self, POISON_PILL, WATCHDOG};
+use super::{pill, watchdog};
+use crate::cluster::fencing::built_in::{POISON_PILL, WATCHDOG};
 use crate::cluster::fencing::call::{Answer, Call};
-use crate::cluster::fencing::device::{Device, Verb};
+use crate::cluster::fencing::device::Device;
 use crate::cluster::fencing::metadata::{Metadata, MetadataError};
 use crate::cluster::fencing::parameters::{Parameters, is_secret, secret_file};
+use crate::manager::consensus::Consensus;
 use crate::manager::program::{self, Ending, Program};
 
 /// Where agents are installed.
@@ -63,6 +64,8 @@ pub struct Agents {
     node: String,
     folders: Vec<PathBuf>,
     known: Arc<Mutex<BTreeMap<String, Metadata>>>,
+    /// By which other nodes' watchdogs are known.
+    cluster: Option<Consensus>,
 }
 
 impl Agents {
@@ -76,7 +79,13 @@ impl Agents {
     /// Those in other folders.
     #[must_use]
     pub fn in_folders(node: &str, folders: Vec<PathBuf>) -> Self {
-        Self { node: node.to_owned(), folders, known: Arc::default() }
+        Self { node: node.to_owned(), folders, known: Arc::default(), cluster: None }
+    }
+
+    /// Those that are installed on a member of this cluster.
+    #[must_use]
+    pub fn of_member(cluster: &Consensus) -> Self {
+        Self { cluster: Some(cluster.clone()), ..Self::new(cluster.node()) }
     }
 
     /// The names of all agents, built-in ones among them.
@@ -126,7 +135,7 @@ impl Agents {
     pub async fn run(&self, call: &Call) -> Answer {
         match call.agent.as_str() {
             POISON_PILL => pill::run(&self.node, call).await,
-            WATCHDOG => wait_for_watchdog(call).await,
+            WATCHDOG => watchdog::run(self.cluster.as_ref(), call).await,
             agent => match (self.find(agent), input(&call.input)) {
                 (Err(error), _) => Answer::Failed(error.to_string()),
                 (_, Err(error)) => Answer::Failed(error),
@@ -195,28 +204,10 @@ fn hide(answer: Answer, secrets: &[String]) -> Answer {
     }
 }
 
-/// The node's own watchdog needs nobody to tell it; it only has to be waited for.
-async fn wait_for_watchdog(call: &Call) -> Answer {
-    let ended = |code, errors: &str| Answer::Ended { code, output: String::new(), errors: errors.into() };
-    let Some(wait) = built_in::wait_of(&call.input) else {
-        return ended(1, "timeout must be the time-out of the watchdogs");
-    };
-    match call.verb {
-        Verb::Monitor => ended(0, ""),
-        Verb::Off | Verb::Reboot if wait > call.timeout => {
-            Answer::Failed(format!("it needs {wait:?}, and has {:?}", call.timeout))
-        }
-        Verb::Off | Verb::Reboot => {
-            tokio::time::sleep(wait).await;
-            ended(0, "")
-        }
-        _ => ended(1, "a watchdog does not answer"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::fencing::device::Verb;
 
     fn call(folder: &std::path::Path, script: &str, parameters: &[(&str, &str)]) -> Answer {
         use std::os::unix::fs::PermissionsExt;

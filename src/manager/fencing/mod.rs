@@ -9,4 +9,5 @@ pub mod check;
 pub mod keeper;
 pub mod pill;
 pub mod service;
+pub(super) mod watchdog;
 pub mod watcher;

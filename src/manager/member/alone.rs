@@ -7,10 +7,15 @@
 //! The plan is made and carried out here, without a log: it is only about this node. What comes of it the others learn when they are
 //! heard again, since everything is looked at anew then.
 
+use std::time::Duration;
+
 use super::Member;
+use crate::cluster::agent::answer::is_expected;
+use crate::cluster::configuration::{NoQuorum, Role};
 use crate::cluster::effective;
 use crate::cluster::execution::round::{self, Limits};
 use crate::cluster::execution::{Executor, Round, node};
+use crate::cluster::fencing::device::Device;
 use crate::cluster::history::Report;
 use crate::cluster::plan::Task;
 use crate::cluster::schedule;
@@ -23,6 +28,18 @@ use crate::model::time::Instant;
 /// Numbers of calls that belong to this: far from those of the executor that others demand something of.
 pub(super) const CALLS: i64 = 1 << 40;
 
+/// How long after a stop that has failed it is tried again.
+const AGAIN: Duration = Duration::from_secs(5);
+
+/// What is left when a node without a majority has done what it can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::manager) enum Rest {
+    /// Nothing that another node could start.
+    Empty,
+    /// Something that has not stopped, or is to stay (`no-quorum-policy`, maintenance).
+    Occupied,
+}
+
 /// What is stopped because nobody is heard.
 #[derive(Debug, Default)]
 pub(super) struct Alone {
@@ -32,6 +49,10 @@ pub(super) struct Alone {
     work: Option<(Executor, Round)>,
     /// How many results were not in the log when this was planned.
     unlogged: usize,
+    /// Whether the plan lets something go on.
+    keeps_some: bool,
+    /// When a step of it has failed.
+    failed: Option<Instant>,
     /// Whether something was stopped.
     has_acted: bool,
     /// Since when a majority is heard again.
@@ -40,17 +61,14 @@ pub(super) struct Alone {
     is_missed: bool,
 }
 
-impl Alone {
-    /// Whether nothing runs here any more that somebody else could start.
-    fn is_at_rest(&self) -> bool {
-        self.work.as_ref().is_some_and(|(_, round)| round.end().is_some())
-    }
-}
-
 impl Member {
-    /// Whether no majority is heard, and all has been stopped because of that.
-    pub(super) fn is_at_rest(&self) -> bool {
-        !self.has_quorum && self.alone.is_at_rest()
+    /// `None` as long as a majority is heard, or something is still to be stopped for lack of one.
+    pub(super) fn rest(&self) -> Option<Rest> {
+        let Alone { work, keeps_some, failed, .. } = &self.alone;
+        work.as_ref().filter(|(_, round)| !self.has_quorum && round.end().is_some())?;
+        // A start that the last leader wanted may end after the plan was made.
+        let is_busy = self.alone.unlogged != self.unlogged.len() || !self.changing.is_empty();
+        (!is_busy).then_some(if *keeps_some || failed.is_some() { Rest::Occupied } else { Rest::Empty })
     }
 
     pub(super) fn settle_alone(&mut self) {
@@ -61,13 +79,21 @@ impl Member {
         if self.is_frozen() {
             return self.alone.since = None;
         }
-        let is_over = self.alone.is_at_rest();
-        if self.alone.back.take().is_some() || is_over && self.alone.unlogged != self.unlogged.len() {
-            // Something has been started meanwhile, or may have been.
+        let is_over = self.alone.work.as_ref().is_some_and(|(_, round)| round.end().is_some());
+        let is_due =
+            self.alone.unlogged != self.unlogged.len() || self.alone.failed.is_some_and(|at| now.since(at) >= AGAIN);
+        if self.alone.back.take().is_some() || is_over && is_due {
+            // Something has not stopped, or has been started meanwhile, or may have been.
             self.alone.work = None;
         }
         let since = *self.alone.since.get_or_insert(now);
         if self.alone.work.is_none() && now.since(since) >= self.timing.lease() * 2 {
+            self.withdraw_fencing();
+            let options = self.state.configuration().map(|it| &it.options);
+            // Who has never had a majority would start again and again.
+            if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.joins().is_some() {
+                self.end_itself("no majority is heard, and no-quorum-policy is suicide");
+            }
             let work = self.plan_alone();
             self.alone.work = Some(work);
         }
@@ -104,7 +130,9 @@ impl Member {
             let _ = state.apply(LeaderId::default(), &Entry::Report(report.clone()));
         }
         self.alone.unlogged = self.unlogged.len();
-        let configuration = effective::configuration(&state);
+        let mut configuration = effective::configuration(&state);
+        // Nobody is fenced by a node that may be the one that is lost, and its own stops do not wait for that.
+        configuration.options.fences = false;
         let mut status = effective::status(&state, false);
         for (name, node) in &mut status.nodes {
             let is_here = *name == self.node;
@@ -116,12 +144,16 @@ impl Member {
         // A copy that steps down harms nobody, and goes on following its peer if only the manager's way to the others is cut.
         let volumes = effective::volumes(&configuration);
         plan.retain(|action| action.task != Task::Stop || !volumes.contains_key(&action.service));
-        // Nobody is fenced by a node that may be the one that is lost.
+        let devices = Device::all_of(&configuration, &self.node).0;
+        self.alone.failed = None;
+        self.alone.keeps_some = plan.fates.iter().any(|fate| {
+            let is_copy = volumes.contains_key(&fate.service) && fate.after.role != Role::Promoted;
+            fate.after.nodes.contains(&self.node) && !is_copy && devices.iter().all(|it| it.name != fate.service)
+        });
         plan.actions.iter().for_each(|action| tracing::warn!("no majority is heard: {action}"));
         self.alone.has_acted |= !plan.actions.is_empty();
         state.status = status;
         let leader = LeaderId { term: u64::MAX, member: 0 };
-        plan.order.shrink_to_fit();
         let executor = Executor::new(self.node.clone(), self.consensus.incarnation());
         (executor, Round::new(leader, 1, &plan, &state, date, Limits::default()))
     }
@@ -140,10 +172,16 @@ impl Member {
                     node::Action::Run { number, call } => self.call_agent(number + CALLS, call),
                     node::Action::Report(report) => {
                         self.tell_of_result(&report);
+                        if let Report::Operation { record, .. } = &report
+                            && !(record.is_answered && is_expected(record.code, record.expected))
+                        {
+                            self.alone.failed = Some(now);
+                        }
                         round.handle(now, round::Event::Report(&report), &mut wanted);
                         executor.handle(now, date, node::Event::Recorded(&report), &mut done);
                     }
                     node::Action::Decline { ticket, reason } => {
+                        self.alone.failed = Some(now);
                         round.handle(now, round::Event::Declined { ticket, reason }, &mut wanted);
                     }
                 }

@@ -48,8 +48,8 @@ pub(super) struct Duel {
     disk_error: Option<String>,
     /// Until when a pair that is cut stays frozen, if nothing is decided: long enough for the one that has gone on alone to renew its lease.
     frozen_until: Option<Instant>,
-    /// The daemon ends: what runs here is stopped if nobody can take it over.
-    is_ending: bool,
+    /// The daemon ends: what runs here is stopped if nobody can take it over. It is said again and again as long as it is so.
+    ending: Option<Instant>,
     /// When the other one was heard last, and whether its silence was told.
     heard: Option<Instant>,
     is_told: bool,
@@ -70,12 +70,16 @@ impl Duel {
             ready: None,
             disk_error: None,
             frozen_until: None,
-            is_ending: false,
+            ending: None,
             heard: None,
             is_told: false,
             victim: None,
             mourners: Vec::new(),
         }
+    }
+
+    pub(super) fn aims_at(&self, node: &str) -> bool {
+        self.victim.as_ref().is_some_and(|(_, victim)| victim.node == node)
     }
 }
 
@@ -87,7 +91,7 @@ impl Member {
 
     /// Nobody can take over what runs here, and the daemon ends: it is not kept any longer.
     pub(super) fn thaw(&mut self) {
-        self.duel.is_ending = true;
+        self.duel.ending = Some(clock::now());
     }
 
     /// There may be other devices.
@@ -105,6 +109,7 @@ impl Member {
             self.duel.looked = Some(now);
             self.ask_for_switches(vec![self.node.clone(), other.clone()]);
         }
+        self.duel.ending.take_if(|at| now.since(*at) >= LOOK_AGAIN);
         self.duel.means = self.means();
         self.freeze_or_thaw(now);
         self.watch_other(now);
@@ -120,7 +125,7 @@ impl Member {
     /// Both must use the same: who shoots and who claims could both go on, and so could two who claim different disks. What the other one
     /// has followed is stored here, though it may not be followed yet.
     fn means(&self) -> Option<Means> {
-        self.duel.other.as_ref().filter(|_| !self.duel.is_ending)?;
+        self.duel.other.as_ref().filter(|_| self.duel.ending.is_none())?;
         let disk = self.quorum_disk();
         let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
         match disk {
@@ -163,7 +168,9 @@ impl Member {
         let longer = now + self.timing.lease();
         self.duel.frozen_until = match self.duel.frozen_until {
             _ if self.duel.means == Some(Means::Fencing) => Some(longer),
-            Some(until) if !self.duel.is_ending && is_alone() => Some(if self.has_quorum { until } else { longer }),
+            Some(until) if self.duel.ending.is_none() && is_alone() => {
+                Some(if self.has_quorum { until } else { longer })
+            }
             _ => None,
         };
         self.duel.frozen_until.take_if(|until| *until <= now);

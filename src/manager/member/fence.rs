@@ -91,8 +91,11 @@ impl Member {
         self.tell_pair_of_fencing(&report);
         match report {
             Report::Confirmed(confirmation) => {
-                self.fenced.remove(&confirmation.node);
-                let report = history::Report::Fenced { node: confirmation.node.clone(), at: outlook::now() };
+                let report = history::Report::Fenced {
+                    node: confirmation.node.clone(),
+                    daemon: confirmation.incarnation,
+                    at: outlook::now(),
+                };
                 self.insist(Entry::Report(report), || None);
                 self.tell_of_fencing(confirmation.node, Stage::Succeeded(confirmation.proof.to_string()));
             }
@@ -107,7 +110,19 @@ impl Member {
         }
     }
 
-    fn give_up(&mut self, node: &str, reason: String) {
+    /// A daemon has started: what was wanted or found out about the one before it does not hold for this one.
+    pub(super) fn on_started(&self, node: &str, incarnation: Incarnation) {
+        self.fencing.tell(Event::Heard { node: node.to_owned(), incarnation });
+    }
+
+    /// Plans of this node count no more.
+    pub(super) fn withdraw_fencing(&self) {
+        for node in self.fenced.keys().filter(|node| !self.duel.aims_at(node)) {
+            self.fencing.tell(Event::Withdrawn { node: node.clone() });
+        }
+    }
+
+    pub(super) fn give_up(&mut self, node: &str, reason: String) {
         if let Some(ticket) = self.fenced.remove(node) {
             self.tell_round(round::Event::Declined { ticket, reason });
         }

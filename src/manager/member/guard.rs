@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Event, Member};
+use super::{Event, Member, Rest};
 use crate::cluster::effective;
 use crate::cluster::fencing::built_in::{POISON_PILL, WATCHDOG, timeout_of};
 use crate::cluster::fencing::device::Device;
@@ -18,6 +18,7 @@ use crate::cluster::fencing::slot::Ending;
 use crate::io::clock;
 use crate::io::watchdog::{Watchdog, end_machine};
 use crate::manager::fencing::keeper::Keeper;
+use crate::manager::fencing::watchdog::{STARVE, TIMEOUT};
 use crate::manager::fencing::watcher::{Listener, Watcher};
 use crate::model::time::Instant;
 
@@ -67,7 +68,7 @@ impl Member {
         for disk in disks {
             if !self.guard.slots.contains_key(&disk) {
                 self.guard.slots.insert(disk.clone(), None);
-                self.listen_at(disk, timeout.unwrap_or_default());
+                self.listen_at(disk, self.guard.keeper.as_ref().map_or(Duration::ZERO, Keeper::timeout));
             }
         }
     }
@@ -109,14 +110,24 @@ impl Member {
         }
     }
 
-    /// Says for how long this node may live.
-    pub(super) fn tell_guard(&self) {
-        let now = clock::now();
-        let until = if self.is_at_rest() { now + REST } else { self.quorate_until };
+    /// Says for how long this node may live, and tells the others what they can count on.
+    pub(super) fn tell_guard(&mut self) {
+        let (now, lent) = (clock::now(), *self.quorate_until.borrow());
+        let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
         if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.holder.may_feed_watchdog(now)) {
-            keeper.feed_until(until);
+            match self.rest() {
+                Some(Rest::Empty) => keeper.feed_until(now + REST),
+                _ if is_wanted => {}
+                _ => keeper.feed_until(lent),
+            }
         }
-        self.guard.slots.values().flatten().for_each(|watcher| watcher.leased_until(self.quorate_until));
+        self.guard.slots.values().flatten().for_each(|watcher| watcher.leased_until(lent));
+        self.announce(TIMEOUT, self.guard.keeper.as_ref().map(|keeper| keeper.timeout().as_millis().to_string()));
+    }
+
+    pub(super) fn end_itself(&self, why: &'static str) {
+        let program = self.host.self_fence.clone();
+        tokio::task::spawn_blocking(move || end(program.as_deref(), Ending::Reboot, why));
     }
 
     /// Nothing runs here any more, and the daemon ends.

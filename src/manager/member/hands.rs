@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use super::alone::CALLS;
 use super::{Event, Member, message};
 use crate::cluster::address::Lease;
@@ -14,9 +16,10 @@ use crate::cluster::state::Entry;
 use crate::cluster::status::code;
 use crate::io::clock;
 use crate::manager::address::Addresses;
-use crate::manager::agents::{Performer, performer};
+use crate::manager::agents::{Performer, TENURE, performer};
 use crate::manager::consensus;
 use crate::manager::outlook;
+use crate::model::time::Instant;
 
 impl Member {
     /// How far services may be touched here, as the configuration says now.
@@ -53,10 +56,12 @@ impl Member {
         }
     }
 
-    pub(super) fn call_agent(&mut self, number: i64, call: Call) {
+    pub(super) fn call_agent(&mut self, number: i64, mut call: Call) {
+        self.changing.extend((call.operation != "monitor").then_some(number));
         match performer(&call) {
             Performer::Volume => self.run_volume(number, call),
             Performer::Agents => {
+                call.meta.extend(self.tenure_for(&call).map(|tenure| (TENURE.to_owned(), tenure.to_string())));
                 let host = Arc::clone(&self.host);
                 self.answer_with(number, async move { host.run(&call).await });
             }
@@ -75,8 +80,13 @@ impl Member {
         });
     }
 
-    /// The call has ended.
-    pub(super) fn end_call(&mut self, number: i64, answer: Answer) {
+    /// The call ends at once. Whoever has asked for it hears that when it has said all else.
+    pub(super) fn end_call(&self, number: i64, answer: Answer) {
+        let _ = self.events.send(Event::Ended { number, answer });
+    }
+
+    pub(super) fn on_ended(&mut self, number: i64, answer: Answer) {
+        self.changing.remove(&number);
         if number >= CALLS {
             return self.tell_alone(node::Event::Ended { number: number - CALLS, answer });
         }
@@ -95,14 +105,14 @@ impl Member {
         };
         let Call { service, operation, .. } = call;
         match operation.as_str() {
-            "start" => _ = self.held.insert(service.clone()),
+            "start" => _ = self.held.insert(service.clone(), self.joins()),
             "stop" => _ = self.held.remove(&service),
             _ => {}
         }
-        let lease = Lease::Until(self.quorate_until);
+        let lent = self.quorate_until.subscribe();
         self.answer_with(number, async move {
             let report = match operation.as_str() {
-                "start" => take(&addresses, &service, &parameters, lease).await,
+                "start" => take(&addresses, &service, &parameters, &lent).await,
                 "stop" => addresses.stop(&service, &parameters).await,
                 "monitor" => addresses.monitor(&service, &parameters).await,
                 other => return unsupervised(other),
@@ -117,14 +127,37 @@ impl Member {
             return;
         }
         // What is known about the majority is as old as an election takes, at the most.
-        self.quorate_until = clock::now() + (self.timing.lease() - self.timing.renewal()).max(LENT_LEAST);
-        let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty()) else { return };
-        let (held, until) = (self.held.clone(), self.quorate_until);
+        let now = clock::now();
+        let until = now + (self.timing.lease() - self.timing.renewal()).max(LENT_LEAST);
+        if self.quorate_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
+            // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
+            self.lapses += 1;
+            let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
+            self.insist(Entry::Start { node, incarnation }, || Some(Event::CaughtUp));
+        }
+        let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty() && self.lapses == 0) else {
+            return;
+        };
+        let held: Vec<String> = self.held.keys().cloned().collect();
         tokio::spawn(async move {
             for service in held {
                 addresses.extend(&service, until).await;
             }
         });
+    }
+
+    /// Addresses whose time was over come back, unless this node was given up meanwhile.
+    pub(super) fn on_caught_up(&mut self) {
+        let joins = self.joins();
+        self.held.retain(|_, then| joins.is_some() && *then == joins);
+        self.lapses -= 1;
+    }
+
+    /// A node is back, and with it a part of the network that may remember the addresses elsewhere.
+    pub(super) fn on_healed(&self) {
+        if let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty()) {
+            tokio::spawn(async move { addresses.announce().await });
+        }
     }
 
     /// The leader waits for a result that will not come. If it has gone, its successor asks anew.
@@ -144,9 +177,15 @@ const LENT_LEAST: Duration = Duration::from_millis(1125);
 /// How long somebody else may still have an address that is moving here: its host was lost, and lets it go by itself.
 const LINGER: Duration = Duration::from_secs(4);
 
-async fn take(addresses: &Addresses, service: &str, parameters: &Parameters, lease: Lease) -> Report {
+async fn take(
+    addresses: &Addresses,
+    service: &str,
+    parameters: &Parameters,
+    lent: &watch::Receiver<Instant>,
+) -> Report {
     let begun = clock::now();
     loop {
+        let lease = Lease::Until(*lent.borrow());
         let report = addresses.start(service, parameters, lease).await;
         if report.code == code::OK || clock::now().since(begun) >= LINGER {
             return report;

@@ -107,6 +107,7 @@ impl Member {
         if self.lead.take().is_some() {
             tracing::info!("this node does not lead any more");
             self.renewing.clear();
+            self.withdraw_fencing();
         }
     }
 
@@ -344,6 +345,9 @@ impl Member {
     /// Who may write changes first; then the node is told.
     fn begin_turn(&mut self, node: String, demand: Demand) {
         let Wish::Call { call, .. } = &demand.wish else { return self.demand(node, &demand) };
+        if !effective::has_grants(&call.parameters) {
+            return self.demand(node, &demand);
+        }
         let resource = effective::resource_of(&call.service, &call.parameters);
         if call.operation != "promote" {
             self.tell_grants(LeaderEvent::Want { resource, node: None });

@@ -48,6 +48,7 @@ use crate::cluster::state::{ClusterState, Entry};
 use crate::io::clock;
 use crate::model::ids::Ticket;
 use crate::model::time::Instant;
+pub(super) use alone::Rest;
 use lead::Lead;
 
 /// How often is looked at what tells nobody that it has changed: who is heard, what has expired.
@@ -84,6 +85,8 @@ enum Event {
     Looked { begun: Instant, why: Option<String> },
     /// The log has heard of an attribute of this node.
     Announced { name: String },
+    /// All is known here that was decided while no majority was heard.
+    CaughtUp,
     /// This node is the only voter now.
     Alone,
     /// This node can be told on that disk to end, or why not.
@@ -95,8 +98,8 @@ enum Event {
 pub(super) enum Ask {
     /// The data here is good, and other copies are given up.
     Force { resource: String, answer: oneshot::Sender<Result<(), String>> },
-    /// Whether no majority is heard, and nothing runs here any more because of that.
-    IsAtRest { answer: oneshot::Sender<bool> },
+    /// The manager is about to end: what is left here, if no majority is heard and all is done that follows from that.
+    Rest { answer: oneshot::Sender<Option<Rest>> },
     /// The other one of two voters is dead.
     Bury { answer: oneshot::Sender<Result<(), String>> },
     /// The daemon ends, and nothing runs here that somebody would have to end.
@@ -126,6 +129,8 @@ pub(super) struct Member {
     errands: mpsc::UnboundedSender<Errand>,
     host: Arc<Host>,
     executor: Executor,
+    /// Calls of agents that have not ended, and do more than look.
+    changing: BTreeSet<i64>,
     holder: Holder,
     facts: BTreeMap<String, Facts>,
     seats: BTreeMap<String, seat::Seat>,
@@ -135,10 +140,14 @@ pub(super) struct Member {
     /// Fencing devices that are watched from here.
     watched: BTreeSet<String>,
     addresses: Option<Addresses>,
-    /// Services that have addresses here.
-    held: BTreeSet<String>,
+    /// Services that have addresses here, each with how often this node had joined when it was started.
+    held: BTreeMap<String, Option<u64>>,
+    /// How often their time was over, and it is not known yet what the others did meanwhile.
+    lapses: usize,
+    /// The configuration that agents and devices go by.
+    revision: Option<u64>,
     /// Until when what is lent to this node may stay.
-    quorate_until: Instant,
+    quorate_until: watch::Sender<Instant>,
     /// Holders that wait for the renewal of their leases.
     renewing: BTreeMap<String, Call>,
     timing: Timing,
@@ -181,14 +190,17 @@ impl Member {
             events,
             errands,
             host: Arc::new(host),
+            changing: BTreeSet::new(),
             facts: BTreeMap::new(),
             seats: BTreeMap::new(),
             fencing,
             fenced: BTreeMap::new(),
             watched: BTreeSet::new(),
             addresses: Addresses::begin().map_err(|error| tracing::warn!("no addresses can be held: {error}")).ok(),
-            held: BTreeSet::new(),
-            quorate_until: clock::now(),
+            held: BTreeMap::new(),
+            lapses: 0,
+            revision: None,
+            quorate_until: watch::Sender::new(clock::now()),
             renewing: BTreeMap::new(),
             timing,
             lead: None,
@@ -202,8 +214,7 @@ impl Member {
             unlogged: Vec::new(),
             news,
         };
-        member.tell_cares();
-        member.equip();
+        member.follow_configuration();
         member.on_quorum(*quorum.borrow_and_update());
         member.on_leader(&leaders.borrow_and_update().clone());
         loop {
@@ -245,6 +256,7 @@ impl Member {
 
     /// What has become possible, or due.
     fn settle(&mut self) {
+        self.follow_configuration();
         self.tell_holder(HolderEvent::Tick);
         self.tell_executor(node::Event::Tick);
         self.tell_resources();
@@ -259,9 +271,19 @@ impl Member {
         self.tell_of_happenings();
     }
 
+    /// By the state and not by entries: a member that was long away hears of none.
+    fn follow_configuration(&mut self) {
+        if self.revision.replace(self.state.revision()) != self.revision {
+            self.tell_cares();
+            self.equip();
+            self.on_change("the configuration");
+        }
+    }
+
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Ended { number, answer } => self.end_call(number, answer),
+            Event::Ended { number, answer } => self.on_ended(number, answer),
+            Event::CaughtUp => self.on_caught_up(),
             Event::Renewed(answer) => self.tell_holder(HolderEvent::Answer(answer)),
             Event::Stepped { ticket, resource, result } => self.on_stepped(ticket, &resource, result),
             Event::Begun { resource } => self.on_begun(&resource),
@@ -285,18 +307,23 @@ impl Member {
             Entry::Report(report) => {
                 self.tell_executor(node::Event::Recorded(report));
                 if followed.is_news {
-                    if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
-                        self.on_missed(node);
+                    match report {
+                        Report::Lost { node, .. } | Report::Left { node, .. } => {
+                            self.on_missed(node);
+                            self.part_from(node);
+                        }
+                        Report::Joined { .. } => self.on_healed(),
+                        _ => {}
                     }
                     self.tell_of_attribute(report);
                     self.on_report(report);
                 }
+                if let Report::Fenced { node, .. } = report {
+                    // A plan that has heard the report waits for nothing any more.
+                    self.give_up(node, "it has started again meanwhile".to_owned());
+                }
             }
-            Entry::Configure { .. } if followed.is_news => {
-                self.tell_cares();
-                self.equip();
-                self.on_change("the configuration");
-            }
+            Entry::Start { node, incarnation } if followed.is_news => self.on_started(node, *incarnation),
             Entry::Admit { .. } | Entry::Dismiss { .. } if followed.is_news => self.on_change("the members"),
             Entry::Grant { .. } if followed.is_news => self.on_record_changed(),
             _ => {}

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Ask, Event, Member, message};
 use crate::cluster::agent::{Answer, Call};
-use crate::cluster::effective::resource_of;
+use crate::cluster::effective::{SERVING, has_grants, resource_of};
 use crate::cluster::grants::{HolderAction, HolderEvent, Permit, Record, Step};
 use crate::cluster::state::{Entry, Incarnation};
 use crate::cluster::status::code;
@@ -34,6 +34,8 @@ const SETTLING: Duration = Duration::from_secs(1);
 pub(super) struct Seat {
     /// Whether it runs here.
     is_up: bool,
+    /// Its service, if it has no grants: people promote it, and the plan follows them.
+    watched: Option<String>,
     /// Whether everything has been done to serve.
     is_serving: bool,
     /// What it is to know, for when it comes up.
@@ -76,7 +78,9 @@ impl Member {
             }
             "start" => {
                 let begun = Event::Begun { resource: resource.clone() };
-                self.operate(number, resource, Order::Start, patience, Some(begun));
+                let has_grants = has_grants(&call.parameters);
+                seat.watched = (!has_grants).then_some(call.service);
+                self.operate(number, resource, Order::Start { has_grants }, patience, Some(begun));
                 None
             }
             "stop" => {
@@ -92,6 +96,13 @@ impl Member {
             }
             // Whoever asks has not heard yet that it was stopped.
             "promote" | "demote" if !seat.is_up => Some(Answer::of(code::NOT_RUNNING)),
+            "demote" if seat.watched.is_some() => {
+                self.operate(number, resource, Order::StepDown, patience, None);
+                None
+            }
+            "promote" if seat.watched.is_some() && !seat.is_serving => {
+                Some(Answer::because(code::FAILED, "its peer is a kernel: only `shimai primary` promotes it"))
+            }
             "promote" => {
                 seat.promoting.push((number, clock::now() + patience));
                 None
@@ -134,6 +145,24 @@ impl Member {
             self.order(resource, Order::Permit(permit));
         }
         self.look_at_disks(resource);
+    }
+
+    /// In which tenure this node serves the volume that a service is told of.
+    pub(super) fn tenure_for(&self, call: &Call) -> Option<u64> {
+        let resource = call.parameters.get("volume")?.split('/').next()?;
+        let seat = self.seats.get(resource).filter(|seat| seat.watched.is_none())?;
+        Some(seat.permit.as_ref()?.tenure)
+    }
+
+    /// The cluster has given a node up: nobody waits for its copies until their own time-outs say the same.
+    pub(super) fn part_from(&self, node: &str) {
+        for (resource, seat) in self.seats.iter().filter(|(_, seat)| seat.is_serving) {
+            // A daemon that is back at once may be connected again before the log tells of the one before it.
+            let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
+            if seat.met.as_ref().is_some_and(|(_, (peer, start))| peer == node && Some(*start) == lost) {
+                self.order(resource, Order::Part { keeps_secondary: false });
+            }
+        }
     }
 
     /// Gives an order whose end nobody waits for.
@@ -354,9 +383,9 @@ impl Member {
                 return;
             }
             Ask::Bury { answer } => return self.bury(answer),
-            Ask::IsAtRest { answer } => {
+            Ask::Rest { answer } => {
                 self.thaw();
-                let _ = answer.send(self.is_at_rest());
+                let _ = answer.send(self.rest());
                 return;
             }
         };
@@ -381,7 +410,12 @@ impl Member {
         // What stands in the log from before this start may be old news. This start stands there when all of that was read.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.consensus.incarnation());
-        let up: Vec<String> = self.seats.iter().filter(|(_, seat)| seat.is_up).map(|(name, _)| name.clone()).collect();
+        let up: Vec<String> = self
+            .seats
+            .iter()
+            .filter(|(_, seat)| seat.is_up && seat.watched.is_none())
+            .map(|(name, _)| name.clone())
+            .collect();
         for resource in up {
             let known = self.acquaintance(&resource);
             let seat = self.seats.get_mut(&resource).expect("it has just been seen");
@@ -399,7 +433,9 @@ impl Member {
     }
 
     fn acquaintance(&self, resource: &str) -> Acquaintance {
-        let epoch = self.state.grants.record(resource).map_or(0, |record| record.epoch);
+        let record = self.state.grants.record(resource);
+        let epoch = record.map_or(0, |record| record.epoch);
+        let counted = record.iter().flat_map(|record| record.counted.keys().cloned()).collect();
         let own = Introduction {
             charter: self.consensus.charter(),
             resource: resource.to_owned(),
@@ -409,13 +445,13 @@ impl Member {
             floor: epoch,
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
-        Acquaintance { own, starts: starts.collect(), epoch }
+        Acquaintance { own, starts: starts.collect(), epoch, counted }
     }
 
     /// What agents wait for may have come true.
     pub(super) fn settle_seats(&mut self) {
         let now = clock::now();
-        let mut answers = Vec::new();
+        let (mut answers, mut scores) = (Vec::new(), Vec::new());
         for (resource, seat) in &mut self.seats {
             let record = self.state.grants.record(resource);
             let is_held = record.is_some_and(|record: &Record| {
@@ -423,7 +459,9 @@ impl Member {
                     holder.node == self.node && holder.incarnation == self.consensus.incarnation()
                 })
             });
-            seat.is_serving = is_held && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
+            let may_serve = is_held || seat.watched.is_some();
+            seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
+            scores.extend(seat.watched.iter().map(|service| (format!("master-{service}"), seat.is_serving)));
             if seat.is_serving {
                 answers.extend(seat.promoting.drain(..).map(|(number, _)| (number, Answer::of(code::OK))));
             }
@@ -437,6 +475,9 @@ impl Member {
             if !is_held || !seat.is_serving {
                 answers.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
             }
+        }
+        for (name, is_serving) in scores {
+            self.announce(&name, is_serving.then(|| SERVING.to_owned()));
         }
         for (number, answer) in answers {
             self.end_call(number, answer);

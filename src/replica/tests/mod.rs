@@ -75,7 +75,7 @@ fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
 /// What a manager knows that has followed the log up to our grant.
 fn acquaintance(epoch: Option<u64>, floor: u64) -> Expectation {
     let own = introduction("alice", epoch, floor);
-    Expectation { own, peer: "bob".into(), latest: None, epoch: floor, is_kernel: false }
+    Expectation { own, peer: "bob".into(), latest: None, epoch: floor, is_outdated: false }
 }
 
 fn settings() -> Settings {

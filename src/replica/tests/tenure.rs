@@ -16,7 +16,7 @@ fn managed() -> Settings {
 
 fn permit(scene: &mut Scene, counts_own: bool, counts_peer: bool) {
     let lease_end = scene.now + LEASE;
-    let grant = Grant { epoch: 1, lease_end, counts_own, counted_peers: counts_peer.into() };
+    let grant = Grant { tenure: 1, lease_end, counts_own, counted_peers: counts_peer.into() };
     scene.event(Event::Permitted(Some(grant)));
 }
 
@@ -282,4 +282,34 @@ fn the_peer_hears_of_a_new_grant_on_the_connection_that_is_there() {
     assert!(scene.said.is_empty(), "nothing is new: {:?}", scene.said);
     scene.event(Event::Acquainted(vec![acquaintance(None, 1)]));
     assert_eq!(scene.said, [Packet::Introduction(introduction("alice", None, 1))]);
+}
+
+#[test]
+fn no_operator_lets_replies_leave_that_a_counted_copy_lacks() {
+    let mut scene = primary();
+    let write = scene.write(3, 1);
+    lose(&mut scene);
+    let asked = scene.command(Command::ResumeIo);
+    assert_eq!((scene.answers.get(&asked), replied(&scene, write)), (Some(&false), None));
+}
+
+#[test]
+fn the_only_copy_that_counts_is_not_overwritten_by_a_newer_generation() {
+    for is_outdated in [false, true] {
+        let mut scene = Scene::begin_with(managed());
+        scene.greet(&NEWER);
+        scene.event(Event::Acquainted(vec![Expectation { is_outdated, ..acquaintance(Some(1), 1) }]));
+        scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+        assert_eq!(scene.state().conn == ConnectionState::WfBitMapT, !is_outdated);
+    }
+}
+
+#[test]
+fn no_policy_solves_a_split_brain_under_a_manager() {
+    let mut settings = managed();
+    settings.peers[0].after_split_brain[0] = AfterSplitBrain::DiscardLeastChanges;
+    let mut scene = Scene::begin_with(settings);
+    scene.event(Event::Advance(vec![NEXT]));
+    scene.shake_hands(&NEWER);
+    assert!(scene.state().conn < ConnectionState::Connected, "{:?}", scene.state());
 }

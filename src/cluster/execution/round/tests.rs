@@ -200,7 +200,7 @@ fn what_a_fencing_ends_is_done_by_nobody() {
     assert_eq!(story.round.next_deadline(), None);
     story.follow(Event::Report(&Report::Lost { node: "b".into(), at: None }));
     assert_eq!(story.round.halted(), None, "that was the purpose");
-    story.follow(Event::Report(&Report::Fenced { node: "b".into(), at: Moment(1) }));
+    story.follow(Event::Report(&Report::Fenced { node: "b".into(), daemon: None, at: Moment(1) }));
     assert_eq!(story.asked(), ["start db on a"]);
     story.ends(2, 0);
     story.ends(3, 0);
@@ -339,7 +339,7 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
                 Some(report) => story.follow(Event::Report(&report)),
                 None => {
                     let node = plan.actions[ticket.step].node.clone();
-                    story.follow(Event::Report(&Report::Fenced { node, at: Moment(0) }));
+                    story.follow(Event::Report(&Report::Fenced { node, daemon: None, at: Moment(0) }));
                 }
             }
             assert!(!was_halted || story.asked.is_empty(), "seed {seed}: something begins in a halted round");

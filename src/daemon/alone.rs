@@ -1,0 +1,81 @@
+//! The one way past the log: an operator has this node serve a volume although no majority can grant it.
+//!
+//! The manager ends here, and stays away through restarts until somebody says `cluster resume`. The volume runs by DRBD's own rules, under
+//! a generation that the record does not know; so if another node has served it too, the two meet as a split brain that a person solves.
+
+use std::sync::Arc;
+
+use super::member::{self, Notes, failed};
+use super::node::Node;
+use super::operate;
+use super::problem::Problem;
+use super::server::Out;
+use crate::manager::Manager;
+use crate::replica::event::Command;
+
+/// What every status says first, as long as it is so.
+pub(super) fn warning(node: &Node) -> Option<String> {
+    let alone = Notes::read(node).ok().map(|notes| notes.alone).filter(|alone| !alone.is_empty())?;
+    Some(format!(
+        "WARNING: {} was promoted here past the cluster: nothing keeps another node from serving it too, and no service is looked \
+         after. `shimai cluster resume` ends that",
+        alone.join(", ")
+    ))
+}
+
+/// `lost` are the members that the operator answers for.
+pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, Problem> {
+    let (config, out) = (node.config(None)?, Out::unread());
+    node.resolve(&config, resource)?;
+    let manager = node.manager.read().await.clone();
+    match manager {
+        Some(manager) => {
+            judge(&manager, resource, lost)?;
+            manager.retire().await;
+            judge(&manager, resource, lost)?;
+        }
+        None if warning(node).is_some() => {}
+        None => return Err(failed("no manager runs here, so `shimai up` and `shimai primary` ask nobody".into())),
+    }
+    let mut notes = Notes::read(node)?;
+    notes.alone.retain(|known| known != resource);
+    notes.alone.push(resource.to_owned());
+    notes.write(node)?;
+    member::end(node).await?;
+    tracing::warn!(resource, "promoted past the cluster: an operator answers for {}", lost.join(", "));
+    operate::bring_up(node, &config, resource, None, &out).await?;
+    let running = node.need(resource)?;
+    running.command(Command::Disconnect { force: true }).await?;
+    running.command(Command::Primary { force: true }).await?;
+    Ok(warning(node).unwrap_or_default())
+}
+
+fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Problem> {
+    let refuse = |sentence: String, next: String| Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) });
+    let missing = manager.missing();
+    if *manager.consensus().has_quorum().borrow() || missing.is_empty() {
+        return refuse("a majority is there, and can grant it".into(), format!("why {resource}"));
+    }
+    if missing.iter().all(|name| lost.contains(name)) {
+        return Ok(());
+    }
+    let sentence = format!(
+        "{} may go on without this node: make sure that they are off, and name them all",
+        missing.join(" and ")
+    );
+    refuse(sentence, format!("cluster promote {resource} --alone {}", missing.join(" ")))
+}
+
+/// The manager begins again, and decides about all volumes.
+pub(super) async fn resume(node: &Arc<Node>) -> Result<String, Problem> {
+    if warning(node).is_none() {
+        return Err(failed("nothing was promoted here past the cluster".into()));
+    }
+    let mut notes = Notes::read(node)?;
+    for resource in std::mem::take(&mut notes.alone) {
+        operate::bring_down(node, &resource, &Out::unread()).await?;
+    }
+    notes.write(node)?;
+    member::begin(node).await?;
+    Ok("this node takes part again. The cluster knows nothing of what was written alone: `shimai primary --force` here keeps it".into())
+}

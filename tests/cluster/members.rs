@@ -1,0 +1,112 @@
+//! Members with something wrong about them: a store from a backup, a calendar that is off, a cable that breaks while they join, a machine
+//! and a link that are full.
+
+use crate::harness::network::inside;
+use crate::harness::tools::{run, tool};
+use crate::harness::wait::until;
+use crate::lab::{ARBITER, Lab, PATIENCE, telling};
+use crate::pause;
+use std::fs;
+use std::time::{Duration, Instant};
+
+#[test]
+fn a_store_from_a_backup_is_found_out_and_its_member_begins_anew() {
+    let mut lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(100), lab.witnesses());
+    // Written into the same file only the others can tell it; another file tells it itself.
+    for (side, is_same_file, number) in [(ARBITER, true, 4), (1, false, 5)] {
+        let log = lab.scratch().join(lab.nodes[side].name).join("state/cluster/log");
+        lab.kill(side);
+        let backup = fs::read(&log).expect("it is a member");
+        lab.start(side);
+        lab.types(side, &format!("node attribute alpha after={number}"));
+        lab.kill(side);
+        if !is_same_file {
+            fs::rename(&log, log.with_extension("old")).expect("the folder is ours");
+        }
+        fs::write(&log, backup).expect("the folder is ours");
+        lab.start(side);
+        lab.wait_to_read(side, "cluster status --json", &format!("\"number\": {number}"));
+        lab.wait_to_read(side, "quorum status", "3 of 3");
+        lab.wait_to_read(side, "node attribute alpha", &format!("after={number}"));
+    }
+    lab.end(writer, witnesses);
+}
+
+#[test]
+fn the_log_is_not_begun_on_a_volume() {
+    let mut lab = Lab::apart();
+    lab.start(0);
+    // As the agent `mount` has it: a loop device of a file among the daemon's sockets.
+    let (disk, state) = (lab.nodes[0].run_dir().join("data.0"), lab.scratch().join("alpha/state"));
+    run(tool("mkfs.ext4").arg("-q").arg(&disk).arg("8M"));
+    let process = lab.nodes[0].process().to_string();
+    run(tool("nsenter").args(["--target", &process, "--mount", "mount", "-o", "loop"]).arg(disk).arg(state));
+    lab.wait_to_read(0, "cluster init lab", "needs a disk of the node's own");
+}
+
+#[test]
+fn calendars_that_are_an_hour_off_change_nothing() {
+    let mut lab = Lab::apart();
+    let library = run(tool("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+    for (side, offset) in [(1, "-1h"), (ARBITER, "+1h")] {
+        let variables = [("LD_PRELOAD", library.trim()), ("FAKETIME", offset), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+        lab.nodes[side].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));
+    }
+    let mut lab = lab.begun();
+    let hour = |side: usize| fs::read_to_string(lab.nodes[side].log()).expect("it has begun")[..13].to_owned();
+    assert!(hour(1) < hour(ARBITER), "{:?} and {:?}", hour(1), hour(ARBITER));
+    let (writer, witnesses) = (lab.writer(101), lab.witnesses());
+    for side in 0..2 {
+        lab.network.unplug(side);
+        lab.wait_served_by(1 - side);
+        lab.recover(&writer);
+    }
+    lab.end(writer, witnesses);
+}
+
+/// From before the first packet to after the vote, which comes two looks of the leader later.
+#[test]
+fn a_cable_that_breaks_at_any_moment_of_a_join_leaves_a_member_or_nothing() {
+    let mut lab = Lab::apart();
+    (0..2).for_each(|side| lab.start(side));
+    lab.network.unplug(0);
+    lab.types(0, "cluster init lab");
+    for milliseconds in [0, 20, 80, 300, 600] {
+        lab.network.heal();
+        let token = lab.types(0, "cluster token");
+        let join = || telling(&lab.nodes[1], &["cluster", "join"], &token);
+        let mut first = Some(join());
+        pause(Duration::from_millis(milliseconds));
+        lab.network.unplug(1);
+        pause(Duration::from_millis(1200));
+        lab.network.heal();
+        until("bravo has joined, or does when it is typed again", PATIENCE, || {
+            let output = first.take().unwrap_or_else(join).wait_with_output().expect("it is our child");
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+        lab.wait_to_read(0, "quorum status", "2 of 2");
+        lab.types(0, "cluster leave bravo");
+        lab.types(1, "cluster destroy --force --confirm lab");
+    }
+}
+
+#[test]
+fn nobody_is_given_up_while_a_resync_fills_the_link_and_the_processors_are_busy() {
+    let lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(102), lab.witnesses());
+    // One queue for everything, which the 32 MiB keep full for several leases.
+    let narrow = "qdisc add dev wire0 root tbf rate 40mbit burst 64kb latency 100ms";
+    run(inside(&lab.network.namespaces[0], "tc").args(narrow.split(' ')));
+    lab.types(0, "invalidate-remote data");
+    let end = Instant::now() + Duration::from_secs(5);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| while Instant::now() < end {});
+        }
+    });
+    let story = lab.types(1, "timeline -1");
+    assert!(!story.contains("is lost") && writer.sessions() == 1, "{} sessions:\n{story}", writer.sessions());
+    run(inside(&lab.network.namespaces[0], "tc").args("qdisc del dev wire0 root".split(' ')));
+    lab.end(writer, witnesses);
+}

@@ -1,0 +1,82 @@
+//! Who may write, where clients and people try to go round the record.
+
+use crate::harness::nbd::Nbd;
+use crate::lab::{ARBITER, LEASE, Lab, PATIENCE};
+use crate::pause;
+
+fn open(lab: &Lab, side: usize, export: &str) -> Result<Nbd, String> {
+    Nbd::open(&lab.nodes[side].nbd_socket(), export)
+}
+
+#[test]
+fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
+    let lab = Lab::new();
+    let mut old = open(&lab, 0, "data@1").expect("it is the first");
+    old.write(0, &[1; 4096]).expect("it is served");
+    for (side, name) in [(1, "bravo"), (0, "alpha")] {
+        lab.types(0, &format!("resource move data {name} --promoted"));
+        lab.wait_served_by(side);
+        lab.wait_in_sync();
+    }
+    assert!(old.write(0, &[2; 4096]).is_err(), "its session has ended");
+    let refusal = open(&lab, 0, "data@1").err().expect("bravo has served since");
+    assert!(refusal.contains("not served in tenure 1"), "{refusal}");
+    assert_eq!(open(&lab, 0, "data/0@3").and_then(|mut nbd| nbd.read(0, 512)).expect("it is the third")[0], 1);
+    for (side, line) in [(1, "primary data"), (0, "secondary data"), (1, "down data")] {
+        lab.wait_to_read(side, line, "data belongs to the cluster");
+    }
+}
+
+#[test]
+fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_says_so() {
+    let mut lab = Lab::new();
+    lab.wait_to_read(1, "cluster promote data --alone alpha charlie", "a majority is there");
+    lab.kill(ARBITER);
+    lab.kill(0);
+    lab.wait_to_read(1, "quorum status", "1 of 3");
+    lab.wait_to_read(1, "cluster promote data --alone alpha", "name them all");
+    lab.types(1, "cluster promote data --alone alpha charlie");
+    open(&lab, 1, "data").and_then(|mut nbd| nbd.write(0, &[7; 4096])).expect("it is served");
+    lab.kill(1);
+    lab.start(1);
+    lab.wait_to_read(1, "status", "WARNING: data was promoted here past the cluster");
+    lab.start(ARBITER);
+    lab.types(1, "cluster resume");
+    lab.wait_served_by(1);
+    lab.start(0);
+    lab.wait_in_sync();
+    assert_eq!(open(&lab, 1, "data").and_then(|mut nbd| nbd.read(0, 512)).expect("it is served")[0], 7);
+    lab.check_copies();
+}
+
+/// Bravo belongs to no cluster: on the link it offers no grants, as a kernel does.
+#[test]
+fn beside_a_peer_without_grants_the_manager_only_watches() {
+    let mut lab = Lab::apart();
+    for side in 0..2 {
+        lab.start(side);
+        lab.types(side, "up data");
+    }
+    lab.types(1, "primary --force data");
+    lab.types(0, "wait-sync data");
+    lab.types(0, "cluster init lab");
+    lab.types(0, "resource create data volume promotable");
+    lab.wait_to_read(0, "why data", "peer-kind=kernel");
+    lab.types(0, "resource update data peer-kind=kernel");
+    lab.wait_to_read(0, "status", "write fencing resource-and-stonith");
+    lab.nodes[0].edit_config("net {", "net { fencing resource-and-stonith;");
+    lab.types(0, "resource cleanup data");
+    lab.wait_to_read(0, "dstate data", "UpToDate/UpToDate");
+    lab.wait_to_read(0, "status", "data: NOT PROTECTED");
+    lab.wait_to_read(0, "config lint", "KERNEL-PEER");
+    lab.types(1, "secondary data");
+    pause(2 * LEASE);
+    assert!(!lab.is_primary(0), "nobody is promoted by itself");
+    lab.types(0, "primary data");
+    lab.wait_to_read(0, "status", "Promoted: [ alpha ]");
+    assert_ne!(lab.nodes[1].shimai(&["primary", "data"]).exit, Some(0));
+    let writer = lab.writer(95);
+    lab.kill(1);
+    lab.nodes[0].wait("nothing is written alone", PATIENCE, |status| status.suspended.fencing);
+    drop(writer);
+}

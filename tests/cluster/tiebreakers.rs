@@ -1,0 +1,81 @@
+//! Two members whose third vote is a disk that they share, and checks that can only forbid.
+
+use crate::harness::tools::find;
+use crate::lab::{LEASE, Lab, PATIENCE};
+use crate::pause;
+use std::fs;
+
+/// Two that serve the volume on alpha.
+pub(crate) fn with_disk() -> Lab {
+    let lab = Lab::apart();
+    let disk = lab.scratch().join("shared").display().to_string();
+    let lab =
+        lab.begun_as_two(&[&format!("quorum prepare {disk} alpha bravo"), &format!("property set quorum-disk={disk}")]);
+    wait_until_ready(&lab);
+    lab
+}
+
+pub(crate) fn wait_until_ready(lab: &Lab) {
+    (0..2).for_each(|side| lab.wait_to_read(side, "quorum explain", "claims the vote of the quorum disk"));
+}
+
+#[test]
+fn the_disk_gives_its_vote_to_the_one_that_serves_or_to_the_one_that_is_left() {
+    let mut lab = with_disk();
+    let (writer, witnesses) = (lab.writer(90), lab.witnesses());
+    lab.wait_to_read(1, "simulate --cut alpha-bravo", "alpha claims the vote");
+    lab.network.part(0, 1);
+    lab.wait_to_read(1, "quorum status", "alpha has claimed it");
+    writer.wait_for(500, PATIENCE);
+    lab.wait_to_read(1, "fence ack alpha", "the other node went on alone");
+    assert!(lab.is_primary(0) && !lab.is_primary(1));
+    lab.recover(&writer);
+    wait_until_ready(&lab);
+    lab.kill(0);
+    lab.wait_served_by(1);
+    lab.end(writer, witnesses);
+}
+
+#[test]
+fn who_does_not_reach_the_router_leaves_the_vote_to_the_other() {
+    find("ping");
+    let lab = with_disk();
+    lab.types(0, "property set quorum-ping=10.77.0.253,10.77.0.254");
+    let (writer, witnesses) = (lab.writer(91), lab.witnesses());
+    lab.network.unplug(0);
+    lab.wait_served_by(1);
+    lab.wait_to_read(0, "status", "takes no volume over: quorum-ping");
+    lab.end(writer, witnesses);
+}
+
+#[test]
+fn a_check_that_fails_keeps_a_node_from_taking_over_and_takes_nothing_away() {
+    let mut lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(92), lab.witnesses());
+    let fit = lab.scratch().join("fit");
+    lab.nodes[0].ok(&["property", "set", &format!("quorum-exec=/bin/test -e {}", fit.display())]);
+    (0..2).for_each(|side| lab.wait_to_read(side, "quorum status", "has ended with 1"));
+    writer.wait_for(500, PATIENCE);
+    assert_eq!(writer.sessions(), 1, "who serves goes on");
+    lab.kill(0);
+    lab.wait_to_read(1, "status", "OFFLINE: [ alpha ]");
+    pause(2 * LEASE);
+    assert!(!lab.is_primary(1));
+    fs::write(fit, "").expect("the folder is ours");
+    lab.wait_served_by(1);
+    lab.end(writer, witnesses);
+}
+
+#[test]
+fn a_node_with_two_votes_does_without_the_one_with_one() {
+    let mut lab = Lab::apart().begun_as_two(&[]);
+    lab.wait_to_read(0, "quorum votes bravo 9", "1 to 8");
+    lab.types(0, "quorum votes bravo 2");
+    lab.wait_to_read(1, "quorum status", "3 of 3");
+    let (writer, witnesses) = (lab.writer(93), lab.witnesses());
+    lab.kill(0);
+    lab.wait_served_by(1);
+    lab.wait_to_read(1, "quorum status", "alpha: MISSING");
+    lab.wait_to_read(1, "quorum votes bravo 1", "bring back who is missing first");
+    lab.end(writer, witnesses);
+}
