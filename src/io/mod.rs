@@ -33,6 +33,7 @@ pub mod stack;
 pub mod tcp;
 pub mod terminal;
 pub mod unix;
+pub mod urgent;
 pub mod wake;
 pub mod watchdog;
 pub mod wires;

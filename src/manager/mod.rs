@@ -36,6 +36,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::grants::Timing;
 use crate::cluster::quorum::Readiness;
+use crate::io::urgent::UrgentThread;
 use agents::Host;
 use consensus::{Consensus, StartError};
 pub use desk::{DeskError, Tell};
@@ -73,6 +74,8 @@ pub struct Manager {
     asks: mpsc::UnboundedSender<Ask>,
     readiness: watch::Receiver<Readiness>,
     work: JoinHandle<()>,
+    /// Where `consensus` runs: no plan, agent or question of an operator makes a heartbeat late.
+    _thread: UrgentThread,
 }
 
 impl Manager {
@@ -86,7 +89,10 @@ impl Manager {
         words: mpsc::UnboundedReceiver<Word>,
     ) -> Result<Self, StartError> {
         let Settings { folder, listen, patience, timing, host } = settings;
-        let (consensus, calls) = Consensus::start(consensus::Settings { folder, listen, timing: patience }).await?;
+        let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
+        let started =
+            thread.runtime().spawn(Consensus::start(consensus::Settings { folder, listen, timing: patience }));
+        let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
         let entries = consensus.entries();
         let (fencing, reports) = Service::start(Agents::of_member(&consensus));
         let (asks, asked) = mpsc::unbounded_channel();
@@ -100,7 +106,7 @@ impl Manager {
             readiness: told,
         };
         let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
-        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work })
+        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
     }
 
     /// The log, and who takes part in it.

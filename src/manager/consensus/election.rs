@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use openraft::ServerState;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::timeout;
 
-use super::{Inner, ballots};
+use super::{Inner, Timing, ballots};
 use crate::io::clock;
 
 impl Inner {
@@ -22,12 +23,17 @@ impl Inner {
 
     /// Allows and forbids elections, and tells others and the manager whether there is a leader.
     pub(super) async fn judge_elections(self: Arc<Self>) {
-        let metrics = self.raft.metrics();
-        let patience = self.settings.timing.election.1;
-        let mut ticks = interval(self.settings.timing.heartbeat);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut metrics = self.raft.metrics();
+        let Timing { election: (_, patience), heartbeat } = self.settings.timing;
+        let mut told = clock::now();
         loop {
-            ticks.tick().await;
+            // Raft says how it does at each of its ticks, unless it waits for its disk.
+            let pause = if *self.ways.has_quorum.borrow() { patience } else { heartbeat };
+            match timeout(pause, metrics.changed()).await {
+                Ok(Ok(())) => told = clock::now(),
+                Ok(Err(_)) => break,
+                Err(_) => {}
+            }
             let (is_leader, acknowledged, membership) = {
                 let metrics = metrics.borrow();
                 if metrics.running_state.is_err() {
@@ -39,7 +45,9 @@ impl Inner {
             let configurations = membership.membership().get_joint_config();
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
             let has_leader = if is_leader {
-                is_alone || acknowledged.is_some_and(|milliseconds| u128::from(milliseconds) < patience.as_millis())
+                let ago =
+                    acknowledged.map(|milliseconds| Duration::from_millis(milliseconds) + clock::now().since(told));
+                is_alone || ago.is_some_and(|ago| ago < patience)
             } else {
                 let led = *self.led.lock().unwrap_or_else(PoisonError::into_inner);
                 led.is_some_and(|led| clock::now().since(led) < patience)

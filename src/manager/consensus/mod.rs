@@ -141,6 +141,9 @@ pub enum StartError {
     /// It cannot be called.
     #[error(transparent)]
     Socket(#[from] SocketError),
+    /// The system has nothing left.
+    #[error("there is no thread for the cluster's log: {0}")]
+    Thread(#[source] std::io::Error),
     /// The patience is impossible.
     #[error(
         "a heartbeat every {heartbeat:?}, elections after {shortest:?} to {longest:?}: each has to be longer than the one before"
@@ -346,7 +349,7 @@ impl Consensus {
         let consensus = self.clone();
         // It does not end half-way, and lives on where this member was begun.
         let work = self.0.runtime.spawn(async move { consensus.begin_anew(charter, dead, since).await });
-        work.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        work.await.map_err(|error| StartError::Thread(error.into()))?
     }
 
     async fn begin_anew(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
 use tokio::time::{sleep, timeout};
 
-use super::{Inner, ballots};
+use super::{Inner, Leadership, ballots};
 use crate::cluster::state::{ClusterState, Entry};
 
 /// How long one change is waited for, before it is looked at again.
@@ -34,11 +34,10 @@ impl Inner {
     /// Keeps the voters as the list of members wants them, whenever this member leads.
     pub(super) async fn keep_voters(self: Arc<Self>) {
         let metrics = self.raft.metrics();
+        let mut leadership = self.ways.leadership.subscribe();
         loop {
             sleep(self.settings.timing.election.1).await;
-            if !self.ways.leadership.borrow().is_ours() {
-                continue;
-            }
+            let _ = leadership.wait_for(Leadership::is_ours).await;
             let step = next_step(&self.state.borrow(), &metrics.borrow());
             match step {
                 None => {}

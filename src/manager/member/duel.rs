@@ -287,7 +287,9 @@ impl Member {
         tokio::spawn(async move {
             while let Err(error) = consensus.go_alone(charter, dead.clone(), since).await {
                 tracing::error!("this node cannot go on alone yet: {error}");
-                tokio::time::sleep(AGAIN).await;
+                if tokio::time::timeout(AGAIN, events.closed()).await.is_ok() {
+                    return;
+                }
             }
             let _ = events.send(Event::Alone);
         });

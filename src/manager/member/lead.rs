@@ -50,6 +50,8 @@ pub(super) struct Lead {
     is_vetoed: bool,
     /// When a lost node must have stopped something that waits for it.
     doubt_ends: Option<Instant>,
+    /// When the next node is lost, unless it is heard before.
+    patience_ends: Option<Instant>,
     reviewed: Instant,
     /// Promotions that wait for their grant.
     turns: Vec<Turn>,
@@ -72,9 +74,19 @@ impl Lead {
         self.reign.number
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.round.is_none() && !self.is_stale
+    }
+
     pub(super) fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
         let round = self.round.as_ref().and_then(Round::next_deadline);
-        let deadlines = [self.grants.next_deadline(state), self.inquiry.next_deadline(), round, self.doubt_ends];
+        let deadlines = [
+            self.grants.next_deadline(state),
+            self.inquiry.next_deadline(),
+            round,
+            self.doubt_ends,
+            self.patience_ends,
+        ];
         deadlines.into_iter().flatten().min()
     }
 }
@@ -95,6 +107,7 @@ impl Member {
             is_stale: true,
             is_vetoed: false,
             doubt_ends: None,
+            patience_ends: None,
             reviewed: now,
             turns: Vec::new(),
             judging: BTreeSet::new(),
@@ -141,6 +154,8 @@ impl Member {
 
     /// Who cannot be sure of a majority makes no plans: another one may.
     pub(super) fn on_quorum(&mut self, has_quorum: bool) {
+        // What held until now counts, however long ago it was looked at.
+        self.prolong();
         self.has_quorum = has_quorum;
     }
 
@@ -207,6 +222,7 @@ impl Member {
         // Several heartbeats may be late on a busy machine.
         let patience = self.timing.lease() * 2 / 3;
         let mut reports = Vec::new();
+        lead.patience_ends = None;
         for (name, member) in self.consensus.members() {
             if member.kind != MemberKind::Node || lead.judging.contains(&name) {
                 continue;
@@ -216,6 +232,7 @@ impl Member {
             // A new leader gives everybody the time to be heard.
             let heard = member.heard.unwrap_or_default().max(lead.reign.since);
             let is_silent = now.since(heard) >= patience;
+            lead.patience_ends = lead.patience_ends.into_iter().chain((!is_silent).then_some(heard + patience)).min();
             let takes_part = status.is_some_and(|node| node.is_member);
             let is_known = status.is_some_and(|node| node.daemon == incarnation);
             // Who has started anew takes part when the log knows that; as the start before it would be lost at once.

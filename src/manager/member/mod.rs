@@ -51,7 +51,8 @@ use crate::model::time::Instant;
 pub(super) use alone::Rest;
 use lead::Lead;
 
-/// How often is looked at what tells nobody that it has changed: who is heard, what has expired.
+/// How often is looked at what tells nobody that it has changed: who is heard, what has expired. While all is calm, only as often
+/// as leases are renewed.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// What comes back from a task.
@@ -249,7 +250,9 @@ impl Member {
 
     fn next_deadline(&self) -> Duration {
         let now = clock::now();
-        let own = [self.executor.next_deadline(), self.holder.next_deadline(now), Some(now + LOOK)];
+        let is_calm = self.has_quorum && self.changing.is_empty() && self.lead.as_ref().is_none_or(Lead::is_idle);
+        let look = if is_calm { self.timing.renewal() } else { LOOK };
+        let own = [self.executor.next_deadline(), self.holder.next_deadline(now), Some(now + look)];
         let lead = self.lead.as_ref().and_then(|lead| lead.next_deadline(&self.state));
         own.into_iter().chain([lead]).flatten().min().map_or(LOOK, |at| at.since(now))
     }
@@ -383,7 +386,9 @@ impl Member {
         tokio::spawn(async move {
             while let Err(error) = consensus.propose(entry.clone()).await {
                 tracing::debug!("not followed yet: {error}");
-                tokio::time::sleep(LOOK).await;
+                if tokio::time::timeout(LOOK, events.closed()).await.is_ok() {
+                    return;
+                }
             }
             if let Some(event) = after() {
                 let _ = events.send(event);

@@ -241,7 +241,7 @@ impl Link {
     async fn ask_for_words(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> Break {
         let (interval, patience) = match self.lane {
             Lane::Urgent => (shared.heartbeat, SILENCE_MAX),
-            Lane::Bulk => (SILENCE_MAX, BULK_SILENCE_MAX),
+            Lane::Bulk => (BULK_SILENCE_MAX / 4, BULK_SILENCE_MAX),
         };
         let mut has_leader = shared.has_leader.subscribe();
         loop {

@@ -1,0 +1,44 @@
+//! A thread with a runtime of its own, which the kernel prefers to others: for little work that must not be late on a busy machine.
+
+use std::io;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+/// Nine times the share of an ordinary thread. No real-time class: a mistake must not take the machine.
+const NICENESS: i32 = -10;
+
+/// The thread; it ends, with its tasks, when this is dropped. Programs must not be started from it: they would inherit its rank.
+#[derive(Debug)]
+pub struct UrgentThread {
+    runtime: Handle,
+    _end: oneshot::Sender<()>,
+}
+
+impl UrgentThread {
+    /// Begins it. Without `CAP_SYS_NICE` it is a thread like others.
+    ///
+    /// # Errors
+    /// The system has no thread or descriptor left.
+    pub fn start(name: &str) -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
+        let ((end, ended), handle) = (oneshot::channel(), runtime.handle().clone());
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            prefer();
+            let _ = runtime.block_on(ended);
+        })?;
+        Ok(Self { runtime: handle, _end: end })
+    }
+
+    /// Where its tasks are begun.
+    #[must_use]
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+}
+
+#[expect(unsafe_code, reason = "nix does not have this call")]
+fn prefer() {
+    // SAFETY: it takes numbers and touches no memory. On Linux process 0 is the calling thread.
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+}
