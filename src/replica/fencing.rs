@@ -56,10 +56,12 @@ impl Resource {
         policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
     }
 
-    /// Whether only a peer or the handler can say that a consistent disk, being attached, is current.
+    /// Whether only a peer, the handler or the manager's record can say that a consistent disk, being attached, is current.
     pub(super) fn needs_fence(&self, volume: usize) -> bool {
-        (0..self.peers.len())
-            .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
+        let awaits_record = self.door.is_managed() && self.role == Role::Secondary && self.is_counted.is_none();
+        awaits_record
+            || (0..self.peers.len())
+                .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
     }
 
     /// Whether the metadata says that the peer's disk is old.

@@ -14,7 +14,7 @@ use crate::network::Network;
 use crate::witness::Witnesses;
 use crate::writer::{Writer, local};
 use nix::sys::signal::Signal;
-use shimai::model::state::Role;
+use shimai::model::state::{DiskState, Role};
 use std::fs;
 use std::io::Write;
 use std::process::Stdio;
@@ -261,7 +261,7 @@ impl Lab {
         }
     }
 
-    /// Starts who does not run. Somebody's power may have been cut by another one, be it a moment ago.
+    /// Starts who does not run, and gives disks back. Somebody's power may have been cut by another one, be it a moment ago.
     pub(crate) fn revive(&mut self) {
         for side in 0..3 {
             if self.is_running[side] && has_ended(self.nodes[side].process()) {
@@ -270,6 +270,10 @@ impl Lab {
             }
             if !self.is_running[side] {
                 self.start(side);
+            }
+            if self.nodes[side].try_status().is_ok_and(|status| status.volumes[0].disk == DiskState::Diskless) {
+                // An old disk is refused until the peer is there.
+                self.nodes[side].shimai(&["attach", RESOURCE]);
             }
         }
     }

@@ -19,7 +19,7 @@ fn variable(name: &str, default: u64) -> u64 {
 fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {
     let (side, other) = (dice.below(3) as usize, 1 + dice.below(2) as usize);
     let other = (side + other) % 3;
-    match dice.below(7) {
+    match dice.below(8) {
         0 | 1 if lab.is_running(side) => lab.kill(side),
         2 if lab.is_running(side) => {
             lab.stand_still(side, true);
@@ -36,6 +36,10 @@ fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {
         5 => {
             println!("{side} and {other} are parted");
             lab.network.part(side, other);
+        }
+        6 if side != ARBITER && lab.is_running(side) => {
+            println!("{side} loses its disk");
+            lab.nodes[side].shimai(&["detach", "--force", "data"]);
         }
         _ => {
             println!("replication is lost");

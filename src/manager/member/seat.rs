@@ -422,12 +422,13 @@ impl Member {
             let standing = seat.standing.filter(|standing| is_certain && seat.told_standing != Some(*standing));
             let is_new = seat.acquainted.as_ref() != Some(&known);
             seat.told_standing = standing.or(seat.told_standing);
-            if is_new {
-                seat.acquainted = Some(known.clone());
-                self.order(&resource, Order::Acquaint(known));
-            }
+            seat.acquainted = Some(known.clone());
+            // First, since it counts only while nobody is connected.
             if let Some(counts) = standing {
                 self.order(&resource, Order::Standing(counts));
+            }
+            if is_new {
+                self.order(&resource, Order::Acquaint(known));
             }
         }
     }

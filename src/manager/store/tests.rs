@@ -87,7 +87,7 @@ fn history() -> (TempDir, PathBuf, Vec<(u64, Found)>) {
         assert_eq!(store.log.try_get_log_entries(..).await.unwrap(), [entry(1, 1), entry(2, 2)]);
     });
     store.log.close();
-    drop(Store::rewrite(folder.path(), Charter { number: 2, random: 5 }, "b".into(), store.machine.clone()).unwrap());
+    drop(Store::rewrite(folder.path(), Charter { number: 2, random: 5 }, None, store.machine.clone()).unwrap());
     note(&mut steps);
     (folder, path, steps)
 }

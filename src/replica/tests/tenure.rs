@@ -184,6 +184,14 @@ fn a_node_that_is_alone_goes_by_the_record() {
 }
 
 #[test]
+fn a_disk_is_not_current_before_the_record_says_so() {
+    let mut scene = Scene::begin_with(Settings { is_managed: true, ..settings() });
+    assert_eq!(scene.state().disk, DiskState::Consistent);
+    scene.event(Event::Standing(true));
+    assert_eq!(scene.state().disk, DiskState::UpToDate);
+}
+
+#[test]
 fn after_the_tenure_all_fails_and_no_generation_begins() {
     let mut scene = primary();
     let written = scene.write(3, 1);

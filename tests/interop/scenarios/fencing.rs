@@ -1,7 +1,7 @@
 //! Fencing opposite the kernel: who outdates whom at a parting, and a Primary that froze and has its peer back.
 
 use crate::harness::Options;
-use crate::harness::wait::LONG;
+use crate::harness::wait::{LONG, until};
 use crate::pair::{Lab, Pair, Side, bytes, options};
 
 /// A Primary leaves, then is left: each time the other one's disk is old from then on, and nobody is fenced.
@@ -46,5 +46,28 @@ pub(crate) fn frozen_and_back(lab: &mut Lab, actor: Side) {
     }
     pair.assert_identical();
     pair.write(actor, 8 << 20, &bytes(3, 64 << 10));
+    pair.assert_identical();
+}
+
+/// Half way through a change-over: our node is in a cluster, and its peer knows nothing of that.
+pub(crate) fn under_the_manager(lab: &mut Lab, _: Side) {
+    let pair = Pair::serving(lab, &Options { disk: vec!["fencing resource-and-stonith"], ..options() }, Side::Kernels);
+    pair.write(Side::Kernels, 0, &bytes(1, 64 << 10));
+    pair.demote(Side::Kernels);
+    pair.act(Side::Ours, "cluster init lab --address 127.0.0.1");
+    pair.act(Side::Ours, "resource create data volume peer-kind=kernel promotable");
+    let shows = |expected: &str| {
+        until(expected, LONG, || {
+            let status = pair.ours.ok(&["status"]);
+            if status.contains(expected) && status.contains("data: NOT PROTECTED") { Ok(()) } else { Err(status) }
+        });
+    };
+    shows("* Unpromoted:");
+    pair.assert_identical();
+    assert!(pair.kernel_state().roles == "Secondary/Secondary", "nobody is promoted by itself");
+    pair.promote(Side::Ours);
+    shows("* Promoted:");
+    pair.kernel().sh("! drbdadm primary data");
+    pair.write(Side::Ours, 1 << 20, &bytes(2, 64 << 10));
     pair.assert_identical();
 }

@@ -109,4 +109,5 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "both nodes are replaced under a mounted file system" replacement::under_a_mount,
     ;
     "congestion, disconnect" congestion::disconnect,
+    "the manager only watches" fencing::under_the_manager,
 ];
