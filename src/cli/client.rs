@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, decode_response, encode};
+use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
 use crate::io::clock;
 
 /// How much longer than the daemon we wait, so that its better sentence arrives.
@@ -101,6 +101,30 @@ pub(super) fn answered(socket: &Path, request: Request, timeout: Duration) -> an
         }
     }
     Ok(lines)
+}
+
+/// Words for the cluster manager.
+pub(super) fn to_manager<'a>(words: impl IntoIterator<Item = &'a str>) -> Request {
+    let mut request = Request::new(Verb::Cluster, None);
+    request.options.words = words.into_iter().map(str::to_owned).collect();
+    request
+}
+
+/// The lines that the cluster manager answers; or what the daemon says instead.
+pub(super) fn manager_says<'a>(
+    socket: &Path,
+    words: impl IntoIterator<Item = &'a str>,
+    timeout: Option<Duration>,
+) -> Result<Result<String, Response>, ClientError> {
+    let (mut answer, mut text) = (ask(socket, to_manager(words), timeout)?, String::new());
+    while let Some(response) = answer.next_response()? {
+        match response {
+            Response::Text(lines) => text.extend([&lines, "\n"]),
+            failure @ (Response::Refused { .. } | Response::Failed { .. }) => return Ok(Err(failure)),
+            _ => {}
+        }
+    }
+    Ok(Ok(text))
 }
 
 /// A daemon that begins or ends has its lock and no socket for a moment.
@@ -210,7 +234,7 @@ fn described(request: &Request) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::{Verb, decode_request};
+    use crate::control::decode_request;
     use std::os::unix::net::UnixListener;
     use std::thread::JoinHandle;
 

@@ -10,7 +10,7 @@ use clap::Parser;
 use super::arguments::{Arguments, Command};
 use super::client::ClientError;
 use super::groups::Group;
-use super::{administer, bench, configuration, consent, demo, drill, help, metadata, named, simulate, timeline};
+use super::{administer, bench, configuration, consent, demo, drill, help, metadata, named, saved, simulate, timeline};
 
 /// Exit code: it could not be tried.
 const EXIT_EXECUTION: u8 = 20;
@@ -76,6 +76,11 @@ fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Manager(group) => {
             if let Some(typed) = help::asked(&group.words()) {
                 return Ok(help::explain(&typed));
+            }
+            if let Group::Config(_) = group
+                && let Some(exit) = saved::perform(arguments, &group.words())?
+            {
+                return Ok(exit);
             }
             if let Group::Timeline(_) = group {
                 return timeline::timeline(&arguments.common, &group.words());

@@ -43,6 +43,7 @@ mod named;
 mod nbd;
 mod poll;
 pub mod progress;
+mod saved;
 mod simulate;
 mod timeline;
 mod tools;

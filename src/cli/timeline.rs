@@ -11,12 +11,12 @@ use anyhow::Context;
 
 use super::administer::complain;
 use super::arguments::Common;
-use super::client::ask;
+use super::client::manager_says;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::status::Moment;
 use crate::cluster::timeline::{Happening, Language, tell};
 use crate::cluster::words::{self, Command, Since, Telling, Wish};
-use crate::control::{Request, Response, Verb};
+use crate::control::Response;
 use crate::io::{clock, date::date};
 
 /// Exit code: the words mean nothing.
@@ -65,19 +65,10 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
 
 /// What has happened after that; or what the daemon says instead.
 fn news(common: &Common, after: u64) -> anyhow::Result<Result<Vec<Happening>, Response>> {
-    let mut request = Request::new(Verb::Cluster, None);
-    request.options.words = ["timeline", "--after", &after.to_string()].map(str::to_owned).into();
-    let mut answer = ask(&common.socket(), request, common.deadline(false))?;
-    while let Some(response) = answer.next_response()? {
-        match response {
-            Response::Text(text) => {
-                return Ok(Ok(serde_json::from_str(&text).context("shimaid speaks of other things")?));
-            }
-            failure @ (Response::Refused { .. } | Response::Failed { .. }) => return Ok(Err(failure)),
-            _ => {}
-        }
+    match manager_says(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
+        Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid speaks of other things")?)),
+        Err(failure) => Ok(Err(failure)),
     }
-    anyhow::bail!("shimaid has said nothing")
 }
 
 /// What messages are to be in, as every program finds it out.

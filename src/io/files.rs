@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 /// More than any configuration has; a pipe or a device that never ends is not read for ever.
@@ -46,6 +47,22 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
+    fs::File::open(folder)?.sync_all()
+}
+
+/// As [`replace`], for secrets: at no moment can anybody but the owner read them, whatever was there before.
+///
+/// # Errors
+/// The file system's; or the name is that of something else than a file.
+pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let new = folder.join(format!(".shimai-{:016x}", super::random::random_u64()?));
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&new, path));
+    written.inspect_err(|_| drop(fs::remove_file(&new)))?;
     fs::File::open(folder)?.sync_all()
 }
 

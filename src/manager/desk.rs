@@ -45,6 +45,14 @@ pub enum DeskError {
     /// The words mean nothing.
     #[error(transparent)]
     Words(#[from] WordError),
+    /// A file means nothing.
+    #[error("{file}: {source}; nothing has changed")]
+    Import {
+        /// Which.
+        file: String,
+        /// Why.
+        source: Box<words::ImportError>,
+    },
     /// The members do not agree on anything now.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -91,7 +99,7 @@ impl DeskError {
     /// Whether it is only a matter of what was typed.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
-        matches!(self, Self::Words(_) | Self::Revision(_))
+        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. })
     }
 }
 
@@ -219,6 +227,14 @@ impl Manager {
             Wish::Timeline(telling) => {
                 let happenings: Vec<&Happening> = state.timeline.after(telling.after).collect();
                 said(serde_json::to_string(&happenings).expect("happenings have text for keys"))
+            }
+            Wish::Save { file, .. } | Wish::Load { file, text: None, .. } => {
+                Err(DeskError::Unfit(format!("the daemon does not open {file}: `shimai` does")))
+            }
+            Wish::Load { file, text: Some(text), replaces, .. } => {
+                let change = words::import(&written, &text, replaces);
+                let change = change.map_err(|source| DeskError::Import { file, source: Box::new(source) })?;
+                Ok(Outcome::Change(Box::new(change)))
             }
             Wish::Revisions => {
                 let mut text = String::new();

@@ -122,6 +122,11 @@ pub enum CibError {
     },
 }
 
+/// Reads `<configuration>` alone, for a cluster that has a status of its own.
+pub(super) fn read_configuration(element: &Element) -> Result<Configuration, CibError> {
+    configuration::read(element)
+}
+
 impl Cib {
     /// Reads a CIB.
     ///

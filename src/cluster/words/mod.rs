@@ -17,6 +17,7 @@ mod difference;
 pub(in crate::cluster) mod draft;
 mod error;
 mod hazard;
+mod import;
 pub(in crate::cluster) mod level;
 mod member;
 mod node;
@@ -37,6 +38,7 @@ pub use check::{Fault, check};
 pub use difference::difference;
 pub use error::{Unfit, WordError};
 pub use hazard::{Hazard, hazards};
+pub use import::{ImportError, TEXT, import};
 pub use member::Membership;
 pub use options::{META, OptionRow, PROPERTIES};
 pub use render::{render, without_secret_words, without_secrets};
@@ -138,18 +140,23 @@ pub fn replace(before: &Configuration, text: &str) -> Result<Change, LineError> 
 
 fn follow_all(before: &Configuration, mut draft: Draft, text: &str) -> Result<Change, LineError> {
     let commands = text::commands(text)?;
-    let fault = |line: usize| move |source: WordError| LineError { line, source: source.into() };
-    for (line, words) in &commands {
-        if !matches!(table::follow(&mut draft, words).map_err(fault(*line))?, Outcome::Changed(_)) {
-            return Err(LineError { line: *line, source: LineFault::NoChange });
-        }
-    }
+    follow_lines(&mut draft, &commands)?;
     let sentence = match commands.len() {
         1 => "one command was followed".to_owned(),
         count => format!("{count} commands were followed"),
     };
     let last = commands.last().map_or(1, |(line, _)| *line);
-    finish(before, draft, sentence).map_err(|source| fault(last)(source.into()))
+    finish(before, draft, sentence).map_err(|source| LineError { line: last, source: WordError::from(source).into() })
+}
+
+fn follow_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
+    for (line, words) in commands {
+        let fault = |source: LineFault| LineError { line: *line, source };
+        if !matches!(table::follow(draft, words).map_err(|error| fault(error.into()))?, Outcome::Changed(_)) {
+            return Err(fault(LineFault::NoChange));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -408,7 +408,7 @@ pub fn without_secret_words(words: &[String]) -> Vec<String> {
         Some((name, _)) if is_secret(name) => format!("{name}={HIDDEN}"),
         _ => word.clone(),
     };
-    words.iter().map(shown).collect()
+    words.iter().filter(|word| !word.starts_with(super::TEXT)).map(shown).collect()
 }
 
 /// Whether a parameter has that name because nobody is to see it. The path of a file or a program that knows it may be seen.

@@ -251,6 +251,10 @@ pub const VERBS: &[Verb] = verbs! {
 
     "config show" "[--xml] [--secrets]" property::configuration,
         "Shows the configuration as the commands that make it, or as Pacemaker's CIB." "";
+    "config save" "[FILE] [--xml] [--secrets]" wish::save,
+        "Writes the configuration, secrets included, to a file that only its owner reads. Without a file it is `config show`." "lab.shimai";
+    "config load" "FILE [--replace] [--force]" wish::load,
+        "Follows a file of commands or a CIB (- is standard input) as one revision, all or nothing. With --replace nothing else holds afterwards." "lab.shimai --replace";
     "config lint" "" property::lint,
         "Shows what is legal and dangerous, and what cures it." "";
     "config history" "" wish::revisions,

@@ -32,18 +32,30 @@ pub enum LineFault {
 /// Names by which the program is called in front of its words; who moves from Pacemaker brings lines of `pcs`.
 const PROGRAMS: [&str; 3] = ["sudo", "shimai", "pcs"];
 
+/// Lines of a command with an open quote: room for a key or a small script. It is read anew with each.
+const QUOTED_LINES_MAX: usize = 200;
+
 /// The words of each command, with the line where it begins.
 pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineError> {
     let mut found = Vec::new();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
         let mut whole = line.to_owned();
-        while let Some(open) = whole.strip_suffix('\\') {
-            whole = open.to_owned();
-            whole.push_str(lines.next().map_or("", |(_, more)| more));
-        }
         let line = number + 1;
-        let mut words = words(&whole).map_err(|source| LineError { line, source })?;
+        let mut words = loop {
+            while whole.ends_with('\\') {
+                whole.pop();
+                whole.push_str(lines.next().map_or("", |(_, more)| more));
+            }
+            match words(&whole) {
+                Ok(words) => break words,
+                // A quote goes on in the next line.
+                Err(source) => {
+                    let more = lines.next().filter(|(next, _)| next - number < QUOTED_LINES_MAX);
+                    whole.extend(["\n", more.ok_or(LineError { line, source })?.1]);
+                }
+            }
+        };
         let named = words.iter().take_while(|word| PROGRAMS.contains(&word.as_str())).count();
         words.drain(..named);
         if !words.is_empty() {

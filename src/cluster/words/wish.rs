@@ -84,6 +84,24 @@ pub enum Wish {
         /// Of which node.
         node: String,
     },
+    /// Write the configuration to a file. Whoever has typed it does that.
+    Save {
+        /// Which.
+        file: String,
+        /// As a CIB.
+        is_xml: bool,
+    },
+    /// Follow a file (`import`).
+    Load {
+        /// Its name; `-` is standard input.
+        file: String,
+        /// What stands in it, once it has been read where it was typed.
+        text: Option<String>,
+        /// Whether nothing else is to hold.
+        replaces: bool,
+        /// Whatever agents say about it.
+        is_forced: bool,
+    },
     /// Say which configurations there were.
     Revisions,
     /// Say what differs between two configurations (`difference`).
@@ -339,4 +357,22 @@ pub(super) fn difference(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
 
 pub(super) fn back(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     wish(Wish::Return { to: revision(phrase.next("a revision")?)? })
+}
+
+pub(super) fn save(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    phrase.flag("-");
+    let mut rest = phrase.clone();
+    let is_xml = rest.flag("--xml");
+    rest.flag("--secrets");
+    if rest.peek().is_none_or(|word| word.text.starts_with("--")) {
+        return super::property::configuration(draft, phrase);
+    }
+    *phrase = rest;
+    wish(Wish::Save { file: phrase.next("a file")?.text.to_owned(), is_xml })
+}
+
+pub(super) fn load(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let text = phrase.option(super::TEXT.trim_end_matches('='), "a text")?.map(|word| word.text.to_owned());
+    let (replaces, is_forced) = (phrase.flag("--replace"), phrase.flag("--force"));
+    wish(Wish::Load { file: phrase.next("a file")?.text.to_owned(), text, replaces, is_forced })
 }

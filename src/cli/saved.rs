@@ -1,0 +1,49 @@
+//! `config save` and `config load`: files are opened here, with the rights and in the folder of who types.
+//!
+//! Not here: what stands in them (`cluster::words`).
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use super::administer::{administer, complain};
+use super::arguments::{Arguments, Common};
+use super::client::{manager_says, to_manager};
+use crate::cluster::configuration::Configuration;
+use crate::cluster::words::{self, Command, Wish};
+use crate::control::{LINE_BYTES_MAX, encode};
+use crate::io::files;
+
+/// Does it if the words are about a file; then the exit code.
+pub(super) fn perform(arguments: &Arguments, typed: &[String]) -> anyhow::Result<Option<u8>> {
+    match words::read(&Configuration::default(), typed) {
+        Ok(Command::Wish(Wish::Save { file, is_xml })) => save(&arguments.common, &file, is_xml).map(Some),
+        Ok(Command::Wish(Wish::Load { file, text: None, .. })) => load(arguments, typed, &file),
+        _ => Ok(None),
+    }
+}
+
+fn save(common: &Common, file: &str, is_xml: bool) -> anyhow::Result<u8> {
+    let words = ["config", "show", "--secrets"].into_iter().chain(is_xml.then_some("--xml"));
+    let text = match manager_says(&common.socket(), words, common.deadline(false))? {
+        Ok(text) => text,
+        Err(failure) => return Ok(complain(&mut std::io::stderr(), "shimai", failure)),
+    };
+    files::replace_privately(Path::new(file), text.as_bytes()).with_context(|| format!("cannot write {file}"))?;
+    tell!("the configuration is in {file}; `shimai config load {file} --replace` lets it hold again");
+    Ok(0)
+}
+
+fn load(arguments: &Arguments, typed: &[String], file: &str) -> anyhow::Result<Option<u8>> {
+    let bytes = if file == "-" { files::read_standard_input() } else { files::read(file) };
+    let bytes = bytes.with_context(|| format!("cannot read {file}"))?;
+    let text = String::from_utf8(bytes).with_context(|| format!("{file} is no text"))?;
+    let mut request = to_manager(typed.iter().map(String::as_str));
+    request.options.words.push(format!("{}{text}", words::TEXT));
+    ensure!(
+        encode(&request).len() < LINE_BYTES_MAX,
+        "{file} is longer than the {} KiB that the daemon takes; of a CIB <configuration> is enough",
+        LINE_BYTES_MAX >> 10
+    );
+    administer(arguments, request)
+}
