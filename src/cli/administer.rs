@@ -62,7 +62,7 @@ fn reads_configuration(verb: Verb) -> bool {
 
 /// How a status is printed.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Rendering {
+pub(super) enum Rendering {
     Text(RenderOptions),
     Json,
     Shell,
@@ -70,7 +70,7 @@ enum Rendering {
 }
 
 impl Rendering {
-    fn of(command: &Command, width: usize, is_terminal: bool) -> Self {
+    pub(super) fn of(command: &Command, width: usize, is_terminal: bool) -> Self {
         match command {
             Command::Proc => Self::ProcDrbd,
             Command::Status(Status { json: true, .. }) => Self::Json,
@@ -85,7 +85,7 @@ impl Rendering {
         }
     }
 
-    fn render(self, resources: &[ResourceStatus]) -> String {
+    pub(super) fn render(self, resources: &[ResourceStatus]) -> String {
         match self {
             Self::Text(options) => text(resources, options),
             Self::Json => json(resources),
@@ -157,7 +157,7 @@ pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -
 }
 
 /// Columns of the terminal: its own word, else what the shell exports.
-fn width(terminal: impl AsFd) -> usize {
+pub(super) fn width(terminal: impl AsFd) -> usize {
     let exported = || std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     columns(terminal).or_else(exported).filter(|&columns| columns >= 20).unwrap_or(WIDTH_DEFAULT)
 }

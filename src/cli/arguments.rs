@@ -471,7 +471,7 @@ pub struct Status {
     /// Show counters
     #[arg(long, short = 's')]
     pub statistics: bool,
-    /// Print JSON with DRBD's keys
+    /// Print the volumes as JSON with DRBD's keys; nodes and services are in `shimai cluster status --json`
     #[arg(long, short = 'j')]
     pub json: bool,
     /// Print assignments for a shell, as sh-status of DRBD 8.4 does
@@ -480,6 +480,12 @@ pub struct Status {
     /// Only the volumes, also where the node belongs to a cluster
     #[arg(long)]
     pub volumes: bool,
+    /// Show it once, as crm_mon -1 does; this is the default
+    #[arg(long, short = '1')]
+    pub one_shot: bool,
+    /// Go on showing it as it changes, as crm_mon does, until interrupted
+    #[arg(long, short = 'w', conflicts_with_all = ["one_shot", "shell", "json"])]
+    pub watch: bool,
     /// When to use colours
     #[arg(long, value_name = "WHEN", default_value = "auto", value_parser = ["auto", "always", "never"])]
     pub color: String,

@@ -10,7 +10,9 @@ use clap::Parser;
 use super::arguments::{Arguments, Command};
 use super::client::ClientError;
 use super::groups::Group;
-use super::{administer, bench, configuration, consent, demo, drill, help, metadata, named, saved, simulate, timeline};
+use super::{
+    administer, bench, configuration, consent, demo, drill, help, metadata, monitor, named, saved, simulate, timeline,
+};
 
 /// Exit code: it could not be tried.
 const EXIT_EXECUTION: u8 = 20;
@@ -114,6 +116,9 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         return Ok(exit);
     }
     if let Some(mut request) = arguments.command.request() {
+        if matches!(&arguments.command, Command::Status(status) if status.watch) {
+            return monitor::watch(arguments, &request);
+        }
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
         {

@@ -39,6 +39,7 @@ pub mod groups;
 mod help;
 mod histogram;
 mod metadata;
+mod monitor;
 mod named;
 mod nbd;
 mod poll;
