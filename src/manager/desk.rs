@@ -204,7 +204,7 @@ impl Manager {
                     .await
                     .unwrap_or(Err(DeskError::Busy))?,
             ),
-            Wish::CheckFencing => said(self.check_fencing().await),
+            Wish::CheckFencing => said(self.check_fencing().await?),
             Wish::FencingAgents => said(self.fencing_agents().await),
             Wish::Leave { service, is_lasting, is_for_promoted } => {
                 let change = domain::leave(&written, &status, now(), (&service, is_lasting, is_for_promoted))?;

@@ -12,10 +12,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::desk::{DeskError, Tell};
+use super::fencing::check::Finding;
 use super::fencing::pill;
 use super::member::{Ask, message};
 use super::{Manager, outlook};
 use crate::cluster::effective;
+use crate::cluster::fencing::device::Device;
 use crate::cluster::fencing::machine::{Event, Fencing, Request};
 use crate::cluster::fencing::report::End;
 use crate::cluster::fencing::steps::Wish;
@@ -166,12 +168,23 @@ impl Manager {
     }
 
     /// Whether fencing would work.
-    pub(super) async fn check_fencing(&self) -> String {
-        let findings = self.fencing.check(&self.nodes()).await;
-        if findings.is_empty() {
-            return "there is no device: `shimai stonith create` makes one".to_owned();
+    pub(super) async fn check_fencing(&self) -> Result<String, DeskError> {
+        let mut findings = self.fencing.check(&self.nodes()).await;
+        let written = effective::written(&self.consensus().state().borrow());
+        let mut problem = |words: String| findings.push(Finding { subject: "cluster".into(), is_good: false, words });
+        let (devices, errors) = Device::all_of(&written, self.consensus().node());
+        errors.iter().for_each(|error| problem(error.to_string()));
+        if devices.is_empty() {
+            problem("there is no device: `shimai stonith create` makes one".into());
         }
-        findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+        if !written.options.fences {
+            problem("no lost node is fenced until `shimai property set stonith-enabled=true`".into());
+        }
+        let text = findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        match findings.iter().all(|finding| finding.is_good) {
+            true => Ok(text),
+            false => Err(DeskError::Unfit(format!("fencing is not as it should be\n{text}"))),
+        }
     }
 
     /// The devices, how each node is fenced, and what was done.

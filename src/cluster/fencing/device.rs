@@ -365,10 +365,32 @@ impl Device {
         known.map_or_else(|| name.to_owned(), |known| known.name.clone())
     }
 
+    /// Whether it keeps a node out only if all others were let in by it before. Nobody lets them in, so its word would be empty.
+    #[must_use]
+    pub fn needs_unfencing(&self) -> bool {
+        self.metadata.as_ref().is_some_and(Metadata::lets_in)
+    }
+
+    /// What works, and should be otherwise.
+    #[must_use]
+    pub fn advice(&self) -> Vec<String> {
+        let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+        plain
+            .map(|(name, _)| format!("{name} stands in the configuration; {name}=@/FILE is read when it is needed"))
+            .collect()
+    }
+
     /// What is missing or strange, judged by what the agent says about itself.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
         let Some(metadata) = &self.metadata else { return vec![format!("the agent {} cannot be asked", self.agent)] };
+        if self.needs_unfencing() {
+            let instead = "use a power switch, or poison-pill on the shared disk";
+            return vec![format!(
+                "{} needs every node to be let in first (unfencing), which shimai does not do; {instead}",
+                self.agent
+            )];
+        }
         let input = self.input(Verb::Off, Some("node"), None);
         let is_there = |name: &str| input.0.keys().any(|said| normal(said) == normal(name));
         let mut faults = Vec::new();
@@ -379,12 +401,6 @@ impl Device {
         }
         let unknown = self.parameters.0.keys().filter(|name| metadata.parameter(&self.spelled(name)).is_none());
         faults.extend(unknown.map(|name| format!("{} has no parameter {name}", self.agent)));
-        let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
-        faults.extend(
-            plain.map(|(name, _)| {
-                format!("{name} stands in the configuration; {name}=@/FILE is read when it is needed")
-            }),
-        );
         if !self.offers(Verb::Off) && !self.offers(Verb::Reboot) {
             faults.push(format!("{} can neither reboot a node nor switch it off", self.agent));
         }

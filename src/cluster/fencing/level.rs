@@ -9,7 +9,6 @@ use super::delay::mix;
 use super::device::{Device, Verb};
 use super::hosts::HostCheck;
 use super::machine::{Action, Fencing};
-use super::metadata::Metadata;
 use super::report::{Confirmation, End, Failure, Outcome, Proof, Report, Try};
 use super::steps::{Task, Wish, plan, returns};
 use super::topology::levels_of;
@@ -27,7 +26,7 @@ impl Fencing {
         let Some(case) = self.cases.get_mut(node) else { return };
         case.begin_round();
         let is_told = !levels_of(&self.setup.levels, node, &case.request.attributes).is_empty();
-        let open = if is_told && case.request.wish != Wish::LetIn { BTreeSet::new() } else { self.ask_about(node) };
+        let open = if is_told { BTreeSet::new() } else { self.ask_about(node) };
         let is_known = open.is_empty();
         self.enter(node, Stage::Asking { open, known: BTreeSet::new() });
         if is_known {
@@ -83,18 +82,7 @@ impl Fencing {
     fn begin_levels(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get(node) else { return };
         let Stage::Asking { known, .. } = &case.stage else { return };
-        let levels = match case.request.wish {
-            Wish::LetIn => {
-                let keeps_out = |device: &&Device| device.metadata.as_ref().is_some_and(Metadata::lets_in);
-                let devices: Vec<String> = self.able(node, known).filter(keeps_out).map(|it| it.name.clone()).collect();
-                if devices.is_empty() {
-                    actions.push(Action::Report(Report::LetIn { node: node.to_owned() }));
-                    return self.close(now, node, Some(End::LetIn));
-                }
-                vec![devices]
-            }
-            Wish::Off | Wish::Reboot => self.ways(node, &case.request.attributes, known),
-        };
+        let levels = self.ways(node, &case.request.attributes, known);
         self.begin_level(now, node, levels, 0, actions);
     }
 
@@ -114,6 +102,7 @@ impl Fencing {
             let why = match self.device(name) {
                 None => "there is no such device",
                 Some(device) if device.metadata.is_none() => "its agent could not be asked what it can do",
+                Some(device) if device.needs_unfencing() => "it needs unfencing, which is not done",
                 Some(device) => {
                     devices.push(device);
                     continue;
@@ -236,10 +225,6 @@ impl Fencing {
     fn end_level(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         let Stage::Level(progress) = &mut case.stage else { return };
-        if case.request.wish == Wish::LetIn {
-            actions.push(Action::Report(Report::LetIn { node: node.to_owned() }));
-            return self.close(now, node, Some(End::LetIn));
-        }
         let proof = Proof::Devices(progress.levels.swap_remove(progress.index));
         let (incarnation, asked, ends_the_run) = (case.request.incarnation, case.begun, progress.ends_the_run);
         case.end = Some(End::Confirmed(proof.clone()));
@@ -337,7 +322,7 @@ impl Fencing {
 /// What an answer means for a step.
 fn judge(task: Task, answer: Answer) -> Outcome {
     let is_done = match task {
-        Task::Shoot(_) | Task::LetIn => answer.is_success(),
+        Task::Shoot(_) => answer.is_success(),
         Task::Verify { is_off: true } if answer.power() == Some(Power::On) => return Outcome::Lied,
         Task::Verify { .. } => answer.power().is_some(),
     };

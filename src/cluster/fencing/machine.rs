@@ -228,17 +228,13 @@ impl Fencing {
         let mut end = None;
         if let Some(case) = self.cases.get_mut(&request.node).filter(|case| !case.is_confirmed()) {
             let refuse = |refusal| Action::Report(Report::Refused { node: request.node.clone(), refusal });
-            let is_fence = |wish| wish != Wish::LetIn;
             let is_same = request.incarnation.is_none() || request.incarnation == case.request.incarnation;
             match (request.incarnation, case.request.incarnation) {
                 (Some(asked), Some(fenced)) if asked.counter < fenced.counter => {
                     return actions.push(refuse(Refusal::OldStart(fenced)));
                 }
-                _ if is_fence(case.request.wish) && !is_fence(request.wish) => {
-                    return actions.push(refuse(Refusal::IsFenced));
-                }
-                _ if is_same && is_fence(case.request.wish) == is_fence(request.wish) => return case.join(request),
-                (Some(later), _) if !is_same => end = Some(End::Void(VoidReason::StartedAgain(later))),
+                _ if is_same => return case.join(request),
+                (Some(later), _) => end = Some(End::Void(VoidReason::StartedAgain(later))),
                 _ => {}
             }
         }
@@ -256,7 +252,7 @@ impl Fencing {
             self.confirmations.remove(node);
         }
         let Some(case) = self.cases.get_mut(node) else { return };
-        if case.request.wish != Wish::LetIn && !case.is_confirmed() && is_later(case.request.incarnation) {
+        if !case.is_confirmed() && is_later(case.request.incarnation) {
             let reason = VoidReason::StartedAgain(incarnation);
             actions.push(Action::Report(Report::Void { node: node.to_owned(), reason }));
             case.end = Some(End::Void(reason));
@@ -278,7 +274,7 @@ impl Fencing {
         if typed != node {
             return actions.push(Action::Report(Report::Refused { node, refusal: Refusal::Name(typed) }));
         }
-        let case = self.cases.get(&node).filter(|case| case.request.wish != Wish::LetIn);
+        let case = self.cases.get(&node);
         let (incarnation, asked) = case.map_or((incarnation, now), |case| (case.request.incarnation, case.begun));
         let proof = Proof::Operator(by.clone());
         if case.is_none() {

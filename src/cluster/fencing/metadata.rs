@@ -62,8 +62,6 @@ pub struct Offer {
     pub name: String,
     /// Of `on`: whether every node needs it before it may take part.
     pub is_automatic: bool,
-    /// Whether only the node that it is about can do it.
-    pub is_on_target: bool,
 }
 
 impl Metadata {
@@ -142,11 +140,9 @@ fn take(found: &mut Option<Metadata>, tag: &BytesStart<'_>) -> Result<(), quick_
                 parameter.default = value(tag, "default")?;
             }
         }
-        "action" => found.actions.push(Offer {
-            name: value(tag, "name")?.unwrap_or_default(),
-            is_automatic: is_set("automatic")?,
-            is_on_target: is_set("on_target")?,
-        }),
+        "action" => found
+            .actions
+            .push(Offer { name: value(tag, "name")?.unwrap_or_default(), is_automatic: is_set("automatic")? }),
         _ => {}
     }
     Ok(())

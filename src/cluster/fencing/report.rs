@@ -22,11 +22,6 @@ pub enum Report {
         /// About which node.
         node: String,
     },
-    /// A node may take part: its devices have let it in.
-    LetIn {
-        /// Which.
-        node: String,
-    },
     /// What was asked for has no object any more.
     Void {
         /// Whom it was about.
@@ -57,8 +52,6 @@ pub enum VoidReason {
 pub enum Refusal {
     /// The operator has typed another name.
     Name(String),
-    /// The node is being fenced, and cannot be let in.
-    IsFenced,
     /// A later start is being fenced.
     OldStart(Incarnation),
     /// A device has been told to shoot.
@@ -139,7 +132,7 @@ pub struct Record {
     pub node: String,
     /// Which start of it.
     pub incarnation: Option<Incarnation>,
-    /// `reboot`, `off` or `on`.
+    /// `reboot` or `off`.
     pub verb: Verb,
     /// Who has asked.
     pub by: Vec<String>,
@@ -158,8 +151,6 @@ pub struct Record {
 pub enum End {
     /// The node does nothing any more.
     Confirmed(Proof),
-    /// The node was let in.
-    LetIn,
     /// Nothing has helped.
     Failed,
     /// It has no object any more.
@@ -184,7 +175,6 @@ impl fmt::Display for Report {
                     "device {device} is not to be relied on: it says that it has switched {node} off, and {node} is on"
                 )
             }
-            Self::LetIn { node } => write!(f, "{node} was let in"),
             Self::Void { node, reason } => write!(f, "{node} is not fenced: {reason}"),
             Self::Refused { node, refusal } => write!(f, "{node}: {refusal}"),
         }
@@ -204,7 +194,6 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(typed) => write!(f, "the name must be typed to confirm that the node is off, and {typed:?} was"),
-            Self::IsFenced => f.write_str("it is being fenced, and not let in"),
             Self::OldStart(latest) => write!(f, "its start {latest} is being fenced, and that was a later one"),
             Self::TooLate => f.write_str("a device has been told already"),
         }
@@ -262,7 +251,6 @@ impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Confirmed(proof) => write!(f, "fenced, as {proof} says"),
-            Self::LetIn => f.write_str("let in"),
             Self::Failed => f.write_str("failed"),
             Self::Void(reason) => reason.fmt(f),
         }

@@ -16,8 +16,6 @@ pub enum Wish {
     Reboot,
     /// It ends.
     Off,
-    /// It is let in where devices keep nodes out until they are told otherwise. Each node asks that for itself when it joins.
-    LetIn,
 }
 
 impl Wish {
@@ -27,7 +25,6 @@ impl Wish {
         match self {
             Self::Reboot => Verb::Reboot,
             Self::Off => Verb::Off,
-            Self::LetIn => Verb::On,
         }
     }
 }
@@ -48,8 +45,6 @@ pub(super) enum Task {
     Shoot(Verb),
     /// Has it? A node that was rebooted may be on or off.
     Verify { is_off: bool },
-    /// The node is to be let in.
-    LetIn,
 }
 
 impl Task {
@@ -57,7 +52,6 @@ impl Task {
         match self {
             Self::Shoot(verb) => verb,
             Self::Verify { .. } => Verb::Status,
-            Self::LetIn => Verb::On,
         }
     }
 }
@@ -67,10 +61,6 @@ pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
     let mut steps = VecDeque::new();
     for device in devices {
         let mut add = |task| steps.push_back(Step { device: device.name.clone(), task });
-        if wish == Wish::LetIn {
-            add(Task::LetIn);
-            continue;
-        }
         let verb = shot(device, wish, devices.len() == 1);
         add(Task::Shoot(verb));
         if device.offers(Verb::Status) {
@@ -119,7 +109,6 @@ mod tests {
         let (a, b) = (device("a", &all, None), device("b", &all, None));
         check(&[&a], Wish::Reboot, "a off, a status");
         check(&[&a, &b], Wish::Reboot, "a off, a status, b off, b status");
-        check(&[&a], Wish::LetIn, "a on");
         let cycle = device("c", &all, Some("cycle"));
         let cycle = Device {
             metadata: cycle.metadata.map(|it| Metadata {

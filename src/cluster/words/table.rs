@@ -190,7 +190,7 @@ pub const VERBS: &[Verb] = verbs! {
     "stonith history" "[NODE]" wish::history,
         "Shows which nodes were fenced, when, and why." "";
     "stonith check" "" wish::check_fencing,
-        "Asks every device whether it works and whom it knows. Nobody is fenced." "";
+        "Asks every device whether it works and whom it knows. Nobody is fenced. Fails if anything is a PROBLEM." "";
     "stonith list" "" wish::devices,
         "Shows the devices, how each node is fenced, and what was done." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,

@@ -46,8 +46,8 @@ pub(super) async fn check(
     let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for device in fencing.devices() {
         let mut tell = |is_good, words| findings.push(Finding { subject: device.name.clone(), is_good, words });
-        device.faults().into_iter().chain(secrets(device)).for_each(|fault| tell(false, fault));
-        if device.metadata.is_none() {
+        device.faults().into_iter().chain(device.advice()).chain(secrets(device)).for_each(|fault| tell(false, fault));
+        if device.metadata.is_none() || device.needs_unfencing() {
             continue;
         }
         let answer = ask(agents, device, Verb::Monitor, None, None).await;
@@ -94,6 +94,21 @@ pub(super) async fn check(
         findings.push(judge_node(fencing, node, attributes, &known));
     }
     findings
+}
+
+/// Whether one device answers; why not. What could be better about it is for [`check`] to say.
+pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration) -> Result<(), String> {
+    device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
+    if device.needs_unfencing() {
+        return Err(device.faults().join("; "));
+    }
+    if !device.offers(Verb::Monitor) {
+        return Ok(());
+    }
+    let timeout = device.timeout(Verb::Monitor, limit).min(limit);
+    device.manners.entry(Verb::Monitor).or_default().timeout = Some(timeout);
+    let answer = ask(agents, &device, Verb::Monitor, None, None).await;
+    if answer.is_success() { Ok(()) } else { Err(format!("it does not answer: {answer}")) }
 }
 
 /// Whether there is a way to fence the node in which every device has answered about it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 use super::agents::{AgentError, Agents};
-use super::check::{Finding, check};
+use super::check::{Finding, check, monitor};
 use crate::cluster::fencing::device::Device;
 use crate::cluster::fencing::machine::{Action, Event, Fencing, Setup};
 use crate::cluster::fencing::report::Report;
@@ -96,13 +96,18 @@ impl Service {
         lines
     }
 
-    /// Whether a device makes sense: what the agent misses or does not know.
+    /// Asks one device, and no other, whether it works.
     ///
     /// # Errors
-    /// If the agent is not there.
-    pub async fn faults(&self, mut device: Device) -> Result<Vec<String>, AgentError> {
-        device.metadata = Some(self.agents.describe(&device.agent).await?);
-        Ok(device.faults())
+    /// Why it does not.
+    pub async fn monitor(&self, device: Device, limit: Duration) -> Result<(), String> {
+        monitor(&self.agents, device, limit).await
+    }
+
+    /// The agents that it runs.
+    #[must_use]
+    pub const fn agents(&self) -> &Agents {
+        &self.agents
     }
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Not here: which device is used when (`cluster::fencing`), whether a node must be fenced (`schedule`).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::hands::unsupervised;
@@ -103,7 +102,7 @@ impl Member {
             }
             Report::Void { node, .. } => self.give_up(&node, "there is no need any more".to_owned()),
             Report::Refused { node, refusal } => self.give_up(&node, format!("{refusal:?}")),
-            Report::Failed(_) | Report::Lied { .. } | Report::LetIn { .. } => {}
+            Report::Failed(_) | Report::Lied { .. } => {}
         }
     }
 
@@ -115,12 +114,13 @@ impl Member {
 
     /// A device "runs" where it is watched; nothing is started for it.
     pub(super) fn run_device(&mut self, number: i64, call: Call) {
-        let (operation, service) = (call.operation.clone(), call.service);
+        let (operation, service) = (call.operation.clone(), call.service.clone());
         let is_watched = self.watched.contains(&service);
         let answer = match operation.as_str() {
             "start" => {
                 self.watched.insert(service);
-                Answer::of(code::OK)
+                // A broken one that started all the same would be recovered without end.
+                return self.ask_device(number, &call);
             }
             "stop" => {
                 self.watched.remove(&service);
@@ -128,19 +128,23 @@ impl Member {
             }
             "monitor" if !is_watched => Answer::of(code::NOT_RUNNING),
             "monitor" if call.interval.is_zero() => Answer::of(code::OK),
-            "monitor" => {
-                let fencing = self.fencing.clone();
-                return self.answer_with(number, async move {
-                    let nodes = BTreeMap::new();
-                    let findings = fencing.check(&nodes).await;
-                    match findings.into_iter().find(|finding| finding.subject == service && !finding.is_good) {
-                        Some(finding) => Answer::because(code::FAILED, finding.words),
-                        None => Answer::of(code::OK),
-                    }
-                });
-            }
+            "monitor" => return self.ask_device(number, &call),
             _ => unsupervised(&operation),
         };
         self.end_call(number, answer);
+    }
+
+    fn ask_device(&self, number: i64, call: &Call) {
+        let device = Device::read(&call.service, call.agent.trim_start_matches("stonith:"), &call.parameters);
+        let (fencing, limit) = (self.fencing.clone(), call.timeout);
+        self.answer_with(number, async move {
+            match device {
+                Err(error) => Answer::because(code::NOT_CONFIGURED, error.to_string()),
+                Ok(device) => match fencing.monitor(device, limit).await {
+                    Ok(()) => Answer::of(code::OK),
+                    Err(why) => Answer::because(code::FAILED, why),
+                },
+            }
+        });
     }
 }
