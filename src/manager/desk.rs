@@ -17,6 +17,7 @@ use super::joining::{AdmissionError, Invitation};
 use super::outlook::{is_heard, now};
 use super::power::prepare;
 use crate::cluster::agent::answer;
+use crate::cluster::agent::catalogue::{self, Objection};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::domain;
 use crate::cluster::effective;
@@ -45,6 +46,9 @@ pub enum DeskError {
     /// The words mean nothing.
     #[error(transparent)]
     Words(#[from] WordError),
+    /// An agent would not take it.
+    #[error(transparent)]
+    Agent(#[from] Objection),
     /// A file means nothing.
     #[error("{file}: {source}; nothing has changed")]
     Import {
@@ -99,7 +103,7 @@ impl DeskError {
     /// Whether it is only a matter of what was typed.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
-        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. })
+        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
     }
 }
 
@@ -111,10 +115,10 @@ impl Manager {
     pub async fn perform(self: &Arc<Self>, words: &[String], by: &str, tell: &Tell) -> Result<String, DeskError> {
         for _ in 0..TRIES {
             let state = self.consensus.state().borrow().clone();
-            let command = words::read(&effective::written(&state), words)?;
-            let change = match command {
+            let written = effective::written(&state);
+            let change = match words::read(&written, words)? {
                 Command::Show(text) => return Ok(text),
-                Command::Edit(change) => *change,
+                Command::Edit(change) => self.advised(&written, *change, words).await?,
                 Command::Wish(wish) => match self.wish(wish, by, tell).await? {
                     Outcome::Said(text) => return Ok(text),
                     Outcome::Change(change) => *change,
@@ -139,6 +143,16 @@ impl Manager {
             }
         }
         Err(DeskError::Busy)
+    }
+
+    /// Which agents the words are about is known once they were read; with what these say they are read again.
+    async fn advised(&self, before: &Configuration, mut change: Change, words: &[String]) -> Result<Change, DeskError> {
+        let catalogue = self.catalogue(before, &change.configuration).await;
+        if let Command::Edit(advised) = words::read_advised(before, &catalogue, words)? {
+            change = *advised;
+        }
+        catalogue::judge(&catalogue, before, &mut change, false)?;
+        Ok(change)
     }
 
     /// Changes the configuration in a way for which there are no words.
@@ -205,6 +219,9 @@ impl Manager {
                     .unwrap_or(Err(DeskError::Busy))?,
             ),
             Wish::CheckFencing => said(self.check_fencing().await?),
+            Wish::Agents { part } => said(self.agents(&part).await),
+            Wish::Describe { agent } => said(self.describe(&agent).await?),
+            Wish::Leftovers { services } => said(self.leftovers(&written, &services).await),
             Wish::FencingAgents => said(self.fencing_agents().await),
             Wish::Leave { service, is_lasting, is_for_promoted } => {
                 let change = domain::leave(&written, &status, now(), (&service, is_lasting, is_for_promoted))?;
@@ -231,9 +248,11 @@ impl Manager {
             Wish::Save { file, .. } | Wish::Load { file, text: None, .. } => {
                 Err(DeskError::Unfit(format!("the daemon does not open {file}: `shimai` does")))
             }
-            Wish::Load { file, text: Some(text), replaces, .. } => {
+            Wish::Load { file, text: Some(text), replaces, is_forced } => {
                 let change = words::import(&written, &text, replaces);
-                let change = change.map_err(|source| DeskError::Import { file, source: Box::new(source) })?;
+                let mut change = change.map_err(|source| DeskError::Import { file, source: Box::new(source) })?;
+                let catalogue = self.catalogue(&written, &change.configuration).await;
+                catalogue::judge(&catalogue, &written, &mut change, is_forced)?;
                 Ok(Outcome::Change(Box::new(change)))
             }
             Wish::Revisions => {

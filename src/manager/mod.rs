@@ -22,6 +22,7 @@ mod power;
 pub mod program;
 mod restart;
 mod store;
+mod survey;
 mod tools;
 mod transport;
 pub mod volumes;

@@ -104,7 +104,8 @@ const WORDS: &[(&str, &[&str], Use)] = &[
     ("network_namespace", &[], Use::Only("")),
 ];
 
-fn known() -> String {
+/// The parameters, for people.
+pub(in crate::cluster) fn known() -> String {
     let ours = WORDS.iter().take_while(|(name, ..)| *name != "nodad").map(|(name, ..)| *name);
     format!("{}, and those of ocf:heartbeat:IPaddr2", ours.collect::<Vec<_>>().join(", "))
 }

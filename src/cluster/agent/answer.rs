@@ -1,5 +1,7 @@
 //! What an agent answers, and what its exit codes mean.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::status::code;
@@ -11,25 +13,27 @@ pub struct Answer {
     pub code: Option<u8>,
     /// Why it failed, in the agent's own words or ours; empty if nobody said anything.
     pub reason: String,
+    /// Of an agent that takes some parameters while its service runs: the others.
+    pub fixed: Option<BTreeSet<String>>,
 }
 
 impl Answer {
     /// An exit code without words.
     #[must_use]
     pub const fn of(code: u8) -> Self {
-        Self { code: Some(code), reason: String::new() }
+        Self { code: Some(code), reason: String::new(), fixed: None }
     }
 
     /// An exit code, and why.
     #[must_use]
     pub fn because(code: u8, reason: impl Into<String>) -> Self {
-        Self { code: Some(code), reason: reason.into() }
+        Self { code: Some(code), reason: reason.into(), fixed: None }
     }
 
     /// There was no exit code.
     #[must_use]
     pub fn none(reason: impl Into<String>) -> Self {
-        Self { code: None, reason: reason.into() }
+        Self { code: None, reason: reason.into(), fixed: None }
     }
 }
 

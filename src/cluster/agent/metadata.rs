@@ -3,18 +3,19 @@
 //! Agents are asked for it with `meta-data`. Parameters of a service are judged by it when they are typed, so that a typing error is
 //! found then and not when the service has to start at night.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quick_xml::Reader;
 use quick_xml::XmlVersion;
 use quick_xml::events::{BytesStart, Event};
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::cluster::cib::values::duration;
 
 /// What an agent says about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
     /// Its name.
     pub name: String,
@@ -29,7 +30,7 @@ pub struct Metadata {
 }
 
 /// Something that an agent can be told.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
     /// Its name.
     pub name: String,
@@ -52,7 +53,7 @@ pub struct Parameter {
 }
 
 /// What a value can be.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// Any text.
     #[default]
@@ -68,7 +69,7 @@ pub enum Kind {
 }
 
 /// Advice for an operation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advice {
     /// Which.
     pub name: String,
@@ -269,6 +270,17 @@ impl Metadata {
             faults.push(Fault::Missing { agent: self.name.clone(), parameter, summary });
         }
         faults
+    }
+
+    /// The parameters, its own and those it is `told`, that cannot change while a service runs; `None` if none can.
+    #[must_use]
+    pub fn fixed(&self, told: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
+        let reloads = self.operations.iter().any(|advice| advice.name == "reload-agent");
+        let is_fixed =
+            |name: &&String| !self.parameters.iter().any(|known| known.name == **name && known.is_reloadable);
+        reloads.then(|| {
+            self.parameters.iter().map(|known| &known.name).chain(told.keys()).filter(is_fixed).cloned().collect()
+        })
     }
 
     /// What no other service of this agent may have, by group: name and value of each parameter. A group of which nothing is told

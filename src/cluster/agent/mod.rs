@@ -7,6 +7,7 @@
 
 pub mod answer;
 pub mod call;
+pub mod catalogue;
 pub mod metadata;
 pub mod name;
 pub mod native;

@@ -218,7 +218,7 @@ impl<'a> Errands<'a> {
 }
 
 /// What the scheduler compares with what it would tell the agent now: the same digest of the same words. Which parameters an agent
-/// takes while its service runs stands in its meta-data, which only nodes can ask for; so every change restarts it.
+/// takes while its service runs stands in its meta-data, which only nodes can ask for; the node adds that to its result.
 fn told(call: &Call, said: Option<&Operation>) -> Told {
     let mut all = call.parameters.clone();
     all.extend(said.iter().flat_map(|said| said.attributes.clone()));

@@ -9,8 +9,10 @@ use super::draft::{Draft, root};
 use super::error::{Unfit, WordError};
 use super::options::set_meta;
 use super::phrase::{Pair, Phrase, Word};
-use super::spelling::Spelled;
-use crate::cluster::agent::Name;
+use super::spelling::{Spelled, quoted};
+use crate::cluster::agent::catalogue::Description;
+use crate::cluster::agent::metadata::Advice;
+use crate::cluster::agent::{Name, Native};
 use crate::cluster::cib::values;
 use crate::cluster::configuration::{
     Colocation, Configuration, Meta, Operation, Order, OrderedAction, Primitive, Role, Service, ServiceKind,
@@ -28,7 +30,7 @@ const DEVICE_MONITOR_INTERVAL: Duration = Duration::from_secs(60);
 const PROMOTED_MONITOR_INTERVAL: Duration = Duration::from_secs(9);
 
 /// Whose agents can be run, and whether they have a provider.
-const CLASSES: [&str; 6] = ["ocf", "systemd", "lsb", "service", "nagios", "stonith"];
+const CLASSES: [&str; 8] = ["ocf", "systemd", "lsb", "service", "nagios", "stonith", "exec", "shimai"];
 
 /// Words at which something else begins.
 const SECTIONS: [&str; 6] = ["op", "meta", "clone", "promotable", "master", "--group"];
@@ -42,16 +44,68 @@ pub(super) fn usual_timeout(configuration: &Configuration) -> Duration {
     configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT)
 }
 
+/// How long the operations of an agent may take that do not say it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Timeouts {
+    usual: Duration,
+    advice: Vec<Advice>,
+}
+
+impl Timeouts {
+    /// What an operator has said about all operations goes before what an agent advises.
+    pub(super) fn new(draft: &Draft, agent: &str) -> Self {
+        let advice = match (draft.catalogue.get(agent), draft.configuration.operation_defaults.timeout) {
+            (Some(Description::Agent(metadata)), None) => metadata.operations.clone(),
+            _ => Vec::new(),
+        };
+        Self { usual: usual_timeout(&draft.configuration), advice }
+    }
+
+    /// Agents advise the least that they need.
+    fn of(&self, name: &str, depth: Option<&String>) -> Duration {
+        let meant =
+            self.advice.iter().filter(|it| it.name == name && (it.depth.is_none() || it.depth.as_ref() == depth));
+        meant.filter_map(|it| it.timeout).fold(self.usual, Duration::max)
+    }
+
+    /// Adds those of these operations that are not there, and need longer than usual.
+    fn complete(&self, operations: &mut Vec<Operation>, names: &[&str]) {
+        for name in names {
+            let timeout = self.of(name, None);
+            if timeout > self.usual && operations.iter().all(|said| said.name != *name) {
+                operations.push(Operation { timeout, ..Operation::new(*name, Duration::ZERO) });
+            }
+        }
+    }
+}
+
+/// The resource that a command is about, which `--force` takes whatever its agent says.
+pub(super) fn forcible<'a>(
+    draft: &mut Draft,
+    phrase: &mut Phrase<'a>,
+    what: &'static str,
+) -> Result<Word<'a>, WordError> {
+    let is_forced = phrase.flag("--force");
+    let id = phrase.next(what)?;
+    draft.forced.extend(is_forced.then(|| id.text.to_owned()));
+    Ok(id)
+}
+
 /// `resource create ID AGENT ...`
 pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a name for the resource")?;
+    let id = forcible(draft, phrase, "a name for the resource")?;
     let name = draft.fresh(id)?;
-    let agent = agent(phrase.next("an agent")?)?;
+    let spelled = phrase.next("an agent")?;
+    let agent = agent(spelled)?;
     let is_disabled = phrase.flag("--disabled");
     let is_bare = phrase.flag("--no-default-ops");
     let companion = phrase.option("--with", "a resource")?;
     let place = Place::read(phrase)?;
-    let mut body = Body::new(&draft.configuration);
+    let mut body = Body::new(draft, &agent);
+    if let Some(program) = spelled.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
+        body.parameters
+            .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
+    }
     body.read(phrase)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
@@ -59,7 +113,11 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     let around = clone_words(draft, phrase, &name)?;
     let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
     if !is_bare {
-        watch(draft, &mut body.operations, &name, is_promotable);
+        watch(draft, &mut body, &name, is_promotable);
+        body.timeouts.complete(&mut body.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
+        if around.is_some() {
+            body.timeouts.complete(&mut body.operations, &["promote", "demote", "notify"]);
+        }
     }
     let primitive =
         Primitive { agent, parameters: body.parameters, operations: body.operations, ..Primitive::default() };
@@ -100,7 +158,7 @@ fn accompany(draft: &mut Draft, name: &str, companion: Word<'_>) -> Result<(), W
 
 /// `stonith create ID AGENT ...`
 pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a name for the device")?;
+    let id = forcible(draft, phrase, "a name for the device")?;
     let name = draft.fresh(id)?;
     let agent = phrase.next("a fence agent")?;
     let kind = agent.text.strip_prefix("stonith:").unwrap_or(agent.text);
@@ -110,12 +168,12 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         "a program such as fence_ipmilan",
     )?;
     let (is_disabled, is_bare) = (phrase.flag("--disabled"), phrase.flag("--no-default-ops"));
-    let mut body = Body::new(&draft.configuration);
+    let mut body = Body::new(draft, agent.text);
     body.read(phrase)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
     }
-    let timeout = body.timeout;
+    let timeout = body.timeouts.usual;
     if !is_bare && !is_watched(&body.operations) {
         body.operations.push(Operation { timeout, ..Operation::new("monitor", DEVICE_MONITOR_INTERVAL) });
     }
@@ -134,15 +192,20 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
 }
 
 /// `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or the last part alone of what everybody has.
-fn agent(word: Word<'_>) -> Result<String, WordError> {
+pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
     let parts: Vec<&str> = word.text.split(':').collect();
     let class = parts[0];
     if word.text.starts_with("fence_") {
         return Err(word.unfit(Unfit::IsDevice));
     }
-    let allowed = "ocf:PROVIDER:TYPE, systemd:UNIT, lsb:SCRIPT, service:NAME or nagios:PLUGIN";
+    let allowed = "ocf:PROVIDER:TYPE, systemd:UNIT, lsb:SCRIPT, service:NAME, exec:PROGRAM or nagios:PLUGIN";
     let is_whole = parts.iter().all(|part| !part.is_empty() && !part.contains('/'));
     match parts.len() {
+        _ if class == "exec" => Ok(class.to_owned()),
+        2 if class == "shimai" => match word.text.parse::<Name>() {
+            Ok(name) => Ok(name.to_string()),
+            Err(_) => Err(Word { text: parts[1], ..word }.unknown("built-in agent", Native::all().map(Native::name))),
+        },
         _ if !is_whole => word.value("the agent", None, allowed),
         // What is built in needs no class.
         1 if class.parse::<Name>().is_ok() => Ok(class.to_owned()),
@@ -159,11 +222,12 @@ fn is_watched(operations: &[Operation]) -> bool {
     operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
 }
 
-fn watch(draft: &mut Draft, operations: &mut Vec<Operation>, name: &str, is_promotable: bool) {
+fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
+    let Body { operations, timeouts, .. } = body;
     if is_watched(operations) {
         return;
     }
-    let timeout = usual_timeout(&draft.configuration);
+    let timeout = timeouts.of("monitor", None);
     operations.push(Operation { timeout, ..Operation::new("monitor", MONITOR_INTERVAL) });
     if is_promotable {
         let role = Some(Role::Promoted);
@@ -184,13 +248,13 @@ pub(super) struct Body {
     pub(super) operations: Vec<Operation>,
     pub(super) meta: Meta,
     /// How long an operation may take that does not say it.
-    pub(super) timeout: Duration,
+    pub(super) timeouts: Timeouts,
 }
 
 impl Body {
     /// Nothing is said yet.
-    pub(super) fn new(configuration: &Configuration) -> Self {
-        Self { timeout: usual_timeout(configuration), ..Self::default() }
+    pub(super) fn new(draft: &Draft, agent: &str) -> Self {
+        Self { timeouts: Timeouts::new(draft, agent), ..Self::default() }
     }
 
     /// Reads as far as it goes; `meta` begins with what holds.
@@ -198,7 +262,7 @@ impl Body {
         self.take_parameters(&phrase.pairs())?;
         loop {
             if phrase.follows("op") {
-                self.operations.extend(operations(phrase, self.timeout)?);
+                self.operations.extend(operations(phrase, &self.timeouts)?);
             } else if phrase.follows("meta") {
                 set_meta(&mut self.meta, &phrase.pairs())?;
             } else {
@@ -224,7 +288,7 @@ impl Body {
 }
 
 /// `ACTION [NAME=VALUE]...`, once or several times.
-pub(super) fn operations(phrase: &mut Phrase<'_>, timeout: Duration) -> Result<Vec<Operation>, WordError> {
+pub(super) fn operations(phrase: &mut Phrase<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, WordError> {
     let mut found = Vec::new();
     loop {
         let name = phrase.next("an operation")?;
@@ -233,9 +297,13 @@ pub(super) fn operations(phrase: &mut Phrase<'_>, timeout: Duration) -> Result<V
         }
         let is_monitor = name.text == "monitor";
         let interval = if is_monitor { MONITOR_INTERVAL } else { Duration::ZERO };
-        let mut operation = Operation { timeout, ..Operation::new(name.text, interval) };
-        for pair in phrase.pairs() {
-            set_operation(&mut operation, pair)?;
+        let mut operation = Operation::new(name.text, interval);
+        let pairs = phrase.pairs();
+        for pair in &pairs {
+            set_operation(&mut operation, *pair)?;
+        }
+        if pairs.iter().all(|pair| pair.name != "timeout") {
+            operation.timeout = timeouts.of(name.text, operation.attributes.get("OCF_CHECK_LEVEL"));
         }
         found.push(operation);
         let next = phrase.peek();
@@ -256,12 +324,17 @@ fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordEr
             // What runs is Started, so that says nothing.
             operation.role = Some(pair.read(role, Role::ALLOWED)?).filter(|role| *role != Role::Started);
         }
+        "depth" => {
+            let depth: u32 = pair.read(pair.value.parse().ok(), "a number such as 0, 10 or 20")?;
+            operation.attributes.insert("OCF_CHECK_LEVEL".into(), depth.to_string());
+        }
         // Agents are told how deeply to look, and the manager when to begin.
         "OCF_CHECK_LEVEL" | "start-delay" => {
             operation.attributes.insert(pair.name.to_owned(), pair.value.to_owned());
         }
         _ => {
-            let known = ["interval", "timeout", "on-fail", "role", "enabled", "OCF_CHECK_LEVEL", "start-delay"];
+            let known =
+                ["interval", "timeout", "on-fail", "role", "enabled", "depth", "OCF_CHECK_LEVEL", "start-delay"];
             return Err(pair.unknown("option of operations", known));
         }
     }

@@ -6,6 +6,7 @@ use super::error::WordError;
 use super::level;
 use super::phrase::Word;
 use super::spelling::is_name;
+use crate::cluster::agent::catalogue::Catalogue;
 use crate::cluster::configuration::{Configuration, Meta, Primitive, Service, ServiceKind, ServiceSet};
 use crate::cluster::history::Report;
 
@@ -17,6 +18,10 @@ pub(super) struct Draft {
     pub(super) hints: Vec<String>,
     /// What has to be forgotten for the change to have an effect.
     pub(super) reports: Vec<Report>,
+    /// Resources that are to be taken whatever their agents say.
+    pub(super) forced: BTreeSet<String>,
+    /// What agents advise.
+    pub(super) catalogue: Catalogue,
 }
 
 /// What a service has in it.
@@ -102,7 +107,13 @@ fn detach(services: &mut Vec<Service>, id: &str) -> Option<Service> {
 
 impl Draft {
     pub(super) fn new(configuration: &Configuration) -> Self {
-        Self { configuration: configuration.clone(), hints: Vec::new(), reports: Vec::new() }
+        Self {
+            configuration: configuration.clone(),
+            hints: Vec::new(),
+            reports: Vec::new(),
+            forced: BTreeSet::new(),
+            catalogue: Catalogue::new(),
+        }
     }
 
     /// Something that an operator should know besides.

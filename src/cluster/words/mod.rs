@@ -46,6 +46,9 @@ pub use table::{VERBS, Verb, explain, help, manual};
 pub use text::{LineError, LineFault};
 pub use wish::{Since, Telling, Wish};
 
+use std::collections::BTreeSet;
+
+use super::agent::catalogue::Catalogue;
 use super::configuration::Configuration;
 use super::history::Report;
 use draft::Draft;
@@ -75,6 +78,8 @@ pub struct Change {
     pub hints: Vec<String>,
     /// What has to be forgotten with it, so that it has an effect.
     pub reports: Vec<Report>,
+    /// Resources that are to be taken whatever their agents say.
+    pub forced: BTreeSet<String>,
 }
 
 /// What a command comes to, for those who read it.
@@ -92,7 +97,19 @@ enum Outcome {
 /// # Errors
 /// If they mean nothing, or what comes out makes no sense.
 pub fn read(configuration: &Configuration, words: &[String]) -> Result<Command, WordError> {
-    let mut draft = Draft::new(configuration);
+    read_advised(configuration, &Catalogue::new(), words)
+}
+
+/// As [`read`]; operations that the words make get the time that their agents advise.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_advised(
+    configuration: &Configuration,
+    catalogue: &Catalogue,
+    words: &[String],
+) -> Result<Command, WordError> {
+    let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
     Ok(match table::follow(&mut draft, words)? {
         Outcome::Changed(sentence) => Command::Edit(Box::new(finish(configuration, draft, sentence)?)),
         Outcome::Wish(wish) => Command::Wish(wish),
@@ -118,8 +135,8 @@ pub fn edit(configuration: &Configuration, words: &[String]) -> Result<Change, W
 fn finish(before: &Configuration, mut draft: Draft, sentence: String) -> Result<Change, Fault> {
     check::uncover(&mut draft.configuration, before)?;
     check(&draft.configuration)?;
-    let Draft { configuration, hints, reports } = draft;
-    Ok(Change { configuration, sentence, hints, reports })
+    let Draft { configuration, hints, reports, forced, .. } = draft;
+    Ok(Change { configuration, sentence, hints, reports, forced })
 }
 
 /// Follows the commands of a text, one a line, all or none.

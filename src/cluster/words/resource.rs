@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::create::{Body, Place, clone_options, operations, usual_timeout};
+use super::create::{Body, Place, Timeouts, clone_options, forcible, operations, usual_timeout};
 use super::draft::{self, Draft, find, for_each_primitive, parent, parts, root};
 use super::error::{Unfit, WordError};
 use super::options::set_meta;
@@ -24,7 +24,7 @@ fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'
 
 /// `resource update ID [NAME=VALUE]... [op ...] [meta ...]`
 pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource")?;
+    let id = forcible(draft, phrase, "a resource")?;
     if phrase.peek().is_none() {
         return Err(phrase.missing("what changes"));
     }
@@ -39,9 +39,10 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         draft.configuration.parameter_rules.push(ParameterRule { service, rule, parameters });
         return Ok(Outcome::Changed(format!("{} is told something else as long as the condition holds", id.text)));
     }
-    let body = Body::new(&draft.configuration);
+    let agent = primitive(draft, id)?.1.agent.clone();
+    let body = Body::new(draft, &agent);
     let (meta, primitive) = primitive(draft, id)?;
-    let parameters = std::mem::take(&mut primitive.parameters);
+    let parameters = primitive.parameters.clone();
     let mut body = Body { parameters, meta: meta.clone(), is_change: true, ..body };
     body.read(phrase)?;
     for operation in body.operations {
@@ -50,7 +51,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     let has_new_parameters = primitive.parameters != body.parameters;
     (primitive.parameters, *meta) = (body.parameters, body.meta);
     if has_new_parameters {
-        draft.hint(format!("what runs was started without that: `shimai resource restart {}`", id.text));
+        draft.hint(format!("where {} runs it is restarted, or reloaded if its agent can take this so", id.text));
     }
     Ok(Outcome::Changed(format!("{} is changed", id.text)))
 }
@@ -372,7 +373,8 @@ pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) ->
 /// `resource op add ID ACTION [NAME=VALUE]...`
 pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let id = phrase.next("a resource")?;
-    let new = operations(phrase, usual_timeout(&draft.configuration))?;
+    let agent = primitive(draft, id)?.1.agent.clone();
+    let new = operations(phrase, &Timeouts::new(draft, &agent))?;
     let (_, primitive) = primitive(draft, id)?;
     primitive.operations.extend(new);
     Ok(Outcome::Changed(format!("{} has another operation", id.text)))

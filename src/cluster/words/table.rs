@@ -59,14 +59,18 @@ pub const VERBS: &[Verb] = verbs! {
     "quorum explain" "" member::votes_explained,
         "The same, and what would follow if one more member were lost." "";
 
-    "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops]"
+    "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
         create::resource,
-        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. With another resource it runs where that runs (or is promoted), and after it."
+        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. With another resource it runs where that runs (or is promoted), and after it. An agent that no node has, or parameters that it does not take, need --force."
         "vip IPaddr2 ip=192.0.2.1 cidr_netmask=24 op monitor interval=30s meta migration-threshold=3 --group shop";
-    "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...]" resource::update,
+    "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" resource::update,
         "Changes parameters, operations and options; an empty value takes a parameter back." "web port=8080 op monitor interval=5s";
     "resource delete" "ID..." resource::delete,
         "Removes resources with all that is in them and all that is said about them." "web";
+    "resource agents" "[WORD]" wish::agents,
+        "Lists the built-in and OCF agents of the nodes, or those with this in their names." "heartbeat";
+    "resource describe" "AGENT" wish::describe,
+        "Shows what an agent can be told, and what it advises." "IPaddr2";
     "resource config" "[ID]" property::resources,
         "Shows resources as the commands that make them." "web";
     "resource meta" "ID NAME=VALUE... [when CONDITION]" resource::meta,
@@ -164,10 +168,10 @@ pub const VERBS: &[Verb] = verbs! {
     "node remove" "NODE" node::remove,
         "Takes a node out of the configuration." "c";
 
-    "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops]"
+    "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops] [--force]"
         create::device,
         "Makes a fencing device: an agent that cuts the power or the storage of nodes." "power fence_ipmilan ip=192.0.2.9 username=ha password_script=/etc/ha/ipmi pcmk_host_list=a";
-    "stonith update" "ID [NAME=VALUE]... [op ...] [meta ...]" resource::update,
+    "stonith update" "ID [NAME=VALUE]... [op ...] [meta ...] [--force]" resource::update,
         "Changes a device." "switch ip=192.0.2.8";
     "stonith delete" "ID..." resource::delete,
         "Removes devices." "switch";
@@ -195,6 +199,8 @@ pub const VERBS: &[Verb] = verbs! {
         "Shows the devices, how each node is fenced, and what was done." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,
         "Gives nodes places on a shared disk, by which they are told to end (poison-pill)." "/dev/disk/by-id/scsi-SHARED a b c";
+    "stonith describe" "AGENT" wish::describe_device,
+        "Shows what a fence agent can be told." "fence_ipmilan";
     "stonith agents" "" wish::fencing_agents,
         "Shows which fencing agents there are on this node." "";
 
@@ -244,6 +250,8 @@ pub const VERBS: &[Verb] = verbs! {
         "Leaves a service alone, whatever happens to it or its node." "web";
     "service unfreeze" "ID [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Unfreeze),
         "Looks after it again." "web";
+    "service leftovers" "ID" wish::leftovers,
+        "Shows what is still there of a service on each node: mounts and who uses them, processes, addresses. Look before you disable one that has failed." "shop";
     "service lock" "" service::lock,
         "Keeps everything from being started." "";
     "service unlock" "" service::unlock,

@@ -374,7 +374,7 @@ fn errors_name_the_word_and_what_could_stand_there() {
         ("resource create web Dummy", "there is a resource \"web\" already"),
         (
             "resource create x foo:y",
-            "\"foo\" is no class of agents; there is ocf, systemd, lsb, service, nagios, stonith",
+            "\"foo\" is no class of agents; there is ocf, systemd, lsb, service, nagios, stonith, exec, shimai",
         ),
         ("resource create x fence_ipmilan", "fence_ipmilan: it is a fencing device, and any node can use it (stonith)"),
         (

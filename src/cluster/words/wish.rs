@@ -134,6 +134,21 @@ pub enum Wish {
         /// Although it has other data.
         is_forced: bool,
     },
+    /// Say which agents for services there are.
+    Agents {
+        /// What their names have in them.
+        part: String,
+    },
+    /// Say what an agent can be told.
+    Describe {
+        /// Which.
+        agent: String,
+    },
+    /// Say what is still there of a service, on every node.
+    Leftovers {
+        /// Its primitives.
+        services: Vec<String>,
+    },
     /// Say which fencing agents there are on this node.
     FencingAgents,
     /// Say why a service is where it is, or runs nowhere.
@@ -375,4 +390,22 @@ pub(super) fn load(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, Wo
     let text = phrase.option(super::TEXT.trim_end_matches('='), "a text")?.map(|word| word.text.to_owned());
     let (replaces, is_forced) = (phrase.flag("--replace"), phrase.flag("--force"));
     wish(Wish::Load { file: phrase.next("a file")?.text.to_owned(), text, replaces, is_forced })
+}
+
+pub(super) fn agents(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let part = if phrase.peek().is_some() { phrase.next("a word")?.text } else { "" };
+    wish(Wish::Agents { part: part.to_owned() })
+}
+
+pub(super) fn describe(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    wish(Wish::Describe { agent: super::create::agent(phrase.next("an agent")?)? })
+}
+
+pub(super) fn describe_device(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let kind = phrase.next("a fence agent")?.text.trim_start_matches("stonith:");
+    wish(Wish::Describe { agent: format!("stonith:{kind}") })
+}
+
+pub(super) fn leftovers(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    wish(Wish::Leftovers { services: primitives(draft, phrase.next("a service")?)? })
 }

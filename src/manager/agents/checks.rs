@@ -15,6 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::leftovers::MARK;
 use super::script::{answer, heard, plain_environment};
 use super::{Host, http};
 use crate::cluster::agent::{Answer, Call, Class, Name, Native};
@@ -131,6 +132,8 @@ impl Check<'_> {
     async fn shell(&self, line: &str) -> Answer {
         let mut environment = plain_environment();
         environment.insert("SERVICE".into(), self.call.service.clone());
+        // Without a program: it is found as a trace of the service, and not ended as an agent.
+        environment.insert(MARK.into(), self.host.mark(Path::new("")));
         answer(Path::new("/bin/sh"), &["-c", line], environment, self.left()).await
     }
 

@@ -21,8 +21,10 @@ mod leftovers;
 mod mount;
 mod script;
 mod systemd;
+mod traces;
 mod users;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -37,6 +39,9 @@ use crate::cluster::status::code;
 
 /// How long an agent may take to describe itself.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The same beside a start, which waits for it. Without an answer a change restarts the service, which is always right.
+const METADATA_BESIDE: Duration = Duration::from_secs(5);
 
 /// Where agents are, and where they find things.
 #[derive(Clone, Debug)]
@@ -116,6 +121,9 @@ pub enum DescribeError {
     /// Agents of its class take no parameters, or are described elsewhere.
     #[error("{0} does not describe itself")]
     Silent(Name),
+    /// It is not there.
+    #[error("{0} is not installed")]
+    Missing(Name),
     /// It has failed.
     #[error("{agent} meta-data: {reason}")]
     Failed {
@@ -154,6 +162,23 @@ impl Host {
         answer
     }
 
+    /// As [`Host::run`], for a result that is kept: it says also which parameters cannot change without a restart.
+    pub async fn run_recorded(&self, call: &Call) -> Answer {
+        let (answer, fixed) = tokio::join!(self.run(call), self.fixed(call));
+        Answer { fixed: fixed.filter(|_| answer.code == Some(code::OK)), ..answer }
+    }
+
+    async fn fixed(&self, call: &Call) -> Option<BTreeSet<String>> {
+        let Name { class: Class::Ocf { provider }, kind } = call.name().ok()? else { return None };
+        let is_compared = matches!(call.operation.as_str(), "start" | "monitor" | "migrate_from" | "reload-agent");
+        // A reload is kept as a start, after which nobody would know that an instance is promoted.
+        if !is_compared || !call.interval.is_zero() || call.meta.contains_key("promoted_max") {
+            return None;
+        }
+        let text = self.ocf_metadata(&provider, &kind, call.timeout.min(METADATA_BESIDE)).await.ok()?;
+        Metadata::parse(&text).ok()?.fixed(&call.parameters)
+    }
+
     async fn dispatch(&self, call: &Call) -> Answer {
         let name = match call.name() {
             Ok(name) => name,
@@ -185,8 +210,13 @@ impl Host {
         let name: Name = agent.parse()?;
         match &name.class {
             Class::Native(kind) => native::describe(*kind).ok_or(DescribeError::Silent(name)),
+            Class::Ocf { provider } if self.find_ocf(provider, &name.kind).is_none() => {
+                Err(DescribeError::Missing(name))
+            }
+            Class::Lsb if !self.init_scripts.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
+            Class::Nagios if !self.plugins.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
             Class::Ocf { provider } => {
-                let text = self.ocf_metadata(provider, &name.kind).await;
+                let text = self.ocf_metadata(provider, &name.kind, METADATA_TIMEOUT).await;
                 let text = text.map_err(|reason| DescribeError::Failed { agent: name, reason })?;
                 Ok(Metadata::parse(&text)?)
             }

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::Host;
 use super::leftovers::MARK;
-use super::{Host, METADATA_TIMEOUT};
 use crate::cluster::agent::answer::reason;
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::status::code;
@@ -29,14 +29,14 @@ impl Host {
     }
 
     /// What the agent prints about itself. It must do that without parameters, and where its service is not installed.
-    pub(super) async fn ocf_metadata(&self, provider: &str, kind: &str) -> Result<String, String> {
+    pub(super) async fn ocf_metadata(&self, provider: &str, kind: &str, limit: Duration) -> Result<String, String> {
         let path = self.find_ocf(provider, kind).ok_or("it is not installed")?;
         let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
         let program = program(&path, &["meta-data"], self.ocf_environment(known));
-        let answer = program::run(program, METADATA_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let answer = program::run(program, limit).await.map_err(|error| error.to_string())?;
         match answer.ending {
             Ending::Exited(0) => Ok(String::from_utf8_lossy(&answer.output).into_owned()),
-            _ => Err(judge(&answer, METADATA_TIMEOUT).reason),
+            _ => Err(judge(&answer, limit).reason),
         }
     }
 
@@ -45,7 +45,7 @@ impl Host {
         [self.own_agents.clone(), self.ocf_root.join("resource.d")]
     }
 
-    fn find_ocf(&self, provider: &str, kind: &str) -> Option<PathBuf> {
+    pub(super) fn find_ocf(&self, provider: &str, kind: &str) -> Option<PathBuf> {
         let paths = self.ocf_folders().map(|folder| folder.join(provider).join(kind));
         paths.into_iter().find(|path| path.is_file())
     }

@@ -161,14 +161,11 @@ fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
     nix::sys::signal::kill(server, nix::sys::signal::Signal::SIGKILL).expect("the server still runs");
 }
 
-/// The agent that everybody tries first, if it is installed.
+/// The agent that everybody tries first.
 #[test]
 fn an_agent_of_others_runs_unchanged() {
     let bench = Bench::new();
-    if !bench.host.ocf_root.join("resource.d/heartbeat/Dummy").exists() {
-        eprintln!("the package resource-agents is not installed here");
-        return;
-    }
+    assert!(bench.host.ocf_root.join("resource.d/heartbeat/Dummy").exists(), "install the package resource-agents");
     let codes = ["monitor", "start", "monitor", "stop", "monitor", "validate-all"]
         .map(|operation| bench.code("ocf:heartbeat:Dummy", operation, &[]));
     assert_eq!(codes, [7, 0, 0, 0, 7, 0].map(Some));
@@ -278,4 +275,15 @@ fn a_file_system_goes_although_somebody_is_in_it() {
     assert_eq!(stopped, Answer::of(0));
     assert_eq!(bench.code("mount", "monitor", &parameters), Some(7));
     assert_eq!(bench.code("mount", "stop", &parameters), Some(0));
+}
+
+#[test]
+fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
+    let bench = Bench::new();
+    bench.install("agents/test/liar", "exit 7");
+    let traces =
+        |said: &[(&str, &str)]| wait(bench.host.traces(call("ocf:test:liar", "monitor", said, METADATA_TIMEOUT)));
+    assert_eq!(traces(&[("directory", "/proc/sys/fs/none"), ("ip", "192.0.2.77")]), [""; 0]);
+    assert_eq!(traces(&[("address", "192.0.2.77/24,127.0.0.1/8")]), ["the address 127.0.0.1 is held"]);
+    assert_eq!(traces(&[("directory", "/proc")])[0], "/proc is mounted");
 }

@@ -58,7 +58,7 @@ impl Member {
             Performer::Volume => self.run_volume(number, call),
             Performer::Agents => {
                 let host = Arc::clone(&self.host);
-                self.answer_with(number, async move { host.run(&call).await });
+                self.answer_with(number, async move { host.run_recorded(&call).await });
             }
             Performer::Address => self.run_address(number, call),
             // A device is only looked at; it fences when it has to.

@@ -26,6 +26,9 @@ pub(in crate::manager) const WORK: &str = "work";
 /// Somebody wants to know who was fenced from this node; answered by lines.
 pub(in crate::manager) const FENCED: &str = "fenced";
 
+/// Somebody wants to know what is on this machine; see `manager::survey`.
+pub(in crate::manager) const SURVEY: &str = "survey";
+
 /// See [`DECLINE`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Declined {

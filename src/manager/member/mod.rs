@@ -293,6 +293,7 @@ impl Member {
             message::DECLINE => self.on_declined(call),
             message::FORCE => self.on_force(call),
             message::FENCED => self.tell_fenced(call),
+            message::SURVEY => super::survey::answer(call, &self.host, self.fencing.agents()),
             message::WORK => call.answer(message::encode(&self.work())),
             kind => {
                 let why = format!("{kind:?} is nothing that this version knows");

@@ -8,8 +8,9 @@ use super::super::{Care, Key, Terms, Ticket};
 use super::{Action, Host, key, may};
 use crate::cluster::agent::answer::is_expected;
 use crate::cluster::agent::{Answer, Call};
+use crate::cluster::digest;
 use crate::cluster::history::Report;
-use crate::cluster::status::{Record, code};
+use crate::cluster::status::{Record, Told, code};
 use crate::model::time::Instant;
 
 /// How much longer than its time a call is waited for. Whoever runs it kills it when its time is up, and that takes a moment.
@@ -180,6 +181,7 @@ impl Service {
         let is_up = |found: u8| is_expected(found, code::OK) || is_expected(found, code::PROMOTED);
         match (call.operation.as_str(), found) {
             ("stop", Some(code::OK)) => self.started = None,
+            ("reload-agent", Some(code::OK)) => self.started = Some((call.agent.clone(), call.parameters.clone())),
             // It was started before this daemon was.
             ("monitor", Some(found)) if self.started.is_none() && is_up(found) => {
                 self.started = Some((call.agent.clone(), call.parameters.clone()));
@@ -217,6 +219,11 @@ impl Service {
         terms: &Terms,
         (answer, took): (Answer, Duration),
     ) {
+        let fixed = answer.fixed.clone().map(|names| {
+            let mut parameters = call.parameters.clone();
+            parameters.retain(|name, _| names.contains(name));
+            (names, digest::of(&parameters, None))
+        });
         let record = Record {
             call: number,
             operation: recorded_as(call, &answer).into(),
@@ -224,7 +231,7 @@ impl Service {
             is_answered: answer.code.is_some(),
             code: answer.code.unwrap_or(code::FAILED),
             expected: terms.expected,
-            told: terms.told.clone(),
+            told: terms.told.clone().map(|told| Told { fixed, ..told }),
             peer: terms.peer.clone(),
             at: Some(host.date),
         };
