@@ -132,19 +132,6 @@ impl Manager {
         Err(DeskError::Busy)
     }
 
-    /// Changes the configuration as the words say, which want nothing else.
-    pub(super) async fn edit(&self, words: &[String], by: &str) -> Result<(), DeskError> {
-        for _ in 0..TRIES {
-            let state = self.consensus.state().borrow().clone();
-            let change = words::edit(&effective::written(&state), words)?;
-            match self.write(state.revision(), &change, words, by).await {
-                Err(DeskError::Refused(Refusal::Revision { .. })) => {}
-                written => return written,
-            }
-        }
-        Err(DeskError::Busy)
-    }
-
     /// Which agents the words are about is known once they were read; with what these say they are read again.
     async fn advised(&self, before: &Configuration, mut change: Change, words: &[String]) -> Result<Change, DeskError> {
         let catalogue = self.catalogue(before, &change.configuration).await;

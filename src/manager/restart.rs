@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Manager;
 use super::desk::{DeskError, Tell};
-use crate::cluster::configuration::Role;
+use crate::cluster::domain::Restart;
 use crate::cluster::effective;
 use crate::cluster::plan::Fate;
 use crate::io::clock;
@@ -40,18 +40,10 @@ impl Manager {
         if let Some(outer) = effective::disabled(&written, &service) {
             return Err(DeskError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
         }
-        let target = effective::target_role(&written, &service).map(|role: Role| role.to_string()).unwrap_or_default();
-        let words = |text: &[&str]| text.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        let (stop, start) = match &node {
-            Some(node) => (words(&["resource", "ban", &service, node]), words(&["resource", "clear", &service, node])),
-            None => {
-                let role = format!("target-role={target}");
-                (words(&["resource", "disable", &service]), words(&["resource", "meta", &service, &role]))
-            }
-        };
-        self.edit(&stop, &by).await?;
+        let restart = Restart::new(&written, &self.plan().2, &service, node.as_deref())?;
+        self.amend(|it| restart.stop(it), &format!("resource restart {service}: it stops"), &by).await?;
         let stopped = self.wait(&service, node.as_deref(), Goal::Stopped, &tell).await;
-        self.edit(&start, &by).await?;
+        self.amend(|it| restart.start(it), &format!("resource restart {service}: it starts"), &by).await?;
         stopped?;
         self.wait(&service, node.as_deref(), Goal::Started, &tell).await?;
         Ok(format!("{service} was stopped and runs again"))
@@ -82,9 +74,13 @@ fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<Str
         match goal {
             Goal::Stopped if is_there(&before.nodes) => return Ok(Some(format!("{service} to stop: it is {before}"))),
             Goal::Started if before != after => return Ok(Some(format!("{service} to be {after}: it is {before}"))),
-            Goal::Started if before.nodes.is_empty() => {
+            // A clone may have more instances than nodes to run on.
+            Goal::Started if !fates.iter().any(|other| other.service == *service && is_there(&other.after.nodes)) => {
                 let why = reason.as_ref().map_or("no node is left for it".to_owned(), ToString::to_string);
-                return Err(DeskError::Unfit(format!("{service} has stopped, and is not started: {why}")));
+                return Err(DeskError::Unfit(format!(
+                    "{service} has stopped, and is not started{}: {why}",
+                    node.map_or("", |_| " there")
+                )));
             }
             _ => {}
         }
@@ -95,6 +91,7 @@ fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<Str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::configuration::Role;
     use crate::cluster::plan::{Place, Reason};
 
     fn place(nodes: &[&str]) -> Place {

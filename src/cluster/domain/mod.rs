@@ -8,6 +8,7 @@
 
 mod compile;
 mod operation;
+mod restart;
 mod state;
 mod tree;
 
@@ -23,6 +24,7 @@ use super::status::{Moment, Status};
 
 pub use compile::compile;
 pub use operation::{Operation, Refusal, leave, on_new_quorum, on_node_change, operate, settle};
+pub use restart::Restart;
 pub use state::{State, state};
 
 /// What to do now: [`schedule`] for a configuration with all that is said in rgmanager's words.

@@ -82,6 +82,14 @@ pub enum Refusal {
         /// Its owner.
         node: String,
     },
+    /// It runs elsewhere, or nowhere.
+    #[error("{service} does not run on {node}")]
+    NotThere {
+        /// Which service.
+        service: String,
+        /// Where it was thought to be.
+        node: String,
+    },
     /// It cannot leave what it is not on.
     #[error("{0} runs nowhere")]
     RunsNowhere(String),

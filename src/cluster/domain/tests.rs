@@ -449,3 +449,23 @@ fn a_service_goes_on_without_what_is_not_critical() {
     world.fail("child");
     assert_eq!((world.home("child").as_str(), world.home("web").as_str()), ("-", "a"), "{:?}", world.log);
 }
+
+#[test]
+fn what_is_restarted_comes_back_where_it_was_and_starts_nowhere_else() {
+    for (shape, node) in [("", None), ("", Some("b")), ("clone clone-max=1", Some("b")), ("--group g", None)] {
+        let mut world =
+            World::new("b", &format!("resource defaults resource-stickiness=1\nresource create s Dummy {shape}"));
+        world.join("a");
+        world.settle();
+        world.log.clear();
+        let before = world.configuration.clone();
+        assert!(matches!(Restart::new(&before, &world.plan(), "s", Some("a")), Err(Refusal::NotThere { .. })));
+        let restart = Restart::new(&before, &world.plan(), "s", node).unwrap();
+        restart.stop(&mut world.configuration);
+        world.settle();
+        restart.start(&mut world.configuration);
+        world.settle();
+        assert_eq!(world.log, ["stop s b", "start s b"], "{shape} {node:?}");
+        assert_eq!(world.configuration, before);
+    }
+}

@@ -61,7 +61,8 @@ pub(in crate::cluster) fn parent<'a>(services: &'a [Service], id: &str) -> Optio
     all(services).into_iter().find(|service| parts(service).iter().any(|part| part.id == id))
 }
 
-fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
+/// The service of that name, to be changed.
+pub(in crate::cluster) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
     for service in services {
         if service.id == id {
             return Some(service);

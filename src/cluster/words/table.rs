@@ -112,7 +112,7 @@ pub const VERBS: &[Verb] = verbs! {
     "resource clear" "ID [NODE]" constraint::clear,
         "Removes what `move` and `ban` have left." "web";
     "resource restart" "ID [NODE]" wish::restart,
-        "Stops a resource and starts it, with all that depends on it." "web";
+        "Stops a resource and starts it where it was, with all that depends on it; of a clone only the instance on NODE, if that is named." "web";
     "resource cleanup" "[ID] [node=NODE]" wish::cleanup,
         "Forgets failures, and tries again." "web node=a";
     "resource refresh" "[ID] [node=NODE]" wish::refresh,
