@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::arguments::{Common, Target};
+use super::client::{ClientError, manager_says};
 use crate::config::{Config, ConfigError, Files, ResolveError, Resource, Served, Unreadable, default_file};
 use crate::engine::PEERS_MAX;
 use crate::io::{files, interfaces};
@@ -211,6 +212,9 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     if let Err(exit) = whole(target, "lint") {
         return Ok(exit);
     }
+    if target.resource.is_none() {
+        lint_cluster(common);
+    }
     let node = node(common)?;
     let config = match load(common) {
         Ok(config) => config,
@@ -233,6 +237,15 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let names = config.resources().iter().map(|resource| resource.name.as_str());
     let has_fault = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name)).any(is_fault);
     Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
+}
+
+/// The hazards of the cluster, where a daemon runs that belongs to one.
+fn lint_cluster(common: &Common) {
+    match manager_says(&common.socket(), ["config", "lint"], common.deadline(false)) {
+        Ok(Ok(hazards)) => hazards.lines().for_each(|line| tell!("{line}")),
+        Ok(Err(_)) | Err(ClientError::Unreachable { .. }) => {}
+        Err(error) => remark!("the configuration of the cluster is not looked at: {error}"),
+    }
 }
 
 /// `sample-config`: a configuration to begin with.

@@ -435,6 +435,13 @@ fn lint_names_options_that_do_not_go_together() {
         ),
         ("net { timeout 59; connect-int 6; ping-int 6; ping-timeout 59; }", &[]),
         (
+            "net { after-sb-0pri discard-zero-changes; after-sb-1pri discard-secondary; }",
+            &[
+                "1: SB-DISCARD: after-sb-1pri discard-secondary without fencing drops one side's writes unasked; set fencing, let the cluster manager promote, or write disconnect",
+            ],
+        ),
+        ("net { after-sb-1pri discard-secondary; fencing resource-only; } handlers { fence-peer x; }", &[]),
+        (
             "net { allow-two-primaries;\nprotocol B; }",
             &["1: allow-two-primaries needs protocol C, and this is protocol B; protocol is written at main.conf:2:1"],
         ),

@@ -7,6 +7,7 @@ use std::fmt;
 
 use super::draft::{all, parts, root};
 use crate::cluster::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
+use crate::cluster::fencing::parameters::shown;
 use crate::cluster::score::Score;
 
 /// A danger.
@@ -29,7 +30,8 @@ impl fmt::Display for Hazard {
 }
 
 /// Types of addresses and of file systems.
-const ADDRESSES: [&str; 3] = ["IPaddr2", "IPaddr", "IPv6addr"];
+const ADDRESSES: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
+const FILES: [&str; 2] = ["mount", "Filesystem"];
 const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 
 /// All dangers, the gravest first.
@@ -120,7 +122,7 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
     if let (Some(first), Some(last)) = (first, last_other)
         && first < last
         // Some servers listen on the address alone, and need it: with files behind them it is clearly too early.
-        && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if kind(it) == "Filesystem"))
+        && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILES.contains(&kind(it))))
     {
         let (group, address, last) = (&group.id, &members[first].id, &members[last].id);
         found.push(hazard(
@@ -161,17 +163,13 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
 
 /// Parameters are seen by whoever sees the configuration.
 fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
-    let known = ["passwd", "password"].into_iter().find(|name| primitive.parameters.contains_key(*name));
-    if let Some(name) = known
-        && primitive.is_device()
-    {
+    let plain = primitive.parameters.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+    for (name, _) in plain.filter(|_| primitive.is_device()) {
         let id = &service.id;
         found.push(hazard(
             "SECRET",
-            format!(
-                "the password of {id} stands in the configuration and in its backups; a program can say it instead"
-            ),
-            format!("stonith update {id} {name}= password_script=FILE"),
+            format!("{name} of {id} stands in the configuration and in its backups; a file can have it instead"),
+            format!("stonith update {id} {name}=@/FILE"),
         ));
     }
 }
@@ -197,7 +195,14 @@ fn address_of_replicas(
     found: &mut Vec<Hazard>,
 ) {
     let Some(address) = primitive.parameters.get("master_ip") else { return };
-    let has_it = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)) && it.parameters.get("ip") == Some(address));
+    let holds = |it: &Primitive| {
+        ["ip", "address"]
+            .iter()
+            .filter_map(|name| it.parameters.get(*name))
+            .any(|said| said.split([',', ' ', '/']).any(|word| word == address))
+    };
+    let has_it =
+        |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)) && holds(it));
     let Some(holder) = all(&configuration.services).into_iter().find(has_it) else { return };
     let outermost = |id: &str| root(&configuration.services, id).map(|root| root.id.clone());
     let (own, other) = (outermost(&service.id), outermost(&holder.id));
@@ -295,6 +300,13 @@ mod tests {
     #[test]
     fn recipes_of_guides_are_dangerous_and_can_be_cured() {
         check("resource create web Dummy", &[]);
+        check("stonith create ipmi fence_ipmilan password=@/etc/shimai/bmc", &[]);
+        check("stonith create pdu fence_apc_snmp community=private", &["SECRET"]);
+        check("resource create ip vip address=192.0.2.1 --group g\nresource create fs mount --group g", &["VIP-FIRST"]);
+        check(
+            "resource create pg pgsql master_ip=192.0.2.5 promotable\nresource create ip vip address=192.0.2.5/24 --with pg",
+            &["VIP-OF-REPLICAS"],
+        );
         check("property set stonith-enabled=false no-quorum-policy=ignore", &["UNSAFE-2NODE"]);
         check("property set stonith-enabled=false", &["FENCE-NONE"]);
         check("property set no-quorum-policy=ignore", &["FENCE-RACE"]);

@@ -139,6 +139,8 @@ const RULES: &[Rule] = &[
             is_wrong.then(|| "become-primary-on both needs allow-two-primaries".to_owned())
         },
     },
+    Rule { about: &[(Net, "after-sb-0pri")], fault: |scope| discards(scope, "after-sb-0pri") },
+    Rule { about: &[(Net, "after-sb-1pri")], fault: |scope| discards(scope, "after-sb-1pri") },
     Rule { about: &[(Resource, "quorum")], fault: |scope| countable(scope, "quorum") },
     Rule {
         about: &[(Resource, "quorum-minimum-redundancy")],
@@ -156,6 +158,17 @@ const RULES: &[Rule] = &[
         },
     },
 ];
+
+/// A policy that gives up acknowledged writes by itself, where nothing keeps a split brain from happening. Those that follow
+/// `after-sb-0pri` are as good as that one.
+fn discards(scope: &Scope, name: &str) -> Option<String> {
+    let loses = |policy: &&str| policy.starts_with("discard-") && *policy != "discard-zero-changes";
+    let policy = scope.net.text(name).filter(loses)?;
+    let cure = "set fencing, let the cluster manager promote, or write disconnect";
+    fencing(scope)
+        .is_none_or(|fencing| fencing == "dont-care")
+        .then(|| format!("SB-DISCARD: {name} {policy} without fencing drops one side's writes unasked; {cure}"))
+}
 
 /// A time that must be shorter than another one.
 fn below(net: &Settings, name: &str, other: &str) -> Option<String> {
