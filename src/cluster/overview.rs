@@ -56,6 +56,8 @@ pub struct MemberLine {
     pub name: String,
     /// Its number.
     pub number: u64,
+    /// Which start of its daemon was heard last.
+    pub start: Option<String>,
     /// Whether it only votes.
     pub is_arbiter: bool,
     /// Whether it has a vote yet.
@@ -272,6 +274,7 @@ mod tests {
         MemberLine {
             name: name.into(),
             number,
+            start: None,
             is_arbiter: name == "charlie",
             is_voter: true,
             is_leaving: false,

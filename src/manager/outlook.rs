@@ -145,6 +145,7 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
     MemberLine {
         name,
         number: member.number,
+        start: member.start.map(|start| start.to_string()),
         is_arbiter: member.kind == MemberKind::Arbiter,
         is_voter: member.is_voter,
         is_leaving: member.is_leaving,

@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use crate::cli::client::{ClientError, answered};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::overview::Overview;
+use crate::cluster::timeline::Happening;
 use crate::cluster::words;
 use crate::control::{Request, Response, Verb};
 
@@ -37,6 +38,12 @@ impl Desk {
             }
         }
         Err(last.unwrap_or_else(|| anyhow::anyhow!("there is nobody who could be asked")))
+    }
+
+    /// What has happened after the happening with this number.
+    pub(super) fn happenings(&self, after: u64) -> anyhow::Result<Vec<Happening>> {
+        serde_json::from_str(&self.order(None, &["timeline", "--after", &after.to_string()])?)
+            .context("the timeline is not understood")
     }
 
     /// The configuration that holds.

@@ -29,6 +29,8 @@ pub(in crate::cli) enum Fault {
     LoseDisk,
     /// SIGKILL for what a service consists of.
     KillService,
+    /// A service is ended in order, behind the cluster's back.
+    StopService,
     /// The cluster's own devices end the node.
     Fence,
 }
@@ -46,6 +48,7 @@ const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::Part, "part", "do not hear each other"),
     (Fault::LoseDisk, "lose-disk", "loses its disk"),
     (Fault::KillService, "kill-service", "killed"),
+    (Fault::StopService, "stop-service", "stopped"),
     (Fault::Fence, "fence", "fenced"),
 ];
 
@@ -76,7 +79,7 @@ impl Fault {
 
     /// Whether the node to which it happens can be asked all the time.
     pub(super) fn spares_the_manager(self) -> bool {
-        matches!(self, Self::Move | Self::Standby | Self::Part | Self::LoseDisk | Self::KillService)
+        matches!(self, Self::Move | Self::Standby | Self::Part | Self::LoseDisk | Self::KillService | Self::StopService)
     }
 }
 
@@ -117,6 +120,8 @@ pub(super) enum Expected {
     Unmoved,
     /// Clients are answered, wherever.
     Served,
+    /// The failure is noticed, and the service runs again wherever its rules want it.
+    Recovered,
     /// The node is gone, and nobody misses it.
     Gone,
 }
@@ -127,6 +132,7 @@ impl Expected {
             Self::TakenOver => "another node takes over",
             Self::Unmoved => "the same node serves on",
             Self::Served => "clients are served",
+            Self::Recovered => "it is noticed, and runs again",
             Self::Gone => "it is off, and clients are served",
         }
     }
@@ -169,9 +175,11 @@ const NODES: &[(Part, Fault, Expected)] = &[
 /// Everything that can be tried with this cluster. `hands` says why a fault cannot be caused, if that is so.
 pub(super) fn plan(scene: &Scene, hands: &dyn Fn(Fault) -> Option<String>) -> Vec<Row> {
     let nodes = NODES.iter().filter(|(part, ..)| *part != Part::Arbiter || !scene.arbiters.is_empty()).cloned();
-    let service = |name: &String| (Part::Service(name.clone()), Fault::KillService, Expected::Unmoved);
+    let service = |name: &String| {
+        [Fault::KillService, Fault::StopService].map(|fault| (Part::Service(name.clone()), fault, Expected::Recovered))
+    };
     let device = scene.has_devices.then_some((Part::Standing, Fault::Fence, Expected::Gone));
-    let all = nodes.chain(scene.programs.iter().map(service)).chain(device);
+    let all = nodes.chain(scene.programs.iter().flat_map(service)).chain(device);
     let row = |(part, fault, expected): (Part, Fault, Expected)| {
         let left_out = if fault.is_a_command() { None } else { hands(fault) };
         // Without a third vote nobody may take over by himself.
@@ -202,8 +210,10 @@ mod tests {
     fn the_plan_follows_the_configuration() {
         let titles = |scene: &Scene| plan(scene, &|_| None).iter().map(Row::title).collect::<Vec<_>>();
         let all = titles(&scene());
-        assert_eq!(all.len(), 15);
-        for title in ["service web: killed", "standing node: fenced", "arbiter: loses its power"] {
+        assert_eq!(all.len(), 16);
+        for title in
+            ["service web: killed", "service web: stopped", "standing node: fenced", "arbiter: loses its power"]
+        {
             assert!(all.contains(&title.to_owned()), "{title} is not in {all:?}");
         }
         let bare = Scene { arbiters: Vec::new(), programs: Vec::new(), has_devices: false, ..scene() };

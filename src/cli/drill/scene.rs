@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 
-use crate::cluster::agent::{Class, Name};
+use crate::cluster::agent::{Class, Name, Native};
 use crate::cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
 use crate::cluster::effective;
 use crate::cluster::overview::Overview;
@@ -48,10 +48,6 @@ impl Scene {
         let outermost = configuration.services.iter().find(|service| holds(service, primitive));
         let mut primitives = Vec::new();
         configuration.services.iter().for_each(|service| collect(service, &mut primitives));
-        let is_program = |primitive: &Primitive| {
-            let class = primitive.agent.parse::<Name>().map(|name| name.class);
-            class.is_ok_and(|class| !matches!(class, Class::Native(_) | Class::Stonith | Class::Nagios))
-        };
         let programs = primitives.iter().filter(|(_, primitive)| is_program(primitive));
         Ok(Self {
             cluster: overview.cluster.clone(),
@@ -63,6 +59,42 @@ impl Scene {
             has_third_vote: overview.members.iter().filter(|member| member.is_voter).count() > 2,
         })
     }
+}
+
+/// Agents that only set something up in the kernel, or in a file.
+const WITHOUT_PROCESS: &[&str] = &[
+    "IPaddr",
+    "IPaddr2",
+    "IPv6addr",
+    "IPsrcaddr",
+    "Route",
+    "SendArp",
+    "portblock",
+    "Filesystem",
+    "LVM",
+    "LVM-activate",
+    "ZFS",
+    "Raid1",
+    "exportfs",
+    "symlink",
+    "drbd",
+    "volume",
+    "ping",
+    "ethmonitor",
+    "MailTo",
+    "Delay",
+    "Dummy",
+    "Stateful",
+];
+
+/// Whether there is a process that could be killed.
+fn is_program(primitive: &Primitive) -> bool {
+    primitive.agent.parse::<Name>().is_ok_and(|name| match name.class {
+        Class::Native(Native::Exec) => primitive.parameters.contains_key("start"),
+        Class::Native(_) | Class::Stonith | Class::Nagios => false,
+        Class::Ocf { .. } => !WITHOUT_PROCESS.contains(&name.kind.as_str()),
+        Class::Lsb | Class::Systemd | Class::Service => true,
+    })
 }
 
 fn holds(service: &Service, name: &str) -> bool {
@@ -147,6 +179,12 @@ pub(super) fn is_heard(overview: &Overview, name: &str) -> bool {
     overview.members.iter().any(|member| member.name == name && member.is_heard)
 }
 
+/// Whether the daemon that a member had before has ended: it is silent, or has started anew already.
+pub(super) fn has_ended(before: &Overview, now: &Overview, name: &str) -> bool {
+    let start = |seen: &Overview| seen.members.iter().find(|member| member.name == name)?.start.clone();
+    !is_heard(now, name) || start(before).zip(start(now)).is_some_and(|(old, new)| old != new)
+}
+
 /// Who serves a volume.
 pub(super) fn serving<'a>(overview: &'a Overview, resource: &str) -> Option<&'a str> {
     overview.volumes.iter().find(|volume| volume.resource == resource)?.granted_to.as_deref()
@@ -164,6 +202,10 @@ node add b
 resource create data volume promotable
 resource create address vip address=192.0.2.1/24
 resource create web systemd:nginx
+resource create shop exec:/opt/shop
+resource create check exec monitor=true
+resource create other IPaddr2 ip=192.0.2.2
+resource create files Filesystem
 stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
 ";
 
@@ -171,6 +213,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         MemberLine {
             name: name.into(),
             number: 1,
+            start: Some("1".into()),
             is_arbiter,
             is_voter: true,
             is_leaving: false,
@@ -211,7 +254,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         let configuration = words::load(&Configuration::default(), CONFIGURATION).unwrap().configuration;
         let scene = Scene::read(&overview(), &configuration, None).unwrap();
         assert_eq!((scene.resource.as_str(), scene.service.as_str()), ("data", "data-clone"));
-        assert_eq!((scene.arbiters, scene.programs), (vec!["c".to_owned()], vec!["web".to_owned()]));
+        assert_eq!((scene.arbiters, scene.programs), (vec!["c".to_owned()], vec!["web".to_owned(), "shop".to_owned()]));
         assert!(scene.has_devices && scene.has_third_vote);
         let unknown = Scene::read(&overview(), &configuration, Some("other")).unwrap_err().to_string();
         assert_eq!(unknown, "other is no volume of this cluster; there is data");
@@ -241,5 +284,13 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         let mut alone = overview();
         alone.volumes[0].current_on.pop();
         assert!(Normal::found(&alone, "data").unwrap_err().to_string().contains("one current copy"));
+    }
+
+    #[test]
+    fn a_node_that_is_back_at_once_was_fenced_all_the_same() {
+        let mut now = overview();
+        now.members[1].start = Some("2".into());
+        now.members[2].is_heard = false;
+        assert_eq!(["a", "b", "c"].map(|name| has_ended(&overview(), &now, name)), [false, true, true]);
     }
 }

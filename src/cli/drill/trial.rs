@@ -12,7 +12,9 @@ use super::desk::Desk;
 use super::hands::Hands;
 use super::plan::{Expected, Fault, Part, Row};
 use super::report::{Finding, Gap, Verdict};
-use super::scene::{Normal, Scene, is_heard, serving};
+use super::scene::{Normal, Scene, has_ended, serving};
+use crate::cluster::overview::Overview;
+use crate::cluster::timeline::{Happening, Kind};
 use crate::io::clock::pause;
 
 /// How often the cluster is asked.
@@ -33,6 +35,13 @@ pub(super) struct Trial<'a> {
     pub(super) gap_max: Option<Duration>,
     /// Set when a person wants it to end.
     pub(super) is_interrupted: &'a AtomicBool,
+}
+
+/// How it was just before a fault, by which is seen that it has happened at all.
+struct Outset {
+    overview: Overview,
+    /// The number of the last happening.
+    told: u64,
 }
 
 impl Trial<'_> {
@@ -69,9 +78,9 @@ impl Trial<'_> {
         finding.node = (row.part != Part::Nodes).then(|| victim.clone());
         self.clients.look_out();
         let begun = Instant::now();
-        let caused = self.cause(row, &victim);
+        let caused = self.outset().and_then(|outset| self.cause(row, &victim).map(|()| outset));
         let is_caused = caused.is_ok();
-        let seen = caused.and_then(|()| self.watch(row, &serving, &victim));
+        let seen = caused.and_then(|outset| self.watch(row, &outset, &serving, &victim));
         let gaps = self.clients.gaps();
         let restored = self.restore(row, &victim, is_caused, seen.is_ok());
         finding.normal_after_ms = restored.is_ok().then(|| milliseconds(begun.elapsed()));
@@ -113,6 +122,13 @@ impl Trial<'_> {
         self.normal.copies.iter().find(|name| *name != node).cloned().context("there is no other copy")
     }
 
+    fn outset(&self) -> anyhow::Result<Outset> {
+        Ok(Outset {
+            overview: self.desk.overview(None)?,
+            told: self.desk.happenings(0)?.last().map_or(0, |last| last.number),
+        })
+    }
+
     fn cause(&mut self, row: &Row, victim: &str) -> anyhow::Result<()> {
         let caused = match row.fault {
             Fault::Move => self.move_to(&self.other(victim)?),
@@ -130,8 +146,10 @@ impl Trial<'_> {
     }
 
     /// Waits until the cluster has done what is expected; what was seen of it.
-    fn watch(&self, row: &Row, before: &str, victim: &str) -> anyhow::Result<String> {
-        if row.expected != Expected::TakenOver {
+    fn watch(&self, row: &Row, outset: &Outset, before: &str, victim: &str) -> anyhow::Result<String> {
+        if let Part::Service(name) = &row.part {
+            until(self.patience, Some(self.is_interrupted), || recovered(&self.desk.happenings(outset.told)?, name))?;
+        } else if row.expected != Expected::TakenOver {
             self.hold()?;
         }
         let blind = if row.fault.spares_the_manager() { None } else { Some(victim) };
@@ -139,11 +157,15 @@ impl Trial<'_> {
         until(self.patience, Some(self.is_interrupted), || {
             let seen = self.desk.overview(blind)?;
             let holder = serving(&seen, &self.scene.resource).context("nobody serves the volume")?;
+            let lives_on = !has_ended(&outset.overview, &seen, victim);
             match row.expected {
                 Expected::TakenOver if holder == victim => bail!("{victim} still serves the volume"),
                 Expected::Unmoved if holder != before => bail!("{holder} serves the volume, and not {before}"),
-                Expected::Gone if is_heard(&seen, victim) => {
+                Expected::Gone if lives_on => {
                     bail!("{victim} counts as fenced and is alive: its device does not do what it says")
+                }
+                _ if lives_on && matches!(row.fault, Fault::KillDaemon | Fault::LoseNode) => {
+                    bail!("the daemon of {victim} runs as before: nothing has happened to it")
                 }
                 _ => {}
             }
@@ -234,6 +256,18 @@ impl Trial<'_> {
             }
         })
     }
+}
+
+/// Whether the cluster has seen a service fail, and has started it since. A check behind it may be the first to see that.
+fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
+    let Some(failure) = happenings.iter().position(|it| it.kind == Kind::Failed) else {
+        bail!("no failure of {service} was noticed: nothing has happened to it, or no monitor sees it")
+    };
+    let is_start = |it: &Happening| it.kind == Kind::Started && it.services == [service];
+    if !happenings[failure..].iter().any(is_start) {
+        bail!("{service} is not started again");
+    }
+    Ok(())
 }
 
 const INTERRUPTED: &str = "interrupted";

@@ -210,9 +210,9 @@ impl Trio {
         Ok(())
     }
 
-    fn kill_page(&self, place: usize) -> anyhow::Result<()> {
+    fn kill_page(&self, place: usize, signal: Signal) -> anyhow::Result<()> {
         let number = fs::read_to_string(self.node(place).run_dir().join(page::PROCESS))?;
-        Ok(kill(Pid::from_raw(number.trim().parse()?), Signal::SIGKILL)?)
+        Ok(kill(Pid::from_raw(number.trim().parse()?), signal)?)
     }
 
     /// Whether the node's daemon has ended.
@@ -254,7 +254,7 @@ impl Hands for Trio {
                 }
                 self.signal(place, Signal::SIGKILL)?;
                 // There is none where the volume is not served.
-                let _ = self.kill_page(place);
+                let _ = self.kill_page(place, Signal::SIGKILL);
             }
             Fault::Unplug => self.network()?.unplug(place)?,
             Fault::Deafen => {
@@ -275,7 +275,8 @@ impl Hands for Trio {
                 self.without_disk = Some(place);
                 self.ask(place, Verb::Detach, true)?;
             }
-            Fault::KillService => self.kill_page(place)?,
+            Fault::KillService => self.kill_page(place, Signal::SIGKILL)?,
+            Fault::StopService => self.kill_page(place, Signal::SIGTERM)?,
             Fault::Move | Fault::Standby | Fault::Fence => bail!("a command does this"),
         }
         Ok(())
