@@ -14,7 +14,7 @@ use super::arguments::Common;
 use super::client::manager_says;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::status::Moment;
-use crate::cluster::timeline::{Happening, Language, tell};
+use crate::cluster::timeline::{Happening, Language, tell, tell_with_causes};
 use crate::cluster::words::{self, Command, Since, Telling, Wish};
 use crate::control::Response;
 use crate::io::{clock, date::date};
@@ -27,14 +27,15 @@ const LOOK: Duration = Duration::from_millis(500);
 
 /// Tells it; the exit code.
 pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> {
-    let Telling { mut after, since, language, is_once, is_json } = match words::read(&Configuration::default(), typed) {
-        Ok(Command::Wish(Wish::Timeline(telling))) => telling,
-        Ok(_) => anyhow::bail!("this is no way to ask for the timeline"),
-        Err(error) => {
-            remark!("shimai: {error}\nnext: shimai timeline --help");
-            return Ok(EXIT_USAGE);
-        }
-    };
+    let Telling { mut after, since, language, is_once, is_json, has_causes } =
+        match words::read(&Configuration::default(), typed) {
+            Ok(Command::Wish(Wish::Timeline(telling))) => telling,
+            Ok(_) => anyhow::bail!("this is no way to ask for the timeline"),
+            Err(error) => {
+                remark!("shimai: {error}\nnext: shimai timeline --help");
+                return Ok(EXIT_USAGE);
+            }
+        };
     let language = language.unwrap_or_else(|| Language::of(&environment_language(|name| std::env::var(name).ok())));
     let since = match since {
         None => Moment(0),
@@ -51,7 +52,9 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
         let lines: Vec<String> = match is_json {
             true => happenings.iter().map(serde_json::to_string).collect::<Result<_, _>>()?,
             false => {
-                tell(&happenings, language).into_iter().map(|(at, words)| format!("{}  {words}", date(at.0))).collect()
+                let told =
+                    if has_causes { tell_with_causes(&happenings, language) } else { tell(&happenings, language) };
+                told.into_iter().map(|(at, words)| format!("{}  {words}", date(at.0))).collect()
             }
         };
         let mut out = std::io::stdout().lock();

@@ -9,6 +9,7 @@
 //!
 //! Not here: words (`phrases`), programs that are told (`alert`).
 
+mod cause;
 mod phrases;
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use super::agent::answer;
 use super::history::{self, Report};
 use super::state::Revision;
 use super::status::{Moment, Record, Status, code};
-pub use phrases::{Language, tell};
+pub use phrases::{Language, tell, tell_with_causes};
 
 /// Happenings that are kept: weeks of a calm cluster, and days of one that fails all the time. A state is copied for everybody who
 /// looks at it while it goes on, and these with it.
@@ -69,6 +70,9 @@ pub enum Kind {
 pub struct Happening {
     /// Its number; later ones have higher numbers.
     pub number: u64,
+    /// The number of what has led to it, where the story shows that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<u64>,
     /// When, as the calendar of whoever saw it said.
     pub at: Moment,
     /// What.
@@ -198,7 +202,8 @@ impl Timeline {
         // An entry of an older version may not say when; it was hardly before the one in front of it.
         let at = at.or_else(|| Some(self.happenings.last()?.at)).unwrap_or_default();
         let (node, services, detail) = (node.to_owned(), services.into_iter().cloned().collect(), detail.to_owned());
-        self.happenings.push(Arc::new(Happening { number: self.last, at, kind, node, services, detail }));
+        let happening = Happening { number: self.last, cause: None, at, kind, node, services, detail };
+        self.happenings.push(Arc::new(Happening { cause: self.cause(&happening), ..happening }));
         let surplus = self.happenings.len().saturating_sub(HAPPENINGS_MAX);
         self.happenings.drain(..surplus);
     }

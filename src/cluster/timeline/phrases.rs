@@ -78,6 +78,19 @@ pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, language: L
     told.iter().map(|happening| (happening.at, words(happening, language))).collect()
 }
 
+/// A line for each happening, with its number and that of its cause: `#8 <- #7  web started on b`.
+#[must_use]
+pub fn tell_with_causes<'a>(
+    happenings: impl IntoIterator<Item = &'a Happening>,
+    language: Language,
+) -> Vec<(Moment, String)> {
+    let line = |happening: &Happening| {
+        let cause = happening.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
+        (happening.at, format!("#{}{cause}  {}", happening.number, words(happening, language)))
+    };
+    happenings.into_iter().map(line).collect()
+}
+
 fn words(happening: &Happening, language: Language) -> String {
     let Happening { kind, node, services, detail, .. } = happening;
     let (english, japanese) = phrase(*kind);
@@ -131,7 +144,7 @@ mod tests {
 
     fn happening(kind: Kind, services: &[&str]) -> Happening {
         let services = services.iter().map(|name| (*name).to_owned()).collect();
-        Happening { number: 1, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
+        Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
     }
 
     fn all(language: Language) -> String {

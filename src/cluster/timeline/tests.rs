@@ -157,3 +157,30 @@ fn the_story_is_bounded_and_survives_a_snapshot() {
     older.as_object_mut().unwrap().remove("timeline").unwrap();
     assert_eq!(serde_json::from_value::<ClusterState>(older).unwrap().timeline, Timeline::default());
 }
+
+#[test]
+fn causes_lead_from_what_was_done_back_to_what_was_noticed() {
+    let mut story = Story::of(&["a", "b"]);
+    for call in ["start web on a", "monitor web on a: 7", "stop web on a", "start web on a", "stop web on a: 1"] {
+        story.ends(call);
+    }
+    story.follow(&Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(1), stage: Stage::Begun }));
+    story.report(lost("a"));
+    story.ends("start web on b");
+    story.ends("stop web on b");
+    let told = tell_with_causes(story.state.timeline.after(2), Language::English);
+    let expected = [
+        "#3  web started on a",
+        "#4  web failed on a: monitor: not running",
+        "#5 <- #4  web stopped on a",
+        "#6 <- #4  web started on a",
+        "#7  web failed on a: stop: error",
+        "#8 <- #7  Fencing of a begins, by b",
+        "#9 <- #8  Node a is lost",
+        "#10 <- #9  Start to fail-over from a: web",
+        "#11 <- #10  web started on b",
+        "#12 <- #10  Fail-over from a succeeded: web",
+        "#13  web stopped on b",
+    ];
+    assert_eq!(told.into_iter().map(|(_, words)| words).collect::<Vec<_>>(), expected);
+}

@@ -37,7 +37,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Says why a resource is where it is, or runs nowhere: what speaks for each node, and which rules." "web";
     "simulate" "[--fail NODE]... [--cut NODE-NODE]... [--disk-fail NODE]..." wish::forecast,
         "Says what would follow for members, volumes and services if this went wrong now. Nothing is changed." "--fail a --cut b-c";
-    "timeline" "[-1] [--lang en|ja] [--since TIME] [--after NUMBER] [--json]" wish::timeline,
+    "timeline" "[-1] [--lang en|ja] [--since TIME] [--after NUMBER] [--causes] [--json]" wish::timeline,
         "Tells what has happened on all nodes, and goes on telling; with -1 only what has happened so far." "-1 --lang ja --since 2h";
     "help" "[WORD]... [--page]" property::help,
         "Explains commands, or prints the page of the manual." "resource move";

@@ -189,6 +189,8 @@ pub struct Telling {
     pub is_once: bool,
     /// For programs.
     pub is_json: bool,
+    /// With what has led to each thing.
+    pub has_causes: bool,
 }
 
 /// A moment in the past.
@@ -337,7 +339,12 @@ pub(super) fn why(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
 }
 
 pub(super) fn timeline(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let mut telling = Telling { is_once: phrase.flag("-1"), is_json: phrase.flag("--json"), ..Telling::default() };
+    let mut telling = Telling {
+        is_once: phrase.flag("-1"),
+        is_json: phrase.flag("--json"),
+        has_causes: phrase.flag("--causes"),
+        ..Telling::default()
+    };
     if let Some(word) = phrase.option("--after", "a number")? {
         telling.after = word.value("--after", word.text.parse().ok(), "the number of something that has happened")?;
     }
