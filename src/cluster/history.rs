@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent::answer::is_expected;
 use super::configuration::Configuration;
+use super::domain;
 use super::execution::Ticket;
 use super::score::Score;
 use super::state::Incarnation;
@@ -150,6 +151,9 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
                 node.reasons.insert(service.clone(), reason.clone());
             }
             count(node, service, record, is_start_fatal);
+            if let Some(configuration) = configuration {
+                domain::slide(configuration, node, service, record);
+            }
             keep(node.history.entry(service.clone()).or_default(), record);
         }
         Report::Cancelled { node, service, operation, interval } => {
@@ -161,6 +165,7 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             let Some(known) = status.nodes.get_mut(node) else { return };
             known.failures.retain(|failure| failure.service != *service);
             known.reasons.remove(service);
+            known.restarts.remove(service);
             if let Some(history) = known.history.get_mut(service) {
                 history.retain(|record| !is_failure(record));
             }
@@ -178,6 +183,7 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
                 let is_meant = |name: &str| service.as_ref().is_none_or(|service| service == name);
                 known.failures.retain(|failure| !is_meant(&failure.service));
                 known.history.retain(|name, _| !is_meant(name));
+                known.restarts.retain(|name, _| !is_meant(name));
                 known.reasons.retain(|name, _| !is_meant(name));
             }
         }

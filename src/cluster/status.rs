@@ -46,6 +46,9 @@ pub struct NodeStatus {
     pub attributes: BTreeMap<String, String>,
     /// Failures that count against services there.
     pub failures: Vec<FailureCount>,
+    /// Of services that may be restarted only so often in a time: when they have failed within it.
+    #[serde(default)]
+    pub restarts: BTreeMap<String, Vec<Moment>>,
     /// By the name of the service. A service that is missing here was never asked for.
     pub history: BTreeMap<String, Vec<Record>>,
     /// Of a lost node: services that it may still run. None of them starts elsewhere.

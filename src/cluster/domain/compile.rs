@@ -3,7 +3,7 @@
 //! ```text
 //! member of a domain        location, better members more          only members    the others are banned
 //! stays (nofailback)        stickiness above every such wish        exclusive       apart from every other service
-//! N restarts in a time      threshold N + 1, forgotten after it     relocate        threshold 1
+//! N restarts in a time      threshold N + 1, counts by `window`     relocate        threshold 1
 //! disable                   a failed monitor or start is the end    restart-disable only a failed start is
 //! a stop fails              nobody touches it                       frozen          unmanaged and not watched
 //! ```

@@ -11,6 +11,7 @@ mod operation;
 mod restart;
 mod state;
 mod tree;
+mod window;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +27,7 @@ pub use compile::compile;
 pub use operation::{Operation, Refusal, leave, on_new_quorum, on_node_change, operate, settle};
 pub use restart::Restart;
 pub use state::{State, state};
+pub(super) use window::slide;
 
 /// What to do now: [`schedule`] for a configuration with all that is said in rgmanager's words.
 #[must_use]

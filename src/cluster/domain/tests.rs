@@ -8,7 +8,7 @@ use crate::cluster::configuration::Configuration;
 use crate::cluster::history::Report;
 use crate::cluster::plan::Task;
 use crate::cluster::state::Incarnation;
-use crate::cluster::state::{ClusterState, Entry, LeaderId};
+use crate::cluster::state::{ClusterState, Entry, LeaderId, Revision};
 use crate::cluster::status::Record;
 use crate::cluster::words;
 
@@ -43,6 +43,8 @@ impl World {
             log: Vec::new(),
         };
         world.state.status.has_quorum = true;
+        let (by, sentence, configuration) = (String::new(), String::new(), world.configuration.clone());
+        world.state.revisions.push(Revision { number: 1, at: world.now, by, sentence, configuration }.into());
         up.chars().for_each(|node| world.join(&node.to_string()));
         world.settle();
         world
@@ -468,4 +470,28 @@ fn what_is_restarted_comes_back_where_it_was_and_starts_nowhere_else() {
         assert_eq!(world.log, ["stop s b", "start s b"], "{shape} {node:?}");
         assert_eq!(world.configuration, before);
     }
+}
+
+#[test]
+fn the_window_of_restarts_slides_and_is_that_of_the_whole_service() {
+    let homes = |failing: &[&str], pauses: &[u64]| {
+        let group = "resource create s Dummy --group g\nresource create t Dummy --group g";
+        let mut world = World::new("ab", &format!("{group}\nservice recovery g restart max-restarts=3 per=300s"));
+        let step = |(pause, member): (&u64, &&str)| {
+            world.now.0 += pause;
+            world.settle();
+            world.fail(member);
+            world.home("s")
+        };
+        pauses.iter().zip(failing.iter().cycle()).map(step).collect::<String>()
+    };
+    assert_eq!(homes(&["s"], &[100; 8]), "aaaaaaaa", "never quiet for 300 s, and never four in 300 s");
+    assert_eq!(homes(&["s"], &[100, 100, 100, 100, 99]), "aaaab");
+    assert_eq!(homes(&["s", "t"], &[10; 4]), "aaab");
+}
+
+#[test]
+fn built_in_kinds_start_by_their_type_too() {
+    let lines = "resource create ip vip --group g\nresource create fs mount --group g\nservice tree g ip fs";
+    assert_eq!(World::new("a", lines).log, ["start fs a", "start ip a"]);
 }

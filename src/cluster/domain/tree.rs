@@ -11,15 +11,15 @@ use crate::cluster::words::draft::unused_name;
 
 /// Types by the time when they start, with the names that OCF agents have for them. What stands in no row starts last.
 const LEVELS: [&[&str]; 9] = [
-    &["LVM", "LVM-activate", "lvm"],
-    &["Filesystem", "fs", "ZFS"],
+    &["LVM", "LVM-activate", "lvm", "disk"],
+    &["Filesystem", "fs", "ZFS", "mount"],
     &["clusterfs"],
     &["netfs"],
     &["nfsexport", "exportfs", "nfsserver"],
     &["nfsclient"],
-    &["IPaddr2", "IPaddr", "IPv6addr", "ip"],
+    &["IPaddr2", "IPaddr", "IPv6addr", "ip", "vip"],
     &["smb", "samba", "smbd"],
-    &["script", "anything"],
+    &["script", "anything", "exec"],
 ];
 
 fn level(member: &Service) -> usize {

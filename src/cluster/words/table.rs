@@ -299,7 +299,18 @@ const RGMANAGER: &str = "
 
 - A service stays where it is when a better node comes back, unless its domain says `failback`.
 - A change of a domain moves services at once.
-- `max-restarts=3 per=5min`: the fourth failure moves the service. Failures are counted until there was none for five minutes.
+- `max-restarts=3 per=5min`: the fourth failure within any five minutes moves the service, as there. It may return to that node
+  five minutes after its last failure, and not at once.
+- When a member fails, it and those that start after it are restarted. What it stands on goes on, unless the service moves.
+- `service enable` without a node goes by the domain and the load, and does not prefer the node where it is typed.
+- `service migrate` is `relocate`: a machine moves while it runs if it has `allow-migrate=true`.
+- There are no event scripts (`central_processing`), nor any other hook that replaces the policy. `why`, `simulate`, `status` and a node
+  that is cut off each work out the plan themselves, and could not say what a script on the leader will decide. Rules over node attributes
+  (`constraint location rule`) place services by what a program finds out, and an alert may type any command.
+- `cluster.conf` is not read. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
+  `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
+- `service leftovers` knows mounts and addresses by the parameters `directory`, `address` and `ip`, and processes by the environment that an
+  OCF agent or `exec` has given them. Of a process that has cleared it, and of a unit, only the agent's word is shown.
 - A node where a service did not start is tried again after a minute.
 - A service that is a tree is a group whose members stand on each other: `service tree`. Members that stand on nothing start by their
   type: storage, file systems, exports, addresses, programs.
