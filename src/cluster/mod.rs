@@ -74,3 +74,5 @@ pub fn why(configuration: &Configuration, status: &Status, now: Moment, service:
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_decoders;

@@ -98,6 +98,17 @@ pub(crate) fn write() -> Result<()> {
     for (number, line) in CONTROL_LINES.iter().enumerate() {
         put("control_api", &format!("line-{number}"), line.as_bytes())?;
     }
+    for (target, ending) in [
+        ("cluster_words", "words"),
+        ("cluster_words", "cib"),
+        ("cluster_cib", "cib"),
+        ("agent_metadata", "agent"),
+        ("fence_metadata", "agent"),
+    ] {
+        copy(target, &golden.join("cluster"), ending)?;
+    }
+    put("address_frame", "unchanged", &[0; 128])?;
+    put("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;
     put("config", "includes", INCLUDES.as_bytes())?;
     put("nbd_client", "server", &script(NBD_SERVER.iter().copied()))?;
     for (number, meeting) in MEETINGS.iter().enumerate() {

@@ -106,4 +106,14 @@ mod tests {
         }
         assert_eq!("shimai-join/2/x".parse::<Token>(), Err(TokenError::Foreign));
     }
+
+    proptest::proptest! {
+        #[test]
+        fn any_line_with_a_good_sum_is_refused_or_comes_back(rest in r"(192\.0\.2\.1:7|\PC{0,4})(/\PC{0,4}){1,3}/tight") {
+            let text = format!("{PREFIX}{rest}");
+            if let Ok(token) = format!("{text}/{:08x}", crc32c::crc32c(text.as_bytes())).parse::<Token>() {
+                proptest::prop_assert_eq!(token.to_string().parse(), Ok(token));
+            }
+        }
+    }
 }

@@ -1,0 +1,17 @@
+//! Arbitrary bytes as a frame of ARP or neighbour discovery, alone and laid over good ones.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use shimai::cluster::address::{Hardware, frames};
+
+fuzz_target!(|input: &[u8]| {
+    let (own, other) = (Hardware([2; 6]), Hardware([4; 6]));
+    for address in ["192.0.2.1", "2001:db8::1"] {
+        let address = address.parse().expect("it is one");
+        let _ = frames::claim(address, own, input);
+        for good in frames::announcements(address, other, false).into_iter().chain([frames::question(address, other)]) {
+            let frame: Vec<u8> = good.iter().zip(input).map(|(good, change)| good ^ change).collect();
+            let _ = frames::claim(address, own, &frame);
+        }
+    }
+});

@@ -1,0 +1,12 @@
+//! Arbitrary bytes as what an agent says about itself: parameters can be judged by it.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use shimai::cluster::agent::Metadata;
+
+fuzz_target!(|input: &[u8]| {
+    if let Ok(metadata) = Metadata::parse(&String::from_utf8_lossy(input)) {
+        let told = metadata.parameters.iter().map(|it| (it.name.clone(), it.summary.clone())).collect();
+        let _ = (metadata.judge(&told), metadata.fixed(&told));
+    }
+});

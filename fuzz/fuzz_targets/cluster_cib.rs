@@ -1,0 +1,12 @@
+//! Arbitrary bytes as a CIB: it is refused in words, or can be written again.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use shimai::cluster::cib::{self, Cib};
+
+fuzz_target!(|input: &[u8]| {
+    match Cib::parse(&String::from_utf8_lossy(input)) {
+        Ok(read) => assert!(cib::write(&read.configuration).contains("<cib")),
+        Err(error) => assert!(!error.to_string().is_empty(), "a refusal has words"),
+    }
+});
