@@ -8,6 +8,7 @@
 //! Each story ends with the same laws ([`lab::Lab::end`]): nothing that was acknowledged is lost, no two nodes have answered at a time,
 //! both disks are equal, and the volume is served again.
 
+mod agents;
 mod alerts;
 mod by_hand;
 mod crashes;
@@ -18,10 +19,12 @@ mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
+mod ipmi;
 mod lab;
 mod machine;
 mod moves;
 mod network;
+mod operations;
 mod pairs;
 mod pauses;
 mod random;

@@ -57,6 +57,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("snmptrapd", "snmptrapd"),
     ("nginx", "nginx-light"),
     ("curl", "curl"),
+    ("ipmi_sim", "openipmi"),
 ];
 
 /// Where programs are, besides `PATH`.

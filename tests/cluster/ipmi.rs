@@ -1,0 +1,69 @@
+//! The distribution's `fence_ipmilan`, and OpenIPMI's BMC whose power switch ends a node of a running cluster.
+
+use crate::harness::network::inside;
+use crate::harness::tools::spawn;
+use crate::lab::Lab;
+use crate::operations::{Beside, Shop, install};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+/// `$1`: the node's daemon.
+const CHASSIS: &str = r#"#!/bin/sh
+case "$2 $3 $4" in
+    "get power ") if grep -qs '^State:.[^ZX]' "/proc/$1/status"; then echo power:1; else echo power:0; fi ;;
+    "set power 0") kill -KILL "$1" && echo "power off" >>"${0%/*}/diary" ;;
+esac
+"#;
+
+const COMMANDS: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n";
+
+/// Alpha's BMC, at the switch.
+fn bmc(lab: &Lab) -> Beside {
+    let path = |name: &str| lab.scratch().join(name);
+    install(&path("chassis"), CHASSIS);
+    let lan = format!(
+        "name \"alpha\"\nset_working_mc 0x20\nstartlan 1\naddr 10.77.0.254 623\npriv_limit admin\nallowed_auths_admin md5\n\
+         guid a123456789abcdefa123456789abcdef\nendlan\nchassis_control \"{} {}\"\nstartnow false\n\
+         user 2 true \"ha\" \"sesame\" admin 10 md5\n",
+        path("chassis").display(),
+        lab.nodes[0].process()
+    );
+    for (name, text) in [("lan.conf", lan.as_str()), ("commands", COMMANDS), ("password", "sesame")] {
+        fs::write(path(name), text).expect("the folder is ours");
+        fs::set_permissions(path(name), fs::Permissions::from_mode(0o600)).expect("the file is ours");
+    }
+    let mut command = inside(&lab.network.hub, "ipmi_sim");
+    command.current_dir(lab.scratch()).args(["-c", "lan.conf", "-f", "commands", "-s", ".", "-n"]);
+    Beside(spawn(&mut command, &path("bmc.log")))
+}
+
+#[test]
+fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
+    let shop = Shop::open();
+    let _bmc = bmc(&shop.lab);
+    let folder = shop.lab.scratch().display();
+    let ipmi = "fence_ipmilan ip=10.77.0.254 username=ha lanplus=1 cipher=3 pcmk_host_list=alpha";
+    shop.refuses("stonith create disk fence_scsi --force", "unfencing");
+    shop.refuses(&format!("stonith create bmc {ipmi} pasword=x"), "no parameter pasword");
+    // A password in the configuration is worth advice, and no failure.
+    shop.types(&format!("stonith create bmc {ipmi} password=sesame"));
+    shop.says("timeline -1", "bmc started");
+    shop.does(&[]);
+    assert!(!shop.types("timeline -1").contains("bmc failed"));
+    shop.types(&format!("stonith update bmc password=@{folder}/password"));
+    shop.types(&format!("stonith create other fence_dummy status_file={folder}/other pcmk_host_list=bravo"));
+    shop.refuses("fence check", "stonith-enabled=true");
+    shop.types("property set stonith-enabled=true stonith-action=off");
+    shop.says("fence check", "bmc: alpha is on");
+
+    shop.types(&format!("stonith create broken {ipmi} password=wrong pcmk_off_retries=1"));
+    shop.types("stonith level add 1 alpha broken");
+    shop.types("stonith level add 2 alpha bmc");
+    shop.refuses("fence check", "broken: PROBLEM: it does not answer");
+    fs::write(shop.lab.scratch().join("stuck-alpha"), "").expect("the folder is ours");
+    shop.crash("alpha");
+    shop.does(&["power off", "start bravo"]);
+    shop.lab.wait_served_by(1);
+    shop.says("fence list", "level 1, broken off: exit code");
+    shop.says("timeline -1 --causes", "Fencing of alpha succeeded, as bmc says");
+}

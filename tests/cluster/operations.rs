@@ -1,0 +1,186 @@
+//! What operators type every day, through running daemons. Most of it on the arbiter, which has no agents.
+
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{kill, run, spawn};
+use crate::harness::wait::until;
+use crate::lab::{ARBITER, Lab, PATIENCE};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+/// Runs as long as there is a file, does not stop while there is another, and writes down what it does.
+const AGENT: &str = r#"#!/bin/sh
+cd "$OCF_ROOT" || exit 1
+node=$OCF_RESKEY_CRM_meta_on_node
+case $1 in
+    meta-data)
+        echo '<resource-agent name="shop"><parameter name="sign" reloadable="1"/><parameter name="password"/>'
+        echo '<action name="start" timeout="77s"/><action name="reload-agent"/></resource-agent>'
+        exit ;;
+    monitor) [ -e "runs-$node" ] && exit; exit 7 ;;
+    start) : >"runs-$node" ;;
+    stop) [ -e "stuck-$node" ] && exit 1; rm -f "runs-$node" ;;
+esac
+echo "$1 $node" >>diary
+"#;
+
+/// A cluster with the service `shop`.
+pub(crate) struct Shop {
+    pub(crate) lab: Lab,
+}
+
+impl Shop {
+    /// It runs on alpha.
+    pub(crate) fn open() -> Self {
+        let mut lab = Lab::apart();
+        install(&lab.scratch().join("resource.d/lab/shop"), AGENT);
+        let root = lab.scratch().display().to_string();
+        lab.nodes[..ARBITER].iter_mut().for_each(|node| node.environment.push(("OCF_ROOT", root.clone())));
+        let shop = Self { lab: lab.begun() };
+        shop.types("resource create shop ocf:lab:shop op monitor interval=1s --disabled");
+        shop.types("service enable shop alpha");
+        shop.does(&["start alpha"]);
+        shop
+    }
+
+    pub(crate) fn types(&self, line: &str) -> String {
+        self.lab.nodes[ARBITER].ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    pub(crate) fn refuses(&self, line: &str, why: &str) {
+        let answer = self.lab.nodes[ARBITER].shimai(&line.split(' ').collect::<Vec<_>>());
+        assert!(answer.exit != Some(0) && (answer.err.contains(why) || answer.out.contains(why)), "{line}: {answer:?}");
+    }
+
+    /// Waits until a command says something.
+    pub(crate) fn says(&self, line: &str, wanted: &str) {
+        until(wanted, PATIENCE, || {
+            let said = self.lab.nodes[ARBITER].shimai(&line.split(' ').collect::<Vec<_>>());
+            if said.exit == Some(0) && said.out.contains(wanted) { Ok(()) } else { Err(said.out + &said.err) }
+        });
+    }
+
+    /// Waits until the agent has done exactly this since the last time, and the cluster is at rest.
+    pub(crate) fn does(&self, expected: &[&str]) {
+        let path = self.lab.scratch().join("diary");
+        until(&expected.join(", "), PATIENCE, || {
+            let diary = fs::read_to_string(&path).unwrap_or_default();
+            let seen: serde_json::Value =
+                serde_json::from_str(&self.types("cluster status --json")).expect("it is JSON");
+            let is_at_rest = seen["work"]["doing"][0].is_null() && !self.types("constraint list").contains("temporary");
+            if is_at_rest && diary.lines().eq(expected.iter().copied()) {
+                Ok(())
+            } else {
+                Err(format!("{diary}{seen}"))
+            }
+        });
+        fs::write(path, "").expect("the folder is ours");
+    }
+
+    pub(crate) fn crash(&self, node: &str) {
+        fs::remove_file(self.lab.scratch().join(format!("runs-{node}"))).expect("it runs there");
+    }
+}
+
+/// A program that runs as long as the story does.
+pub(crate) struct Beside(pub(crate) Child);
+
+impl Drop for Beside {
+    fn drop(&mut self) {
+        kill(&mut self.0);
+    }
+}
+
+/// Written by another process: nobody here has it open for writing when it is run.
+pub(crate) fn install(path: &Path, text: &str) {
+    run(Command::new("sh")
+        .args(["-c", r#"mkdir -p "${1%/*}" && printf %s "$0" >"$1" && chmod 755 "$1""#, text])
+        .arg(path));
+}
+
+#[test]
+fn a_configuration_is_checked_changed_saved_and_had_back() {
+    let shop = Shop::open();
+    shop.refuses("resource create other ocf:lab:shoop", "did you mean ocf:lab:shop?");
+    shop.refuses("resource update shop sing=1", "no parameter \"sing\"");
+    shop.says("resource agents lab", "ocf:lab:shop");
+    shop.says("resource describe ocf:lab:shop", "sign (reloadable)");
+    shop.says("resource config shop", "timeout=77s");
+    shop.says("lint", "FENCE-NONE");
+    shop.types("resource update shop sign=open");
+    shop.does(&["reload-agent alpha"]);
+    shop.types("resource update shop password=sesame");
+    shop.does(&["stop alpha", "start alpha"]);
+
+    let file = shop.lab.scratch().join("saved").display().to_string();
+    fs::write(&file, "node standby bravo\nresource update shop sing=1").expect("the folder is ours");
+    let revisions = shop.types("config history").lines().count();
+    shop.refuses(&format!("config load {file}"), "no parameter \"sing\"");
+    shop.types(&format!("config save {file}"));
+    assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
+    let saved = shop.types("config show --secrets");
+    shop.types("resource delete shop");
+    shop.does(&["stop alpha"]);
+    shop.types(&format!("config load {file} --replace"));
+    assert_eq!(shop.types("config show --secrets"), saved);
+    let history = shop.types("config history");
+    assert!(history.lines().count() == revisions + 2 && !history.contains("sesame"), "{history}");
+    shop.does(&["start alpha"]);
+
+    let hands = shop.lab.scratch().join("hands");
+    install(&hands, "#!/bin/sh\necho kill-service\n");
+    let drill = "drill --client nbd://10.77.0.1/data --only shop: --patience 5 --confirm lab --hands";
+    shop.refuses(&format!("{drill} {}", hands.display()), "no failure of shop was noticed");
+    shop.types(&format!("config rollback {}", revisions + 1));
+    shop.does(&["stop alpha"]);
+}
+
+#[test]
+fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
+    let mut shop = Shop::open();
+    shop.types("domain create both ordered nofailback alpha:1 bravo:2");
+    shop.types("service update shop domain=both");
+    shop.types("service relocate shop");
+    shop.does(&["stop alpha", "start bravo"]);
+    shop.refuses("resource restart shop alpha", "does not run on alpha");
+    shop.types("resource restart shop bravo");
+    shop.does(&["stop bravo", "start bravo"]);
+    shop.says("service leftovers shop", "alpha: nothing was found\nbravo: shop: its agent says that it runs");
+
+    shop.types("service update shop domain=");
+    shop.types("constraint location shop prefers bravo=50");
+    for (begin, end) in [
+        ("service freeze shop", "service unfreeze shop"),
+        ("property set maintenance-mode=true", "property unset maintenance-mode"),
+    ] {
+        shop.types(begin);
+        shop.does(&[]);
+        shop.crash("bravo");
+        crate::pause(Duration::from_secs(3));
+        shop.does(&[]);
+        shop.types(end);
+        shop.does(&["stop bravo", "start bravo"]);
+    }
+    shop.types("resource meta shop migration-threshold=3");
+    shop.crash("bravo");
+    shop.does(&["stop bravo", "start alpha"]);
+    shop.says("status -1", "Started alpha");
+
+    let screen = shop.lab.scratch().join("screen");
+    let mut command = Command::new(SHIMAI);
+    command.args(["status", "--watch", "--run-dir"]).arg(shop.lab.nodes[ARBITER].run_dir());
+    let _monitor = Beside(spawn(&mut command, &screen));
+    let shows = |wanted: &str| {
+        until(wanted, PATIENCE, || {
+            let shown = fs::read_to_string(&screen).unwrap_or_default();
+            if shown.contains(wanted) { Ok(()) } else { Err(shown) }
+        })
+    };
+    shows("Started alpha");
+    shop.types("resource cleanup shop");
+    shows("Started bravo");
+    shop.lab.kill(ARBITER);
+    shows("No status");
+}
