@@ -48,7 +48,7 @@ impl Desk {
 
     /// The configuration that holds.
     pub(super) fn configuration(&self) -> anyhow::Result<Configuration> {
-        let text = self.order(None, &["config", "show"])?;
+        let text = self.order(None, &["config", "show", "--secrets"])?;
         let read = words::load(&Configuration::default(), &text);
         Ok(read.map_err(|error| anyhow::anyhow!("the configuration cannot be read: {error}"))?.configuration)
     }
