@@ -288,7 +288,8 @@ fn standing(records: &[Record]) -> Option<Standing> {
 /// The same after one more result. A failure leaves open what has become of it, so it counts as it was.
 fn follow(before: Option<Standing>, record: &Record) -> Option<Standing> {
     if history::is_failure(record) {
-        return before;
+        // A stop that has failed takes the place of the start in what is remembered.
+        return before.or((record.operation == "stop").then_some(Standing::Started));
     }
     match (record.operation.as_str(), record.code) {
         ("start" | "migrate_from", _) | ("monitor", code::OK | code::DEGRADED) => before.max(Some(Standing::Started)),
