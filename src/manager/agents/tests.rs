@@ -286,4 +286,11 @@ fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
     assert_eq!(traces(&[("directory", "/proc/sys/fs/none"), ("ip", "192.0.2.77")]), [""; 0]);
     assert_eq!(traces(&[("address", "192.0.2.77/24,127.0.0.1/8")]), ["the address 127.0.0.1 is held"]);
     assert_eq!(traces(&[("directory", "/proc")])[0], "/proc is mounted");
+    let number = bench.folder.path().join("number");
+    let start = format!("sleep 60 >/dev/null 2>&1 & echo $! >{}", number.display());
+    assert_eq!(bench.code("exec", "start", &[("start", &start), ("monitor", "true")]), Some(0));
+    let number: i32 = fs::read_to_string(number).unwrap().trim().parse().unwrap();
+    let found = traces(&[]);
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(number), nix::sys::signal::Signal::SIGKILL).unwrap();
+    assert!(matches!(&found[..], [line] if line.starts_with(&format!("process {number} "))), "{found:?}");
 }
