@@ -95,7 +95,7 @@ impl Date {
         let numbers = |text: &str, mark: char| -> Option<Vec<i64>> {
             text.split(mark).map(|part| part.parse().ok().filter(|number| *number >= 0)).collect()
         };
-        let [year, month @ 1..=12, day @ 1..=31] = numbers(day, '-')?[..] else { return None };
+        let [year @ 0..=9999, month @ 1..=12, day @ 1..=31] = numbers(day, '-')?[..] else { return None };
         let time = time.trim();
         let (time, zone) = match time.find(['Z', '+', '-']) {
             Some(place) => (&time[..place], &time[place..]),
@@ -111,7 +111,7 @@ impl Date {
         let ahead = match zone {
             "" | "Z" => 0,
             zone => {
-                let [hours, minutes] = numbers(&zone[1..], ':')?[..] else { return None };
+                let [hours @ 0..=24, minutes @ 0..60] = numbers(&zone[1..], ':')?[..] else { return None };
                 (hours * 60 + minutes) * if zone.starts_with('-') { -1 } else { 1 }
             }
         };
@@ -169,6 +169,13 @@ mod tests {
             assert!(is_next || (date.day == 1 && before.day >= 28), "{before:?} {date:?}");
             assert_eq!(date.moment(), Moment(day * DAY));
             before = date;
+        }
+    }
+
+    #[test]
+    fn numbers_that_no_calendar_has_are_refused() {
+        for text in ["9999999992026-12-22", "2026-12-22 20:15+999999999999999999:00"] {
+            assert_eq!(Date::parse(text), None, "{text}");
         }
     }
 }
