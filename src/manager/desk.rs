@@ -17,6 +17,7 @@ use super::joining::{AdmissionError, Invitation};
 use super::outlook::{is_heard, now};
 use super::power::prepare;
 use crate::cluster::agent::answer;
+use crate::cluster::agent::catalogue::{self, Objection};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::domain;
 use crate::cluster::effective;
@@ -45,6 +46,17 @@ pub enum DeskError {
     /// The words mean nothing.
     #[error(transparent)]
     Words(#[from] WordError),
+    /// An agent would not take it.
+    #[error(transparent)]
+    Agent(#[from] Objection),
+    /// A file means nothing.
+    #[error("{file}: {source}; nothing has changed")]
+    Import {
+        /// Which.
+        file: String,
+        /// Why.
+        source: Box<words::ImportError>,
+    },
     /// The members do not agree on anything now.
     #[error(transparent)]
     Propose(#[from] ProposeError),
@@ -91,7 +103,7 @@ impl DeskError {
     /// Whether it is only a matter of what was typed.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
-        matches!(self, Self::Words(_) | Self::Revision(_))
+        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
     }
 }
 
@@ -103,10 +115,10 @@ impl Manager {
     pub async fn perform(self: &Arc<Self>, words: &[String], by: &str, tell: &Tell) -> Result<String, DeskError> {
         for _ in 0..TRIES {
             let state = self.consensus.state().borrow().clone();
-            let command = words::read(&effective::written(&state), words)?;
-            let change = match command {
+            let written = effective::written(&state);
+            let change = match words::read(&written, words)? {
                 Command::Show(text) => return Ok(text),
-                Command::Edit(change) => *change,
+                Command::Edit(change) => self.advised(&written, *change, words).await?,
                 Command::Wish(wish) => match self.wish(wish, by, tell).await? {
                     Outcome::Said(text) => return Ok(text),
                     Outcome::Change(change) => *change,
@@ -120,17 +132,14 @@ impl Manager {
         Err(DeskError::Busy)
     }
 
-    /// Changes the configuration as the words say, which want nothing else.
-    pub(super) async fn edit(&self, words: &[String], by: &str) -> Result<(), DeskError> {
-        for _ in 0..TRIES {
-            let state = self.consensus.state().borrow().clone();
-            let change = words::edit(&effective::written(&state), words)?;
-            match self.write(state.revision(), &change, words, by).await {
-                Err(DeskError::Refused(Refusal::Revision { .. })) => {}
-                written => return written,
-            }
+    /// Which agents the words are about is known once they were read; with what these say they are read again.
+    async fn advised(&self, before: &Configuration, mut change: Change, words: &[String]) -> Result<Change, DeskError> {
+        let catalogue = self.catalogue(before, &change.configuration).await;
+        if let Command::Edit(advised) = words::read_advised(before, &catalogue, words)? {
+            change = *advised;
         }
-        Err(DeskError::Busy)
+        catalogue::judge(&catalogue, before, &mut change, false)?;
+        Ok(change)
     }
 
     /// Changes the configuration in a way for which there are no words.
@@ -197,7 +206,10 @@ impl Manager {
                     .await
                     .unwrap_or(Err(DeskError::Busy))?,
             ),
-            Wish::CheckFencing => said(self.check_fencing().await),
+            Wish::CheckFencing => said(self.check_fencing().await?),
+            Wish::Agents { part } => said(self.agents(&part).await),
+            Wish::Describe { agent } => said(self.describe(&agent).await?),
+            Wish::Leftovers { services } => said(self.leftovers(&written, &services).await),
             Wish::FencingAgents => said(self.fencing_agents().await),
             Wish::Leave { service, is_lasting, is_for_promoted } => {
                 let change = domain::leave(&written, &status, now(), (&service, is_lasting, is_for_promoted))?;
@@ -220,6 +232,16 @@ impl Manager {
             Wish::Timeline(telling) => {
                 let happenings: Vec<&Happening> = state.timeline.after(telling.after).collect();
                 said(serde_json::to_string(&happenings).expect("happenings have text for keys"))
+            }
+            Wish::Save { file, .. } | Wish::Load { file, text: None, .. } => {
+                Err(DeskError::Unfit(format!("the daemon does not open {file}: `shimai` does")))
+            }
+            Wish::Load { file, text: Some(text), replaces, is_forced } => {
+                let change = words::import(&written, &text, replaces);
+                let mut change = change.map_err(|source| DeskError::Import { file, source: Box::new(source) })?;
+                let catalogue = self.catalogue(&written, &change.configuration).await;
+                catalogue::judge(&catalogue, &written, &mut change, is_forced)?;
+                Ok(Outcome::Change(Box::new(change)))
             }
             Wish::Revisions => {
                 let mut text = String::new();

@@ -156,6 +156,7 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
     MemberLine {
         name,
         number: member.number,
+        start: member.start.map(|start| start.to_string()),
         is_arbiter: member.kind == MemberKind::Arbiter,
         is_voter: member.votes > 0,
         is_leaving: member.is_leaving,

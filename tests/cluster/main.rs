@@ -8,6 +8,7 @@
 //! Each story ends with the same laws ([`lab::Lab::end`]): nothing that was acknowledged is lost, no two nodes have answered at a time,
 //! both disks are equal, and the volume is served again.
 
+mod agents;
 mod alerts;
 mod by_hand;
 mod crashes;
@@ -21,11 +22,13 @@ mod harness;
 #[path = "../grants/history.rs"]
 mod history;
 mod idle;
+mod ipmi;
 mod lab;
 mod machine;
 mod members;
 mod moves;
 mod network;
+mod operations;
 mod pairs;
 mod pauses;
 mod random;

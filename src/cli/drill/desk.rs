@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use crate::cli::client::{ClientError, answered};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::overview::Overview;
+use crate::cluster::timeline::Happening;
 use crate::cluster::words;
 use crate::control::{Request, Response, Verb};
 
@@ -39,9 +40,15 @@ impl Desk {
         Err(last.unwrap_or_else(|| anyhow::anyhow!("there is nobody who could be asked")))
     }
 
+    /// What has happened after the happening with this number.
+    pub(super) fn happenings(&self, after: u64) -> anyhow::Result<Vec<Happening>> {
+        serde_json::from_str(&self.order(None, &["timeline", "--after", &after.to_string()])?)
+            .context("the timeline is not understood")
+    }
+
     /// The configuration that holds.
     pub(super) fn configuration(&self) -> anyhow::Result<Configuration> {
-        let text = self.order(None, &["config", "show"])?;
+        let text = self.order(None, &["config", "show", "--secrets"])?;
         let read = words::load(&Configuration::default(), &text);
         Ok(read.map_err(|error| anyhow::anyhow!("the configuration cannot be read: {error}"))?.configuration)
     }

@@ -17,6 +17,7 @@ mod difference;
 pub(in crate::cluster) mod draft;
 mod error;
 mod hazard;
+mod import;
 pub(in crate::cluster) mod level;
 mod member;
 mod node;
@@ -37,6 +38,7 @@ pub use check::{Fault, check};
 pub use difference::difference;
 pub use error::{Unfit, WordError};
 pub use hazard::{Hazard, hazards};
+pub use import::{ImportError, TEXT, import};
 pub use member::Membership;
 pub use options::{META, OptionRow, PROPERTIES};
 pub use render::{render, without_secret_words, without_secrets};
@@ -44,6 +46,9 @@ pub use table::{VERBS, Verb, explain, help, manual};
 pub use text::{LineError, LineFault};
 pub use wish::{Since, Telling, Wish};
 
+use std::collections::BTreeSet;
+
+use super::agent::catalogue::Catalogue;
 use super::configuration::Configuration;
 use super::history::Report;
 use draft::Draft;
@@ -73,6 +78,8 @@ pub struct Change {
     pub hints: Vec<String>,
     /// What has to be forgotten with it, so that it has an effect.
     pub reports: Vec<Report>,
+    /// Resources that are to be taken whatever their agents say.
+    pub forced: BTreeSet<String>,
 }
 
 /// What a command comes to, for those who read it.
@@ -90,7 +97,19 @@ enum Outcome {
 /// # Errors
 /// If they mean nothing, or what comes out makes no sense.
 pub fn read(configuration: &Configuration, words: &[String]) -> Result<Command, WordError> {
-    let mut draft = Draft::new(configuration);
+    read_advised(configuration, &Catalogue::new(), words)
+}
+
+/// As [`read`]; operations that the words make get the time that their agents advise.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_advised(
+    configuration: &Configuration,
+    catalogue: &Catalogue,
+    words: &[String],
+) -> Result<Command, WordError> {
+    let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
     Ok(match table::follow(&mut draft, words)? {
         Outcome::Changed(sentence) => Command::Edit(Box::new(finish(configuration, draft, sentence)?)),
         Outcome::Wish(wish) => Command::Wish(wish),
@@ -116,8 +135,8 @@ pub fn edit(configuration: &Configuration, words: &[String]) -> Result<Change, W
 fn finish(before: &Configuration, mut draft: Draft, sentence: String) -> Result<Change, Fault> {
     check::uncover(&mut draft.configuration, before)?;
     check(&draft.configuration)?;
-    let Draft { configuration, hints, reports } = draft;
-    Ok(Change { configuration, sentence, hints, reports })
+    let Draft { configuration, hints, reports, forced, .. } = draft;
+    Ok(Change { configuration, sentence, hints, reports, forced })
 }
 
 /// Follows the commands of a text, one a line, all or none.
@@ -138,18 +157,23 @@ pub fn replace(before: &Configuration, text: &str) -> Result<Change, LineError> 
 
 fn follow_all(before: &Configuration, mut draft: Draft, text: &str) -> Result<Change, LineError> {
     let commands = text::commands(text)?;
-    let fault = |line: usize| move |source: WordError| LineError { line, source: source.into() };
-    for (line, words) in &commands {
-        if !matches!(table::follow(&mut draft, words).map_err(fault(*line))?, Outcome::Changed(_)) {
-            return Err(LineError { line: *line, source: LineFault::NoChange });
-        }
-    }
+    follow_lines(&mut draft, &commands)?;
     let sentence = match commands.len() {
         1 => "one command was followed".to_owned(),
         count => format!("{count} commands were followed"),
     };
     let last = commands.last().map_or(1, |(line, _)| *line);
-    finish(before, draft, sentence).map_err(|source| fault(last)(source.into()))
+    finish(before, draft, sentence).map_err(|source| LineError { line: last, source: WordError::from(source).into() })
+}
+
+fn follow_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
+    for (line, words) in commands {
+        let fault = |source: LineFault| LineError { line: *line, source };
+        if !matches!(table::follow(draft, words).map_err(|error| fault(error.into()))?, Outcome::Changed(_)) {
+            return Err(fault(LineFault::NoChange));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

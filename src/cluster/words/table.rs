@@ -37,7 +37,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Says why a resource is where it is, or runs nowhere: what speaks for each node, and which rules." "web";
     "simulate" "[--fail NODE]... [--cut NODE-NODE]... [--disk-fail NODE]..." wish::forecast,
         "Says what would follow for members, volumes and services if this went wrong now. Nothing is changed." "--fail a --cut b-c";
-    "timeline" "[-1] [--lang en|ja] [--since TIME] [--after NUMBER] [--json]" wish::timeline,
+    "timeline" "[-1] [--lang en|ja] [--since TIME] [--after NUMBER] [--causes] [--json]" wish::timeline,
         "Tells what has happened on all nodes, and goes on telling; with -1 only what has happened so far." "-1 --lang ja --since 2h";
     "help" "[WORD]... [--page]" property::help,
         "Explains commands, or prints the page of the manual." "resource move";
@@ -65,14 +65,18 @@ pub const VERBS: &[Verb] = verbs! {
     "quorum votes" "NODE NUMBER" member::weigh,
         "Gives a member from 1 to 8 votes; more than half of all decide." "a 2";
 
-    "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops]"
+    "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
         create::resource,
-        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. With another resource it runs where that runs (or is promoted), and after it."
+        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. With another resource it runs where that runs (or is promoted), and after it. An agent that no node has, or parameters that it does not take, need --force."
         "vip IPaddr2 ip=192.0.2.1 cidr_netmask=24 op monitor interval=30s meta migration-threshold=3 --group shop";
-    "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...]" resource::update,
+    "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" resource::update,
         "Changes parameters, operations and options; an empty value takes a parameter back." "web port=8080 op monitor interval=5s";
     "resource delete" "ID..." resource::delete,
         "Removes resources with all that is in them and all that is said about them." "web";
+    "resource agents" "[WORD]" wish::agents,
+        "Lists the built-in and OCF agents of the nodes, or those with this in their names." "heartbeat";
+    "resource describe" "AGENT" wish::describe,
+        "Shows what an agent can be told, and what it advises." "IPaddr2";
     "resource config" "[ID]" property::resources,
         "Shows resources as the commands that make them." "web";
     "resource meta" "ID NAME=VALUE... [when CONDITION]" resource::meta,
@@ -114,7 +118,7 @@ pub const VERBS: &[Verb] = verbs! {
     "resource clear" "ID [NODE]" constraint::clear,
         "Removes what `move` and `ban` have left." "web";
     "resource restart" "ID [NODE]" wish::restart,
-        "Stops a resource and starts it, with all that depends on it." "web";
+        "Stops a resource and starts it where it was, with all that depends on it; of a clone only the instance on NODE, if that is named." "web";
     "resource cleanup" "[ID] [node=NODE]" wish::cleanup,
         "Forgets failures, and tries again." "web node=a";
     "resource refresh" "[ID] [node=NODE]" wish::refresh,
@@ -170,10 +174,10 @@ pub const VERBS: &[Verb] = verbs! {
     "node remove" "NODE" node::remove,
         "Takes a node out of the configuration." "c";
 
-    "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops]"
+    "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops] [--force]"
         create::device,
         "Makes a fencing device: an agent that cuts the power or the storage of nodes." "power fence_ipmilan ip=192.0.2.9 username=ha password_script=/etc/ha/ipmi pcmk_host_list=a";
-    "stonith update" "ID [NAME=VALUE]... [op ...] [meta ...]" resource::update,
+    "stonith update" "ID [NAME=VALUE]... [op ...] [meta ...] [--force]" resource::update,
         "Changes a device." "switch ip=192.0.2.8";
     "stonith delete" "ID..." resource::delete,
         "Removes devices." "switch";
@@ -196,11 +200,13 @@ pub const VERBS: &[Verb] = verbs! {
     "stonith history" "[NODE]" wish::history,
         "Shows which nodes were fenced, when, and why." "";
     "stonith check" "" wish::check_fencing,
-        "Asks every device whether it works and whom it knows. Nobody is fenced." "";
+        "Asks every device whether it works and whom it knows. Nobody is fenced. Fails if anything is a PROBLEM." "";
     "stonith list" "" wish::devices,
         "Shows the devices, how each node is fenced, and what was done." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,
         "Gives nodes places on a shared disk, by which they are told to end (poison-pill), or which is the third vote of two (quorum-disk)." "/dev/disk/by-id/scsi-SHARED a b c";
+    "stonith describe" "AGENT" wish::describe_device,
+        "Shows what a fence agent can be told." "fence_ipmilan";
     "stonith agents" "" wish::fencing_agents,
         "Shows which fencing agents there are on this node." "";
 
@@ -250,6 +256,8 @@ pub const VERBS: &[Verb] = verbs! {
         "Leaves a service alone, whatever happens to it or its node." "web";
     "service unfreeze" "ID [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Unfreeze),
         "Looks after it again." "web";
+    "service leftovers" "ID" wish::leftovers,
+        "Shows what is still there of a service on each node: mounts and who uses them, processes, addresses. Look before you disable one that has failed." "shop";
     "service lock" "" service::lock,
         "Keeps everything from being started." "";
     "service unlock" "" service::unlock,
@@ -257,6 +265,10 @@ pub const VERBS: &[Verb] = verbs! {
 
     "config show" "[--xml] [--secrets]" property::configuration,
         "Shows the configuration as the commands that make it, or as Pacemaker's CIB." "";
+    "config save" "[FILE] [--xml] [--secrets]" wish::save,
+        "Writes the configuration, secrets included, to a file that only its owner reads. Without a file it is `config show`." "lab.shimai";
+    "config load" "FILE [--replace] [--force]" wish::load,
+        "Follows a file of commands or a CIB (- is standard input) as one revision, all or nothing. With --replace nothing else holds afterwards." "lab.shimai --replace";
     "config lint" "" property::lint,
         "Shows what is legal and dangerous, and what cures it." "";
     "config history" "" wish::revisions,
@@ -293,7 +305,18 @@ const RGMANAGER: &str = "
 
 - A service stays where it is when a better node comes back, unless its domain says `failback`.
 - A change of a domain moves services at once.
-- `max-restarts=3 per=5min`: the fourth failure moves the service. Failures are counted until there was none for five minutes.
+- `max-restarts=3 per=5min`: the fourth failure within any five minutes moves the service, as there. It may return to that node
+  five minutes after its last failure, and not at once.
+- When a member fails, it and those that start after it are restarted. What it stands on goes on, unless the service moves.
+- `service enable` without a node goes by the domain and the load, and does not prefer the node where it is typed.
+- `service migrate` is `relocate`: a machine moves while it runs if it has `allow-migrate=true`.
+- There are no event scripts (`central_processing`), nor any other hook that replaces the policy. `why`, `simulate`, `status` and a node
+  that is cut off each work out the plan themselves, and could not say what a script on the leader will decide. Rules over node attributes
+  (`constraint location rule`) place services by what a program finds out, and an alert may type any command.
+- `cluster.conf` is not read. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
+  `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
+- `service leftovers` knows mounts and addresses by the parameters `directory`, `address` and `ip`, and processes by the environment that an
+  OCF agent or `exec` has given them. Of a process that has cleared it, and of a unit, only the agent's word is shown.
 - A node where a service did not start is tried again after a minute.
 - A service that is a tree is a group whose members stand on each other: `service tree`. Members that stand on nothing start by their
   type: storage, file systems, exports, addresses, programs.

@@ -84,6 +84,24 @@ pub enum Wish {
         /// Of which node.
         node: String,
     },
+    /// Write the configuration to a file. Whoever has typed it does that.
+    Save {
+        /// Which.
+        file: String,
+        /// As a CIB.
+        is_xml: bool,
+    },
+    /// Follow a file (`import`).
+    Load {
+        /// Its name; `-` is standard input.
+        file: String,
+        /// What stands in it, once it has been read where it was typed.
+        text: Option<String>,
+        /// Whether nothing else is to hold.
+        replaces: bool,
+        /// Whatever agents say about it.
+        is_forced: bool,
+    },
     /// Say which configurations there were.
     Revisions,
     /// Say what differs between two configurations (`difference`).
@@ -115,6 +133,21 @@ pub enum Wish {
         nodes: Vec<String>,
         /// Although it has other data.
         is_forced: bool,
+    },
+    /// Say which agents for services there are.
+    Agents {
+        /// What their names have in them.
+        part: String,
+    },
+    /// Say what an agent can be told.
+    Describe {
+        /// Which.
+        agent: String,
+    },
+    /// Say what is still there of a service, on every node.
+    Leftovers {
+        /// Its primitives.
+        services: Vec<String>,
     },
     /// Say which fencing agents there are on this node.
     FencingAgents,
@@ -163,6 +196,8 @@ pub struct Telling {
     pub is_once: bool,
     /// For programs.
     pub is_json: bool,
+    /// With what has led to each thing.
+    pub has_causes: bool,
 }
 
 /// A moment in the past.
@@ -311,7 +346,12 @@ pub(super) fn why(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
 }
 
 pub(super) fn timeline(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let mut telling = Telling { is_once: phrase.flag("-1"), is_json: phrase.flag("--json"), ..Telling::default() };
+    let mut telling = Telling {
+        is_once: phrase.flag("-1"),
+        is_json: phrase.flag("--json"),
+        has_causes: phrase.flag("--causes"),
+        ..Telling::default()
+    };
     if let Some(word) = phrase.option("--after", "a number")? {
         telling.after = word.value("--after", word.text.parse().ok(), "the number of something that has happened")?;
     }
@@ -346,4 +386,40 @@ pub(super) fn difference(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
 
 pub(super) fn back(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     wish(Wish::Return { to: revision(phrase.next("a revision")?)? })
+}
+
+pub(super) fn save(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    phrase.flag("-");
+    let mut rest = phrase.clone();
+    let is_xml = rest.flag("--xml");
+    rest.flag("--secrets");
+    if rest.peek().is_none_or(|word| word.text.starts_with("--")) {
+        return super::property::configuration(draft, phrase);
+    }
+    *phrase = rest;
+    wish(Wish::Save { file: phrase.next("a file")?.text.to_owned(), is_xml })
+}
+
+pub(super) fn load(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let text = phrase.option(super::TEXT.trim_end_matches('='), "a text")?.map(|word| word.text.to_owned());
+    let (replaces, is_forced) = (phrase.flag("--replace"), phrase.flag("--force"));
+    wish(Wish::Load { file: phrase.next("a file")?.text.to_owned(), text, replaces, is_forced })
+}
+
+pub(super) fn agents(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let part = if phrase.peek().is_some() { phrase.next("a word")?.text } else { "" };
+    wish(Wish::Agents { part: part.to_owned() })
+}
+
+pub(super) fn describe(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    wish(Wish::Describe { agent: super::create::agent(phrase.next("an agent")?)? })
+}
+
+pub(super) fn describe_device(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let kind = phrase.next("a fence agent")?.text.trim_start_matches("stonith:");
+    wish(Wish::Describe { agent: format!("stonith:{kind}") })
+}
+
+pub(super) fn leftovers(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    wish(Wish::Leftovers { services: primitives(draft, phrase.next("a service")?)? })
 }

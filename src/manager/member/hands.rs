@@ -63,7 +63,7 @@ impl Member {
             Performer::Agents => {
                 call.meta.extend(self.tenure_for(&call).map(|tenure| (TENURE.to_owned(), tenure.to_string())));
                 let host = Arc::clone(&self.host);
-                self.answer_with(number, async move { host.run(&call).await });
+                self.answer_with(number, async move { host.run_recorded(&call).await });
             }
             Performer::Address => self.run_address(number, call),
             // A device is only looked at; it fences when it has to.
