@@ -31,6 +31,12 @@ pub const VETO: &str = "#veto";
 /// What an instance says of itself that lacks data: no wish for its node outweighs that.
 pub(super) const LACKING: &str = "-INFINITY";
 
+/// The attribute by which a node says that its copy of a resource counts, and cannot be served.
+#[must_use]
+pub fn diskless(resource: &str) -> String {
+    format!("#diskless-{resource}")
+}
+
 /// The configuration that plans are made from.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {
@@ -85,6 +91,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
             let latest = state.start_of(name);
             let score = match record.counted.get(name) {
                 None => LACKING,
+                Some(_) if node.attributes.contains_key(&diskless(&resource)) => LACKING,
                 Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => LACKING,
                 Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => SERVING,
                 Some(_) if node.attributes.contains_key(VETO) => LACKING,

@@ -28,19 +28,23 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
     let (config, out) = (node.config(None)?, Out::unread());
     node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
-    match manager {
+    let empty = match manager {
         Some(manager) => {
             judge(&manager, resource, lost)?;
-            manager.retire().await;
+            let is_empty = manager.retire().await;
             judge(&manager, resource, lost)?;
+            is_empty.then_some(manager)
         }
-        None if warning(node).is_some() => {}
+        None if warning(node).is_some() => None,
         None => return Err(failed("no manager runs here, so `shimai up` and `shimai primary` ask nobody".into())),
-    }
+    };
     let mut notes = Notes::read(node)?;
     notes.alone.retain(|known| known != resource);
     notes.alone.push(resource.to_owned());
     notes.write(node)?;
+    if let Some(manager) = empty {
+        manager.stand_down().await;
+    }
     member::end(node).await?;
     tracing::warn!(resource, "promoted past the cluster: an operator answers for {}", lost.join(", "));
     operate::bring_up(node, &config, resource, None, &out).await?;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::node::Node;
+use super::node::{Ending, Node};
 use super::problem::Problem;
 use super::server::Out;
 use super::{operate, tenure};
@@ -85,7 +85,7 @@ pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Res
 
 /// Begins the manager, if this node belongs to a cluster.
 pub(super) async fn begin(node: &Arc<Node>) -> Result<(), Problem> {
-    if is_one(node) && Notes::read(node)?.alone.is_empty() {
+    if is_one(node) {
         let (node, manager) = (Arc::clone(node), start(node).await?.as_ref().map(Arc::downgrade));
         tokio::spawn(async move {
             if let Err(problem) = take_part(&node, manager).await {
@@ -102,7 +102,10 @@ async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
     let mut place = node.manager.write().await;
     let folder = folder(node);
     refuse_replicated_store(node)?;
-    let Notes { listen, is_tight, .. } = Notes::read(node)?;
+    let Notes { listen, is_tight, alone, .. } = Notes::read(node)?;
+    if !alone.is_empty() || *node.ending.borrow() != Ending::No {
+        return Err(failed("a volume is served here past the cluster, or the daemon ends".into()));
+    }
     let (errands, orders) = unbounded_channel();
     let (heard, words) = unbounded_channel();
     // Agents run in other folders than we do.
@@ -147,7 +150,9 @@ async fn take_part(node: &Arc<Node>, mut manager: Option<Weak<Manager>>) -> Resu
         if let Some(manager) = manager {
             let Some(manager) = until_superseded(node, &manager).await else { return Ok(()) };
             tracing::warn!("the cluster has gone on without this node's log, so it begins anew");
-            manager.retire().await;
+            if manager.retire().await {
+                manager.stand_down().await;
+            }
             drop(manager);
             end(node).await?;
         }

@@ -169,6 +169,7 @@ fn translated(node: &Node, word: TenureWord) -> Word {
 fn known(facts: &TenureFacts, peer: Option<String>) -> Facts {
     let volume = |volume: &VolumeTenure| {
         let known = Volume {
+            has_disk: volume.disk >= DiskState::Inconsistent,
             is_consistent: matches!(volume.disk, DiskState::Consistent | DiskState::UpToDate),
             is_current: volume.disk == DiskState::UpToDate,
             is_mirrored: volume.is_connected && volume.peer_disk == DiskState::UpToDate,

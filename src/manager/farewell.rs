@@ -47,19 +47,14 @@ impl Manager {
         }
     }
 
-    /// The same for a member that hears no majority, and whose manager is about to end. Returns if one is heard after all.
-    pub async fn retire(&self) {
-        let consensus = &self.consensus;
-        let has_taken_part = consensus.latest().start_of(consensus.node()) == Some(consensus.incarnation());
-        let mut quorum = consensus.has_quorum();
-        let is_back = async { _ = quorum.wait_for(|has| *has && !*consensus.is_superseded().borrow()).await };
-        let is_empty = !has_taken_part
-            || tokio::select! {
-                rest = self.come_to_rest() => rest == Rest::Empty,
-                () = is_back => false,
-            };
-        if is_empty {
-            self.stand_down().await;
+    /// Waits until a member that hears no majority has stopped what it can, or hears one after all. Says whether it may
+    /// [`stand_down`](Self::stand_down).
+    pub async fn retire(&self) -> bool {
+        let mut quorum = self.consensus.has_quorum();
+        let is_back = async { _ = quorum.wait_for(|has| *has && !*self.consensus.is_superseded().borrow()).await };
+        tokio::select! {
+            rest = self.come_to_rest() => rest == Rest::Empty,
+            () = is_back => false,
         }
     }
 
@@ -72,19 +67,25 @@ impl Manager {
 
     async fn leave_in_order(&self) {
         let node = self.consensus.node();
-        let takes_part = |state: &ClusterState| state.status.nodes.get(node).is_some_and(|node| node.is_member);
-        let mut states = self.consensus.state();
-        if !takes_part(&states.borrow()) {
+        // Who is lost has not left: what it ran is still to be stopped.
+        let takes_part =
+            |state: &ClusterState| state.status.nodes.get(node).is_some_and(|it| it.is_member || it.is_expected);
+        if !takes_part(&self.consensus.latest()) {
             return;
         }
-        let (name, value) = (SHUTDOWN.to_owned(), Some(now().0.to_string()));
-        let wish = Entry::Report(Report::Attribute { node: node.to_owned(), name, value });
-        while let Err(error) = self.consensus.propose(wish.clone()).await {
-            tracing::debug!("the others do not know yet that this node ends: {error}");
+        while let state = self.consensus.latest()
+            && takes_part(&state)
+        {
+            // It is forgotten if this node joins anew meanwhile.
+            if state.attribute(node, SHUTDOWN).is_none() {
+                let (node, name, value) = (node.to_owned(), SHUTDOWN.to_owned(), Some(now().0.to_string()));
+                if let Err(error) = self.consensus.propose(Entry::Report(Report::Attribute { node, name, value })).await
+                {
+                    tracing::debug!("the others do not know yet that this node ends: {error}");
+                }
+            }
             tokio::time::sleep(LOOK).await;
         }
-        // The state goes only with the member, and then there is nothing to wait for.
-        let _ = states.wait_for(|state| !takes_part(state)).await;
         let gives_vote_back = async {
             while self.is_one_of_two() {
                 tokio::time::sleep(LOOK).await;

@@ -119,7 +119,7 @@ impl Manager {
     /// Who has a vote, who is missing; explained, what would follow if one more were lost.
     #[must_use]
     pub fn votes(&self, is_explained: bool) -> String {
-        let electorate = self.electorate(&self.consensus().state().borrow());
+        let electorate = self.electorate(&self.consensus().latest());
         if is_explained { electorate.explain() } else { electorate.status() }
     }
 

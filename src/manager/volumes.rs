@@ -102,6 +102,8 @@ pub struct Facts {
 /// How a volume is on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
+    /// Whether there is a disk here, good or not.
+    pub has_disk: bool,
     /// Whether our disk has all data of some moment: that of its generation.
     pub is_consistent: bool,
     /// Whether our disk is current, as far as is known here.
@@ -152,6 +154,12 @@ impl Facts {
     pub fn is_settled(&self) -> bool {
         let is_known = |volume: &Volume| !volume.is_consistent || volume.generation.is_some();
         !self.volumes.is_empty() && self.volumes.values().all(is_known)
+    }
+
+    /// Whether a disk has failed or was taken away. It may come back as the one that it was.
+    #[must_use]
+    pub fn lacks_disk(&self) -> bool {
+        self.volumes.values().any(|volume| !volume.has_disk)
     }
 
     /// Whether the peer has everything.

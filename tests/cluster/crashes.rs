@@ -81,3 +81,20 @@ fn all_die_at_once_and_nothing_is_lost() {
     (0..3).for_each(|side| lab.kill(side));
     lab.end(writer, witnesses);
 }
+
+#[test]
+fn the_last_copy_is_served_again_when_its_disk_is_back() {
+    let mut lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(8), lab.witnesses());
+    lab.kill(1);
+    lab.wait_to_read(0, "status", "up to date on [ alpha ]");
+    for is_noticed in [false, true] {
+        lab.types(0, "detach --force data");
+        if is_noticed {
+            lab.wait_to_read(0, "status", "granted to nobody");
+        }
+        lab.types(0, "attach data");
+        writer.wait_for(100, PATIENCE);
+    }
+    lab.end(writer, witnesses);
+}

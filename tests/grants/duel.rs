@@ -81,6 +81,7 @@ impl Process {
                     let delay = world.rng.spread(10 * MILLISECOND, 2 * SECOND);
                     world.schedule(world.now + delay, Happening::Mend(Mend::Shot(shot)));
                 }
+                PairAction::Refuse => unreachable!("no operator buries anybody here"),
                 PairAction::Mark(mark) => world.put_mark(self.host, self.incarnation, mark),
                 PairAction::Rewrite { charter, dead, since } => self.rewrite(world, charter, dead, since),
             }

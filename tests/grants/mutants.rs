@@ -21,7 +21,7 @@ const PAIR: Directed = &[(Isolate, 2500), (Kill, 3000), (CutControl, 3000)];
 const DISK: Directed = &[(Isolate, 2000), (Pause, 1500), (CutControl, 2000)];
 
 /// Number, planted bug, seeds within which it is found, and in what kind of worlds.
-static PLANTED: [(u32, &str, u64, Directed); 27] = [
+static PLANTED: [(u32, &str, u64, Directed); 26] = [
     (101, "replies without the record going on", 200, &[]),
     (102, "replies before the record goes on", 200, &[]),
     (103, "new generation before the record goes on", 200, &[]),
@@ -48,7 +48,6 @@ static PLANTED: [(u32, &str, u64, Directed); 27] = [
     (124, "the address before serving", 200, &[]),
     (125, "a lock that does not wait for the kernel", 200, &[(SlowDisk, 500), (Kill, 500)]),
     (126, "the other one's claim on the disk is overlooked", 200, DISK),
-    (127, "who has won the disk does not wait for the old lease", 2000, DISK),
 ];
 
 #[test]

@@ -42,7 +42,7 @@ pub struct Objection {
 }
 
 /// A volume has all else from its resource's own configuration.
-const VOLUME_PARAMETERS: [&str; 2] = ["resource", "drbd_resource"];
+const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
 
 /// A primitive, with all that it may ever be told.
 fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
@@ -148,7 +148,8 @@ impl Description {
                 }
                 Ok(Class::Native(Native::Volume)) => {
                     let resource = line(VOLUME_PARAMETERS[0], &[], Some("its own name"), "the replicated resource");
-                    format!("volume - a replicated volume\n\nParameters:{resource}")
+                    let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer is DRBD's module");
+                    format!("volume - a replicated volume\n\nParameters:{resource}{kind}")
                 }
                 Ok(Class::Nagios) => format!("{agent} takes its long options as parameters"),
                 _ => format!("{agent} takes no parameters"),

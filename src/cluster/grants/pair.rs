@@ -35,6 +35,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// can differ in noticing their loss.
 const COURTESY: Duration = Duration::from_secs(1);
 
+/// How long an operator waits for a shared disk that may be lost, too.
+const DISK_PATIENCE: Duration = Duration::from_secs(5);
+
 /// By what one of two makes sure that the other does not go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Means {
@@ -95,6 +98,8 @@ pub enum Action {
     },
     /// Write this into the own block of the shared disk, durably; then read the peer's.
     Mark(Mark),
+    /// The operator's word is not followed: the shared disk says that the peer went on alone.
+    Refuse,
     /// Make this node the only voter: a membership entry past the end of the log, in a term past every vote ever stored; the new charter;
     /// all durable; then start.
     Rewrite {
@@ -150,6 +155,8 @@ enum Stage {
     },
     Claiming {
         since: Instant,
+        /// An operator answers for the peer: from then on the disk is not waited for.
+        buried_by: Option<Instant>,
     },
     Fencing {
         request: u64,
@@ -190,6 +197,10 @@ impl Pair {
             Event::Rewritten if self.stage == Stage::Rewriting => (self.stage, self.heard) = (Stage::Together, None),
             Event::Rewritten | Event::Tick => {}
         }
+        if self.peer(view).is_none() {
+            // The next one may be another machine, or count its starts anew.
+            self.heard = None;
+        }
         self.act(now, view, actions);
         self.mark(now, view, actions);
         self.arm(now, view, actions);
@@ -201,7 +212,8 @@ impl Pair {
         match &self.stage {
             Stage::Waiting { until } => *until,
             Stage::Fencing { again_at, .. } => *again_at,
-            Stage::Together | Stage::Claiming { .. } | Stage::Rewriting => None,
+            Stage::Claiming { buried_by, .. } => *buried_by,
+            Stage::Together | Stage::Rewriting => None,
         }
     }
 
@@ -255,11 +267,15 @@ impl Pair {
     }
 
     fn on_marked(&mut self, now: Instant, view: View<'_>, other: Option<Mark>, actions: &mut Vec<Action>) {
-        let (Some(has_won), Stage::Claiming { since }) = (self.register.complete(now, other), &self.stage) else {
+        let (Some(vote), &Stage::Claiming { since, buried_by }) = (self.register.complete(now, other), &self.stage)
+        else {
             return;
         };
-        if has_won && self.means(view) == Some(Means::Register) {
-            let since = if mutant(127) { Instant::default() } else { *since };
+        if buried_by.is_some() && vote != Vote::Taken {
+            return self.rewrite(view, self.peer(view).cloned(), since, actions);
+        }
+        actions.extend(buried_by.map(|_| Action::Refuse));
+        if vote == Vote::Free && self.means(view) == Some(Means::Register) {
             return self.rewrite(view, None, since, actions);
         }
         // Both may have seen each other's claim; they do not come back at the same time.
@@ -303,13 +319,17 @@ impl Pair {
     fn on_buried(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let since = match self.stage {
             Stage::Rewriting => return,
-            Stage::Fencing { since, .. } | Stage::Claiming { since } => since,
+            Stage::Fencing { since, .. } | Stage::Claiming { since, .. } => since,
             Stage::Together | Stage::Waiting { .. } => {
                 actions.push(Action::StopConsensus);
                 now
             }
         };
-        self.rewrite(view, self.peer(view).cloned(), since, actions);
+        match view.means {
+            // The disk has to know it, or the peer could be told the same later, with old data.
+            Some(Means::Register) => self.stage = Stage::Claiming { since, buried_by: Some(now + DISK_PATIENCE) },
+            _ => self.rewrite(view, self.peer(view).cloned(), since, actions),
+        }
     }
 
     fn rewrite(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
@@ -322,6 +342,9 @@ impl Pair {
     fn act(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         match self.stage.clone() {
             Stage::Waiting { until } if until.is_none_or(|until| now >= until) => self.begin(now, view, actions),
+            Stage::Claiming { since, buried_by: Some(at) } if now >= at => {
+                self.rewrite(view, self.peer(view).cloned(), since, actions);
+            }
             Stage::Fencing { request, since, victim, again_at: Some(at) } if now >= at => match view.is_vetoed {
                 true => self.stage = Stage::Fencing { request, since, victim, again_at: Some(now + PAUSE) },
                 false => self.shoot(since, victim, actions),
@@ -338,7 +361,7 @@ impl Pair {
             }
             (Some(Means::Register), _) => {
                 actions.push(Action::StopConsensus);
-                self.stage = Stage::Claiming { since: now };
+                self.stage = Stage::Claiming { since: now, buried_by: None };
             }
             _ => self.stage = Stage::Waiting { until: None },
         }

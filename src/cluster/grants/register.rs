@@ -63,8 +63,8 @@ impl Register {
         is_due
     }
 
-    /// The write has ended, and `other` was read after it. If it was a claim: whether it has won.
-    pub(super) fn complete(&mut self, now: Instant, other: Option<Mark>) -> Option<bool> {
+    /// The write has ended, and `other` was read after it. If it was a claim: what it has found; a free vote is won.
+    pub(super) fn complete(&mut self, now: Instant, other: Option<Mark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
             Some(other) if other.charter == own.charter && (!other.claims || mutant(126)) => Vote::Free,
@@ -72,7 +72,7 @@ impl Register {
             _ => Vote::Unknown,
         };
         self.written = Some((own, now, vote));
-        own.claims.then_some(vote == Vote::Free)
+        own.claims.then_some(vote)
     }
 
     /// What was read last in this charter, unless the disk has hung since.

@@ -6,6 +6,7 @@
 //!
 //! Not here: how many a member should have (`ClusterState::votes_of`), carrying their messages (`network`).
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bits of a ballot that are its member's number; above them stands which of its votes it is.
@@ -29,13 +30,12 @@ pub(super) fn count(ballots: impl IntoIterator<Item = u64>) -> BTreeMap<u64, usi
 }
 
 /// The member that has the other half of all votes, if `own` has one half. Then nothing was ever agreed on without `own`. In the midst of
-/// a change there are two sets of voters, and the other one may be at its end already.
+/// a change there are two sets of voters, and the other one may be at its end already: it must not have more in either.
 pub(super) fn other_half(sets: &[BTreeSet<u64>], own: u64) -> Option<u64> {
-    let [voters] = sets else { return None };
-    let mut votes = count(voters.iter().copied());
-    let ours = votes.remove(&own)?;
-    let (other, theirs) = votes.pop_first()?;
-    (ours == theirs && votes.is_empty()).then_some(other)
+    let mut others: BTreeSet<u64> =
+        sets.iter().flatten().map(|ballot| member(*ballot)).filter(|it| *it != own).collect();
+    let share = |set: &BTreeSet<u64>| (2 * set.iter().filter(|ballot| member(**ballot) == own).count()).cmp(&set.len());
+    others.pop_first().filter(|_| others.is_empty() && sets.iter().map(share).min() == Some(Ordering::Equal))
 }
 
 #[cfg(test)]
@@ -57,5 +57,7 @@ mod tests {
         check(&[&[0, 1, 1]], None); // we only learn
         check(&[&[1]], None);
         check(&[&[1, 1], &[0, 1]], None); // we are giving our vote back
+        check(&[&[1], &[1, 1]], Some(2)); // it is getting its own
+        check(&[&[2, 1]], None);
     }
 }

@@ -34,12 +34,14 @@ impl Inner {
     /// Keeps the voters as the list of members wants them, whenever this member leads.
     pub(super) async fn keep_voters(self: Arc<Self>) {
         let metrics = self.raft.metrics();
-        let mut leadership = self.ways.leadership.subscribe();
+        let (mut leadership, mut states) = (self.ways.leadership.subscribe(), self.state.clone());
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
-            let step = next_step(&self.state.borrow(), &metrics.borrow());
+            let step = next_step(&states.borrow_and_update(), &metrics.borrow());
+            let has_learners = metrics.borrow().membership_config.membership().learner_ids().next().is_some();
             match step {
+                None if !has_learners => _ = timeout(CHANGE_MAX, states.changed()).await,
                 None => {}
                 Some(Step::Dismiss(node)) => {
                     // If it is not known whether it was followed, it is seen at the next look.

@@ -64,11 +64,18 @@ pub(super) struct Alone {
 impl Member {
     /// `None` as long as a majority is heard, or something is still to be stopped for lack of one.
     pub(super) fn rest(&self) -> Option<Rest> {
+        if self.is_untouched {
+            return (!self.has_quorum).then_some(Rest::Empty);
+        }
         let Alone { work, keeps_some, failed, .. } = &self.alone;
         work.as_ref().filter(|(_, round)| !self.has_quorum && round.end().is_some())?;
-        // A start that the last leader wanted may end after the plan was made.
-        let is_busy = self.alone.unlogged != self.unlogged.len() || !self.changing.is_empty();
+        let is_busy = self.is_plan_old() || !self.changing.is_empty();
         (!is_busy).then_some(if *keeps_some || failed.is_some() { Rest::Occupied } else { Rest::Empty })
+    }
+
+    /// Something may have been started since: by a leader that was heard in between, or by a call that has ended late.
+    fn is_plan_old(&self) -> bool {
+        self.alone.back.is_some() || self.alone.unlogged != self.unlogged.len()
     }
 
     pub(super) fn settle_alone(&mut self) {
@@ -80,15 +87,13 @@ impl Member {
             return self.alone.since = None;
         }
         let is_over = self.alone.work.as_ref().is_some_and(|(_, round)| round.end().is_some());
-        let is_due =
-            self.alone.unlogged != self.unlogged.len() || self.alone.failed.is_some_and(|at| now.since(at) >= AGAIN);
-        if self.alone.back.take().is_some() || is_over && is_due {
-            // Something has not stopped, or has been started meanwhile, or may have been.
-            self.alone.work = None;
+        if is_over && (self.is_plan_old() || self.alone.failed.is_some_and(|at| now.since(at) >= AGAIN)) {
+            (self.alone.work, self.alone.back) = (None, None);
         }
         let since = *self.alone.since.get_or_insert(now);
         if self.alone.work.is_none() && now.since(since) >= self.timing.lease() * 2 {
             self.withdraw_fencing();
+            self.fail_promotions(None, "no majority is heard");
             let options = self.state.configuration().map(|it| &it.options);
             // Who has never had a majority would start again and again.
             if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.joins().is_some() {
@@ -105,6 +110,7 @@ impl Member {
         self.alone.since = None;
         let Some((_, round)) = &self.alone.work else { return self.alone = Alone::default() };
         if round.end().is_none() {
+            self.alone.back = Some(now);
             return self.tell_alone(node::Event::Tick);
         }
         let since = *self.alone.back.get_or_insert(now);
@@ -144,6 +150,7 @@ impl Member {
         // A copy that steps down harms nobody, and goes on following its peer if only the manager's way to the others is cut.
         let volumes = effective::volumes(&configuration);
         plan.retain(|action| action.task != Task::Stop || !volumes.contains_key(&action.service));
+        plan.retain(|_| !self.is_untouched);
         let devices = Device::all_of(&configuration, &self.node).0;
         self.alone.failed = None;
         self.alone.keeps_some = plan.fates.iter().any(|fate| {

@@ -32,6 +32,10 @@ const LOOK_AGAIN: Duration = Duration::from_secs(10);
 /// How long to wait before the log is rewritten again, if a disk was full.
 const AGAIN: Duration = Duration::from_secs(2);
 
+/// Why an operator's word is not followed.
+const OVERTAKEN: &str = "the quorum disk says that the other node went on alone, so it has writes that are missing here: bring it back, or \
+                         give them up by `shimai cluster promote RESOURCE --alone NODE`";
+
 /// What is known about the other one.
 pub(super) struct Duel {
     pair: Pair,
@@ -232,6 +236,7 @@ impl Member {
                     self.shoot(&victim.node, Some(victim.incarnation), &how, Duration::ZERO, true);
                     self.duel.victim = Some((request, victim));
                 }
+                PairAction::Refuse => self.duel.mourners.drain(..).for_each(|it| _ = it.send(Err(OVERTAKEN.into()))),
                 PairAction::Mark(mark) => self.mark(mark),
                 PairAction::Rewrite { charter, dead, since } => self.go_alone(charter, dead, since),
             }
@@ -272,12 +277,6 @@ impl Member {
 
     /// A person has made sure that the other one is dead.
     pub(super) fn bury(&mut self, answer: oneshot::Sender<Result<(), String>>) {
-        if self.duel.pair.vote(clock::now(), self.consensus.charter()) == Vote::Taken {
-            let why = "the quorum disk says that the other node went on alone, so it has writes that are missing here: bring it back, \
-                       or give them up by `shimai cluster promote RESOURCE --alone NODE`";
-            let _ = answer.send(Err(why.into()));
-            return;
-        }
         self.duel.mourners.push(answer);
         self.tell_pair(PairEvent::Buried);
     }

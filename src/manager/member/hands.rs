@@ -21,6 +21,9 @@ use crate::manager::consensus;
 use crate::manager::outlook;
 use crate::model::time::Instant;
 
+/// The note that an agent was called since the machine has started.
+pub(super) const TOUCHED: &str = "called";
+
 impl Member {
     /// How far services may be touched here, as the configuration says now.
     pub(super) fn tell_cares(&mut self) {
@@ -57,6 +60,12 @@ impl Member {
     }
 
     pub(super) fn call_agent(&mut self, number: i64, mut call: Call) {
+        if std::mem::take(&mut self.is_untouched) {
+            let path = self.host.run.join(TOUCHED);
+            if let Err(error) = std::fs::create_dir_all(&self.host.run).and_then(|()| std::fs::write(&path, "")) {
+                tracing::error!("the next daemon will not know that services run here: {}: {error}", path.display());
+            }
+        }
         self.changing.extend((call.operation != "monitor").then_some(number));
         match performer(&call) {
             Performer::Volume => self.run_volume(number, call),

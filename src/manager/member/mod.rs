@@ -132,6 +132,8 @@ pub(super) struct Member {
     executor: Executor,
     /// Calls of agents that have not ended, and do more than look.
     changing: BTreeSet<i64>,
+    /// No agent was called since the machine has started: nothing runs here, whatever the log remembers.
+    is_untouched: bool,
     holder: Holder,
     facts: BTreeMap<String, Facts>,
     seats: BTreeMap<String, seat::Seat>,
@@ -183,7 +185,8 @@ impl Member {
         let news = news::Herald::begin(&states.borrow());
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
-            state: Arc::clone(&states.borrow_and_update()),
+            state: seen(&mut states),
+            is_untouched: !host.run.join(hands::TOUCHED).exists(),
             executor: Executor::new(node.clone(), incarnation),
             holder: Holder::new(node.clone(), incarnation, settings),
             consensus,
@@ -216,8 +219,8 @@ impl Member {
             news,
         };
         member.follow_configuration();
-        member.on_quorum(*quorum.borrow_and_update());
-        member.on_leader(&leaders.borrow_and_update().clone());
+        member.on_quorum(seen(&mut quorum));
+        member.on_leader(&seen(&mut leaders));
         loop {
             let deadline = member.next_deadline();
             tokio::select! {
@@ -239,8 +242,8 @@ impl Member {
                 Some(ask) = asks.recv() => member.on_ask(ask),
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
-                Ok(()) = leaders.changed() => member.on_leader(&leaders.borrow_and_update().clone()),
-                Ok(()) = quorum.changed() => member.on_quorum(*quorum.borrow_and_update()),
+                Ok(()) = leaders.changed() => member.on_leader(&seen(&mut leaders)),
+                Ok(()) = quorum.changed() => member.on_quorum(seen(&mut quorum)),
                 () = tokio::time::sleep(deadline) => {}
             }
             member.state = member.consensus.latest();
@@ -396,4 +399,9 @@ impl Member {
             }
         });
     }
+}
+
+/// A copy, so that no lock is held while it is looked at: who takes that a second time waits behind a writer that waits for the first.
+fn seen<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
+    watched.borrow_and_update().clone()
 }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::{Ask, Event, Member, message};
 use crate::cluster::agent::{Answer, Call};
-use crate::cluster::effective::{SERVING, has_grants, resource_of};
+use crate::cluster::effective::{SERVING, diskless, has_grants, resource_of};
 use crate::cluster::grants::{HolderAction, HolderEvent, Permit, Record, Step};
 use crate::cluster::state::{Entry, Incarnation};
 use crate::cluster::status::code;
@@ -54,6 +54,8 @@ pub(super) struct Seat {
     met: Option<(u64, (String, Incarnation))>,
     /// The other replica was lost since it was last said how far it is.
     is_outdated: bool,
+    /// The own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
+    has_lost_disk: bool,
     /// Calls of the agent that wait for it to serve, or to serve no more.
     promoting: Vec<(i64, Instant)>,
     demoting: Vec<i64>,
@@ -288,7 +290,11 @@ impl Member {
         let is_certain = |since: Instant| carried.is_some() || clock::now().since(since) >= SETTLING;
         let seat = self.seats.get_mut(resource);
         let looked = seat.and_then(|seat| seat.looking.take_if(|(_, since)| is_certain(*since)));
-        if let Some((ticket, _)) = looked {
+        if looked.is_some() && facts.lacks_disk() && record.before_force.is_none() {
+            // No disk is not another disk, for which this node would be passed over until it starts again.
+            self.fail_promotions(Some(resource), "it has no disk here");
+            self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
+        } else if let Some((ticket, _)) = looked {
             if carried.as_ref().is_none_or(|carried| !record.fits(carried)) {
                 tracing::error!(
                     resource,
@@ -297,6 +303,14 @@ impl Member {
                 );
             }
             self.tell_holder(HolderEvent::Disk { ticket, carried });
+        }
+    }
+
+    /// Calls that wait for one resource to be served, or for any, wait in vain.
+    pub(super) fn fail_promotions(&mut self, resource: Option<&str>, why: &str) {
+        let meant = self.seats.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
+        for (number, _) in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
+            self.end_call(number, Answer::because(code::FAILED, why));
         }
     }
 
@@ -317,6 +331,7 @@ impl Member {
             Word::Lost { resource, node } => {
                 let seat = self.seats.entry(resource.clone()).or_default();
                 (seat.met, seat.is_outdated) = (None, true);
+                seat.has_lost_disk |= node == self.node;
                 self.tell_holder(HolderEvent::Lost { resource, node });
             }
             Word::Overtaken { resource, floor } => {
@@ -452,7 +467,7 @@ impl Member {
     /// What agents wait for may have come true.
     pub(super) fn settle_seats(&mut self) {
         let now = clock::now();
-        let (mut answers, mut scores) = (Vec::new(), Vec::new());
+        let (mut answers, mut attributes) = (Vec::new(), Vec::new());
         for (resource, seat) in &mut self.seats {
             let record = self.state.grants.record(resource);
             let is_held = record.is_some_and(|record: &Record| {
@@ -462,7 +477,15 @@ impl Member {
             });
             let may_serve = is_held || seat.watched.is_some();
             seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
-            scores.extend(seat.watched.iter().map(|service| (format!("master-{service}"), seat.is_serving)));
+            let score = seat.is_serving.then(|| SERVING.to_owned());
+            attributes.extend(seat.watched.as_ref().map(|service| (format!("master-{service}"), score)));
+            // A tenure does not outlive the disk of the last copy; the next one begins when that is back.
+            seat.has_lost_disk &= is_held;
+            let is_last = record.is_some_and(|record| record.counted.keys().eq([&self.node]));
+            let lacks_disk = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_disk);
+            let is_diskless =
+                if is_held { is_last && seat.has_lost_disk } else { lacks_disk && seat.standing == Some(true) };
+            attributes.push((diskless(resource), is_diskless.then(|| "true".to_owned())));
             if seat.is_serving {
                 answers.extend(seat.promoting.drain(..).map(|(number, _)| (number, Answer::of(code::OK))));
             }
@@ -477,8 +500,8 @@ impl Member {
                 answers.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
             }
         }
-        for (name, is_serving) in scores {
-            self.announce(&name, is_serving.then(|| SERVING.to_owned()));
+        for (name, value) in attributes {
+            self.announce(&name, value);
         }
         for (number, answer) in answers {
             self.end_call(number, answer);

@@ -207,3 +207,16 @@ fn who_starts_alone_claims_nothing() {
     let mut table = Table { means: Some(Means::Register), pair, ..Table::new() };
     assert_eq!(table.handle(0, Event::Lost), [Action::Mark(mark(0, false))]);
 }
+
+#[test]
+fn an_operators_word_is_written_to_the_disk_and_does_not_count_against_it() {
+    let buried = |milliseconds, event| {
+        let mut table = Table { means: Some(Means::Register), ..Table::new() };
+        assert_eq!(table.handle(0, Event::Buried), [Action::StopConsensus, Action::Mark(mark(0, true))]);
+        table.handle(milliseconds, event).remove(0)
+    };
+    assert_eq!(buried(10, Event::Marked { other: Some(mark(0, true)) }), Action::Refuse);
+    for (milliseconds, event) in [(10, Event::Marked { other: None }), (5000, Event::Tick)] {
+        assert!(matches!(buried(milliseconds, event), Action::Rewrite { dead: Some(_), .. }), "the disk is lost, too");
+    }
+}
