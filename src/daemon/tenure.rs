@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use super::member::failed;
 use super::node::Node;
 use super::operate;
 use super::problem::Problem;
@@ -19,7 +20,7 @@ use crate::control::{Request, Verb};
 use crate::engine::TenureWord;
 use crate::manager::volumes::{Acquaintance, Errand, Facts, Order, Volume, Word};
 use crate::model::generation_id::GenerationId;
-use crate::model::state::DiskState;
+use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::event::Command;
 use crate::replica::{Expectation, Grant, TenureFacts, VolumeTenure};
 
@@ -115,6 +116,13 @@ async fn carry_out(
         // Nothing is connected to a resource that is down, and nobody uses it.
         Order::Part { .. } | Order::StepDown if node.find(name).is_none() => Ok(()),
         Order::Part { keeps_secondary } => node.need(name)?.command(Command::Part { keeps_secondary }).await,
+        Order::Vouch => {
+            let status = node.need(name)?.status().await?;
+            let mut copies = status.peers.iter().flat_map(|peer| &peer.volumes);
+            let has_all =
+                copies.all(|it| it.replication >= ConnectionState::Connected && it.peer_disk == DiskState::UpToDate);
+            if has_all { Ok(()) } else { Err(failed("the peer has fallen behind again".into())) }
+        }
         Order::Serve => node.need(name)?.command(Command::Primary { force: false }).await,
         Order::StepDown => node.need(name)?.command(Command::StepDown).await,
         Order::Abdicate => node.need(name)?.command(Command::Abdicate).await,

@@ -34,6 +34,8 @@ pub enum Order {
     Acquaint(Acquaintance),
     /// Under which conditions requests are answered from now on.
     Permit(Permit),
+    /// Fails unless the peer has everything. Asked after the permit that counts it, that is so until its loss is told.
+    Vouch,
     /// Write these generations to every copy that goes on.
     Advance(BTreeMap<u16, u64>),
     /// End the connection to whoever served before, and let all that came over it reach the disk.

@@ -75,8 +75,15 @@ pub struct VolumeTenure {
 impl Resource {
     /// What the manager grants from now on.
     pub(super) fn on_permitted(&mut self, grant: Option<Grant>) {
+        let before = self.door;
         self.door.grant(grant);
         for peer in 0..self.peers.len() {
+            let is_behind =
+                || (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
+            if !before.counts(peer) && self.door.counts(peer) && is_behind() {
+                // It was lost while this word was on its way.
+                self.on_replica_lost(peer);
+            }
             if self.peers[peer].loss_told && !self.door.counts(peer) {
                 self.on_struck_off(peer);
             }

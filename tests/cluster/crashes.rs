@@ -98,3 +98,23 @@ fn the_last_copy_is_served_again_when_its_disk_is_back() {
     }
     lab.end(writer, witnesses);
 }
+
+/// A disk remembers three generations, and the record has to know it by one of them.
+#[test]
+fn a_copy_is_promoted_however_many_generations_its_source_has_begun_by_itself() {
+    let mut lab = Lab::new();
+    lab.kill(1);
+    lab.wait_to_read(0, "status", "up to date on [ alpha ]");
+    let (writer, witnesses) = (lab.writer(9), lab.witnesses());
+    lab.types(0, "disconnect data");
+    for _ in 0..4 {
+        lab.types(0, "new-current-uuid data");
+    }
+    lab.types(0, "connect data");
+    lab.types(1, "create-md --force data");
+    lab.start(1);
+    lab.wait_in_sync();
+    lab.kill(0);
+    lab.wait_served_by(1);
+    lab.end(writer, witnesses);
+}

@@ -70,6 +70,13 @@ pub enum Event {
         /// As asked for by `Advance`.
         generations: BTreeMap<u16, u64>,
     },
+    /// What the own disks carry durably now; said again and again.
+    Carries {
+        /// Of which resource.
+        resource: String,
+        /// CURRENT of each volume, without the flag of a Primary.
+        generations: BTreeMap<u16, u64>,
+    },
     /// A peer has sealed itself for a later grant than ours: the log will say so, too.
     Overtaken {
         /// Of which resource.
@@ -311,6 +318,7 @@ impl Holder {
                 self.tell(&resource, |seat| seat.on_current(&node, incarnation))
             }
             Event::Durable { resource, generations } => self.tell(&resource, |seat| seat.on_durable(&generations)),
+            Event::Carries { resource, generations } => self.tell(&resource, |seat| seat.on_carries(generations)),
             Event::Release { resource } => self.tell(&resource, Seat::on_release),
             Event::Stopped { resource } => self.tell(&resource, Seat::on_stopped),
             Event::Overtaken { .. } | Event::Tick => {}

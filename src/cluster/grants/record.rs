@@ -116,6 +116,13 @@ pub enum Entry {
         /// Whose replica, and which start of its daemon has it.
         replica: Grantee,
     },
+    /// The only replica that counts has begun a generation by DRBD's own rules, as it does when it loses one that it resynchronises.
+    Adopt {
+        /// Who says so.
+        claim: Claim,
+        /// What its volumes carry.
+        generations: BTreeMap<u16, u64>,
+    },
     /// The current generation is durable on every counted replica.
     Bumped {
         /// The holder.
@@ -263,6 +270,10 @@ impl Record {
                 self.unfit.remove(&replica.node);
                 self.forget_parents();
                 Ok(())
+            }
+            Entry::Adopt { claim, generations } => {
+                self.expect_holder(claim)?;
+                self.fork(generations)
             }
             Entry::Bumped { claim } => {
                 self.expect_holder(claim)?;

@@ -130,6 +130,9 @@ struct Held {
     durable: BTreeMap<u16, u64>,
     /// What was asked to be made durable.
     advancing: BTreeMap<u16, u64>,
+    /// What the own disks have carried since `durable`, the latest last. A disk remembers only three of its generations, so the record
+    /// has to follow.
+    carried: Vec<BTreeMap<u16, u64>>,
     required: BTreeSet<String>,
     peers: BTreeMap<String, Peer>,
     /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
@@ -209,6 +212,7 @@ impl Seat {
             has_address: false,
             durable: BTreeMap::new(),
             advancing: BTreeMap::new(),
+            carried: Vec::new(),
             required: self.record.counted.keys().cloned().collect(),
             peers: BTreeMap::new(),
             counting: BTreeMap::new(),
@@ -277,6 +281,15 @@ impl Seat {
         let is_latest = *generations == self.record.current();
         if let Some(held) = self.held.as_mut().filter(|_| is_latest) {
             held.durable.clone_from(generations);
+            held.carried.clear();
+        }
+    }
+
+    pub(super) fn on_carries(&mut self, generations: BTreeMap<u16, u64>) {
+        let is_new =
+            |held: &&mut Held| held.has_judged_disk() && *held.carried.last().unwrap_or(&held.durable) != generations;
+        if let Some(held) = self.held.as_mut().filter(is_new) {
+            held.carried.push(generations);
         }
     }
 
@@ -412,6 +425,10 @@ impl Held {
     /// A newer version says what became of earlier proposals.
     fn follow_record(&mut self, record: &Record) {
         self.counting.retain(|_, (_, version)| *version == record.version);
+        if let Some(adopted) = self.carried.iter().position(|carried| *carried == record.current()) {
+            self.durable = record.current();
+            self.carried.drain(..=adopted);
+        }
         for (node, peer) in &mut self.peers {
             match peer {
                 // It was dropped although it is there again: it gets what it lacks.
@@ -522,6 +539,9 @@ impl Held {
         }
         if self.durable != record.current() {
             return None;
+        }
+        if let Some(carried) = self.carried.last().filter(|_| self.required.iter().eq([context.node])) {
+            return Some(Entry::Adopt { claim, generations: carried.clone() });
         }
         for (node, peer) in &self.peers {
             // One that was lost and is back while its proposal is open has everything, too.

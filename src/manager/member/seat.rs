@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use super::{Ask, Event, Member, message};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::cluster::grants::{HolderAction, HolderEvent, Permit, Record, Step};
+use crate::cluster::grants::{self, HolderAction, HolderEvent, Permit, Record, Step};
 use crate::cluster::state::{Entry, Incarnation};
 use crate::cluster::status::code;
 use crate::io::clock;
@@ -183,6 +183,9 @@ impl Member {
         match action {
             HolderAction::Renew(renewal) => self.renew(message::encode(&renewal)),
             HolderAction::Silence => tracing::warn!("no lease has been renewed for half its time"),
+            HolderAction::Propose { resource, entry: entry @ grants::Entry::Count { .. } } => {
+                self.count(resource, entry)
+            }
             HolderAction::Propose { resource, entry } => self.insist(Entry::Grant { resource, entry }, || None),
             HolderAction::Standing { resource, is_counted } => {
                 self.seats.entry(resource).or_default().standing = Some(is_counted);
@@ -205,6 +208,18 @@ impl Member {
                 tracing::error!(resource, "something that needs it has not stopped since the lease is over");
             }
         }
+    }
+
+    /// A copy that was lost before the permit came to count it lacks what was answered meanwhile. The holder asks again if nothing comes of it.
+    fn count(&self, resource: String, entry: grants::Entry) {
+        let (done, outcome) = oneshot::channel();
+        let _ = self.errands.send(Errand { resource: resource.clone(), order: Order::Vouch, done });
+        let consensus = self.consensus.clone();
+        tokio::spawn(async move {
+            if outcome.await == Ok(Ok(())) {
+                let _ = consensus.propose(Entry::Grant { resource, entry }).await;
+            }
+        });
     }
 
     fn renew(&self, body: Vec<u8>) {
@@ -364,6 +379,9 @@ impl Member {
     /// Tells the holder how far the other replica is. The grant may be younger than the connection, and the log may not know yet who is at
     /// its other end; so this is looked at again and again, and what the holder hears twice changes nothing.
     fn follow_peer(&mut self, resource: &str) {
+        if let Some(generations) = self.facts.get(resource).filter(|facts| facts.is_serving).and_then(Facts::carried) {
+            self.tell_holder(HolderEvent::Carries { resource: resource.to_owned(), generations });
+        }
         let Some(facts) = self.facts.get(resource).filter(|facts| !facts.volumes.is_empty()) else { return };
         let (is_connected, is_mirrored) =
             (facts.volumes.values().all(|volume| volume.is_connected), facts.is_mirrored());

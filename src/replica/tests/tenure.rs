@@ -321,3 +321,14 @@ fn no_policy_solves_a_split_brain_under_a_manager() {
     scene.shake_hands(&NEWER);
     assert!(scene.state().conn < ConnectionState::Connected, "{:?}", scene.state());
 }
+
+#[test]
+fn a_copy_that_is_lost_just_before_it_comes_to_count_is_told_of() {
+    let mut scene = primary();
+    permit(&mut scene, true, false);
+    lose(&mut scene);
+    assert!(scene.lost.is_empty());
+    permit(&mut scene, true, true);
+    let write = scene.write(3, 1);
+    assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
+}
