@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Round;
 use super::machine::NodeIndex;
-use super::part::PartIndex;
+use super::part::{Kind, PartIndex};
 use super::steps::{Force, StepIndex};
 use crate::cluster::configuration::{Balance, ServiceKind};
 use crate::cluster::plan::Task;
@@ -24,9 +24,6 @@ impl Round<'_> {
             return None;
         }
         let family = self.inseparable(part);
-        if family.len() < 2 && self.needs(part).is_empty() {
-            return None;
-        }
         let mut all = Amounts::new();
         for member in family {
             for (name, amount) in self.needs(member) {
@@ -45,6 +42,19 @@ impl Round<'_> {
             self.add_score(part, node, Score::NEVER);
         }
         widest.filter(|_| !has_any)
+    }
+
+    /// All nodes, in the order in which somebody without wishes would take them.
+    pub(super) fn nodes_by_room(&self) -> Vec<NodeIndex> {
+        let is_by_room = self.configuration.options.balance == Balance::Free;
+        let mut nodes: Vec<NodeIndex> = Vec::new();
+        // With several counts "has more" can go round in a circle, which a sort does not bear.
+        for node in self.nodes() {
+            let place = nodes.iter().position(|other| is_by_room && self.compare_capacity(*other, node) > 0);
+            nodes.insert(place.unwrap_or(nodes.len()), node);
+        }
+        nodes.sort_by_key(|node| !self[*node].is_available());
+        nodes
     }
 
     /// Whoever comes waits until those have gone that leave.
@@ -66,7 +76,7 @@ impl Round<'_> {
         }
     }
 
-    /// A service and all that must be where it is and have no node yet.
+    /// A service and all that must be where it is and have no node yet. Of a clone one instance counts.
     fn inseparable(&self, part: PartIndex) -> BTreeSet<PartIndex> {
         let mut found = BTreeSet::new();
         let mut left = vec![part];
@@ -74,11 +84,24 @@ impl Round<'_> {
             if !found.insert(next) {
                 continue;
             }
-            let ties = self.ties_of(next).into_iter().map(|tie| (tie.primary, tie.score));
-            let ties = ties.chain(self.ties_on(next).into_iter().map(|tie| (tie.dependent, tie.score)));
-            let others = ties.filter(|(_, score)| *score == Score::ALWAYS).flat_map(|(other, _)| self.leaves(other));
-            left.extend(others.filter(|other| !self[*other].is_done()));
+            if self[next].kind == Kind::Group {
+                left.extend(&self[next].children);
+            }
+            for tie in self.ties_of(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
+                left.extend(self.has_roles(next, tie.primary, tie).then_some(tie.primary));
+            }
+            for tie in self.ties_on(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
+                // Who goes by a clone may choose another instance.
+                let is_sure = self[next].kind != Kind::Clone || self[tie.dependent].kind == Kind::Clone;
+                left.extend((is_sure && self.has_roles(tie.dependent, next, tie)).then_some(tie.dependent));
+            }
         }
+        for clone in found.clone().into_iter().filter(|part| self[*part].kind == Kind::Clone) {
+            if !self.leaves(clone).iter().any(|leaf| found.contains(leaf)) {
+                found.extend(self.leaves(self[clone].children[0]));
+            }
+        }
+        found.retain(|part| !self[*part].is_done());
         found
     }
 
@@ -92,7 +115,7 @@ impl Round<'_> {
 
     fn has_room(&self, node: NodeIndex, needed: &Amounts) -> bool {
         let free = &self[node].capacity;
-        needed.iter().all(|(name, amount)| *amount <= 0 || free.get(name).copied().unwrap_or(0) >= *amount)
+        needed.iter().all(|(name, amount)| free.get(name).copied().unwrap_or(0) >= *amount)
     }
 
     /// Notes down that a service takes its room, or leaves it.

@@ -26,7 +26,8 @@ impl Round<'_> {
             self.assign(tie.primary, None);
         }
         for tie in self.listened(clone) {
-            let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true };
+            let hearing =
+                Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true, looks_up: false };
             let scores = self[clone].scores.clone();
             self[clone].scores = self.heard(tie.dependent, scores, hearing);
         }
@@ -122,11 +123,13 @@ impl Round<'_> {
             let Some(node) = self[instance].running_on.first().copied() else { continue };
             let mut scores = BTreeMap::from([(node, Score::ZERO)]);
             for tie in self.ties_of(clone) {
-                let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: false };
+                let hearing =
+                    Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: false, looks_up: false };
                 scores = self.heard(tie.primary, scores, hearing);
             }
             for tie in self.ties_on(clone).into_iter().filter(|tie| tie.has_say) {
-                let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: true };
+                let hearing =
+                    Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: true, looks_up: false };
                 scores = self.heard(tie.dependent, scores, hearing);
             }
             pulls.insert(instance, scores[&node]);

@@ -56,7 +56,9 @@ impl Round<'_> {
         let end = self.steps.add_for_node(Task::Shutdown, node);
         for stop in self.steps.with(&[Task::Stop]) {
             let step = &self.steps.all[stop.0];
-            let is_managed = step.part.is_some_and(|part| self[part].is_managed || self[part].is_blocked);
+            let is_managed = step.part.is_some_and(|part| {
+                self[part].is_managed || (self[part].is_blocked && !self.is_maintained(part, node))
+            });
             if step.node == Some(node) && is_managed {
                 self.steps.bind(stop, end, Force::WAITS);
             }

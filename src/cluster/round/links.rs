@@ -50,7 +50,20 @@ impl Round<'_> {
         let (Some(first), Some(then)) = (self.named(&order.first), self.named(&order.then)) else { return };
         let kind = if order.is_mandatory { OrderKind::Mandatory } else { OrderKind::Optional };
         let (one, other) = ((first, order.first_action), (then, order.then_action));
-        self.link(one, other, kind, order.is_symmetric, links);
+        // Sets do not ask for this.
+        let least = self[first].meta.clone_min.filter(|least| *least > 0 && self[first].kind == Kind::Clone);
+        if least.is_none() {
+            return self.link(one, other, kind, order.is_symmetric, links);
+        }
+        links.push(Link {
+            first: vec![first],
+            begin: task(one.1),
+            then,
+            end: task(other.1),
+            force: Force::WAITS,
+            least,
+        });
+        links.extend(order.is_symmetric.then(|| back(one, other, kind)));
     }
 
     /// One order both ways, if there are two.
@@ -62,13 +75,8 @@ impl Round<'_> {
         is_symmetric: bool,
         links: &mut Vec<Link>,
     ) {
-        let least = self[first].meta.clone_min.filter(|least| *least > 0 && self[first].kind == Kind::Clone);
-        let direction = if is_symmetric { Direction::Forth } else { Direction::Only };
-        let force = match least {
-            Some(_) => Force::WAITS,
-            None => force(kind, begin, direction),
-        };
-        links.push(Link { first: vec![first], begin: task(begin), then, end: task(end), force, least });
+        let force = force(kind, begin, if is_symmetric { Direction::Forth } else { Direction::Only });
+        links.push(Link { first: vec![first], begin: task(begin), then, end: task(end), force, least: None });
         if is_symmetric {
             links.push(back((first, begin), (then, end), kind));
         }
@@ -93,14 +101,18 @@ impl Round<'_> {
             let (firsts, thens) = (self.parts_of(&pair[0]), self.parts_of(&pair[1]));
             let (begin, end) = (pair[0].action, pair[1].action);
             let any_is_enough = !pair[0].needs_all && matches!(begin, OrderedAction::Start | OrderedAction::Promote);
-            for then in thens {
+            for (place, then) in thens.into_iter().enumerate() {
                 if any_is_enough && !firsts.is_empty() {
                     let (first, begin, end) = (firsts.clone(), task(begin), task(end));
                     links.push(Link { first, begin, then, end, force: Force::WAITS, least: Some(1) });
                 }
                 for first in &firsts {
                     if !any_is_enough {
-                        self.link((*first, begin), (then, end), order.kind, is_symmetric, links);
+                        // Sequential sets hold on to each other by their ends.
+                        let is_inside = (pair[0].set.is_sequential && firsts.last() != Some(first))
+                            || (pair[1].set.is_sequential && place > 0);
+                        let kind = if is_inside { OrderKind::Optional } else { order.kind };
+                        self.link((*first, begin), (then, end), kind, is_symmetric, links);
                     } else if is_symmetric {
                         // Of a clone one instance is enough to start, but all of them stop after what came then. Of several
                         // services each may go alone.
@@ -126,7 +138,8 @@ fn back((first, begin): (PartIndex, OrderedAction), (then, end): (PartIndex, Ord
 
 fn force(kind: OrderKind, begin: OrderedAction, direction: Direction) -> Force {
     match (kind, direction) {
-        (OrderKind::Optional | OrderKind::Serialize, _) => Force::LOOSE,
+        (OrderKind::Optional, _) => Force::OPTIONAL,
+        (OrderKind::Serialize, _) => Force::LOOSE,
         (OrderKind::Mandatory, Direction::Only) => Force::HOLDS_UP,
         (OrderKind::Mandatory, Direction::Forth) => match begin {
             OrderedAction::Start | OrderedAction::Promote => Force::NEEDS,

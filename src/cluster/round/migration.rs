@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use super::Round;
 use super::machine::NodeIndex;
 use super::part::PartIndex;
-use super::steps::{Bond, Force, StepIndex};
+use super::steps::{Bond, Force, StepIndex, Steps};
 use crate::cluster::configuration::Role;
 use crate::cluster::plan::Task;
 use crate::cluster::status::{Record, code};
@@ -66,8 +66,12 @@ impl Round<'_> {
                 all.push(Migration { to: self.steps.of(part, Task::MigrateTo).first().copied(), from, stop, start });
             }
         }
-        let ends: BTreeSet<StepIndex> = all.iter().flat_map(|migration| [migration.start, migration.stop]).collect();
-        let bonds: Vec<Bond> = self.steps.bonds.iter().filter(|bond| ends.contains(&bond.then)).copied().collect();
+        // What merely likes to stop later does not wait for a journey, which may wait for its start.
+        let stops: BTreeSet<StepIndex> = all.iter().map(|migration| migration.stop).collect();
+        let Steps { all: steps, bonds, .. } = &mut self.steps;
+        bonds.retain(|bond| !(bond.force.yields && stops.contains(&bond.first)));
+        let is_down_or_up = |bond: &&Bond| matches!(steps[bond.then.0].task, Task::Stop | Task::Demote | Task::Start);
+        let bonds: Vec<Bond> = bonds.iter().filter(is_down_or_up).copied().collect();
         for migration in &all {
             self.bind_migration(migration, &all, &bonds);
         }
@@ -83,12 +87,19 @@ impl Round<'_> {
     fn bind_migration(&mut self, migration: &Migration, all: &[Migration], bonds: &[Bond]) {
         let Migration { to, from, stop, start } = *migration;
         let begin = to.unwrap_or(from);
+        let root = |round: &Self, step: StepIndex| round.steps.all[step.0].part.map(|part| round.root(part));
+        // Who goes down after the whole group cannot be up again before a member leaves.
+        let later = bonds.iter().filter(|bond| self.is_after_group(bond, stop) && self.steps.is_done(bond.then));
+        let waiting: BTreeSet<_> = later.map(|bond| root(self, bond.then)).collect();
         for bond in bonds.iter().filter(|bond| bond.then == start || bond.then == stop) {
             for first in self.steps.parts_of(bond.first) {
-                let arrival = all.iter().find(|other| other.start == first).map(|other| other.from);
+                // A group has started when its members have left their old node, too.
+                let arrival = all.iter().find(|other| other.start == bond.first).map(|other| other.from);
                 let step = &self.steps.all[first.0];
                 let counts = match step.task {
+                    Task::Start | Task::Promote if waiting.contains(&root(self, first)) => false,
                     Task::Fence | Task::Probe | Task::Start | Task::Promote => bond.then == start,
+                    Task::Stop if self.is_after_group(bond, first) && self.is_alone(stop) => true,
                     // On the new node it is about the room that it needs.
                     Task::Stop | Task::Demote => {
                         !step.is_live && (bond.then == stop || step.node == self.steps.all[start.0].node)
@@ -106,6 +117,16 @@ impl Round<'_> {
         }
         self.steps.bind(from, stop, Force::LOOSE);
         self.steps.bind(from, start, Force::LOOSE);
+    }
+
+    /// Whether the bond has something go down after the whole group of which `member` is a step.
+    fn is_after_group(&self, bond: &Bond, member: StepIndex) -> bool {
+        let is_whole = self.steps.all[bond.first.0].milestone.is_some();
+        is_whole && self.steps.all[bond.then.0].task != Task::Start && self.steps.parts_of(bond.first).contains(&member)
+    }
+
+    fn is_alone(&self, step: StepIndex) -> bool {
+        self.steps.all[step.0].part.is_some_and(|part| self[part].parent.is_none())
     }
 
     /// What an operation of a service that was to move while it runs says about the other node, and its role on this one.

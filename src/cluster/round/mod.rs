@@ -35,10 +35,9 @@ use std::ops::{Index, IndexMut};
 
 use super::configuration::{Balance, Configuration, Meta, NoQuorum, Primitive, Role, Service, ServiceKind};
 use super::plan::Plan;
-use super::score::Score;
 use super::status::{Moment, Status};
 use machine::{Machine, NodeIndex};
-use part::{Kind, Part, PartIndex};
+use part::{Part, PartIndex};
 use steps::Steps;
 use ties::Ties;
 use wishes::Liking;
@@ -107,24 +106,17 @@ impl<'a> Round<'a> {
     }
 
     /// Services that stand in nothing else, the most important first.
-    fn roots_by_priority(&self) -> Vec<PartIndex> {
+    fn roots_by_priority(&mut self) -> Vec<PartIndex> {
         let mut roots: Vec<PartIndex> = self.all().filter(|part| self[*part].parent.is_none()).collect();
         roots.sort_by_key(|part| std::cmp::Reverse(self[*part].priority));
         if self.configuration.options.balance != Balance::Number {
             // Where room is scarce, whoever cares most for a node comes first.
-            roots.sort_by_key(|part| std::cmp::Reverse((self[*part].priority, self.eagerness(*part))));
+            let nodes = self.nodes_by_room();
+            let eager: BTreeMap<PartIndex, _> =
+                roots.iter().map(|part| (*part, self.eagerness(*part, &nodes))).collect();
+            roots.sort_by_key(|part| std::cmp::Reverse((self[*part].priority, &eager[part])));
         }
         roots
-    }
-
-    /// How much a service likes the node that it is on, and then each of the others.
-    fn eagerness(&self, part: PartIndex) -> (Score, Vec<Score>) {
-        let parts = if self[part].kind == Kind::Group { self.leaves(part) } else { vec![part] };
-        let on = |node: &NodeIndex| {
-            let scores = parts.iter().map(|part| self[*part].scores.get(node).copied().unwrap_or(Score::NEVER));
-            if self[*node].is_available() { scores.fold(Score::ZERO, |sum, score| sum + score) } else { Score::NEVER }
-        };
-        (self[part].running_on.first().map_or(Score::NEVER, on), self.nodes().map(|node| on(&node)).collect())
     }
 
     fn all(&self) -> impl DoubleEndedIterator<Item = PartIndex> + use<> {

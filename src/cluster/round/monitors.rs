@@ -59,13 +59,13 @@ impl Round<'_> {
     /// The monitors that a primitive should have in its next role; those it has besides are ended.
     pub(super) fn draft_monitors(&mut self, part: PartIndex, next: Role) {
         self.end_dropped_monitors(part);
-        if self[part].is_blocked && !self[part].is_maintained {
+        if self[part].is_blocked {
             return;
         }
         let node = self[part].node();
         let watched = self[part].watched.clone();
         let mut due: Vec<Duration> = Vec::new();
-        if let Some(node) = node.filter(|_| !self[part].is_maintained && next > Role::Stopped) {
+        if let Some(node) = node.filter(|node| !self.is_maintained(part, *node) && next > Role::Stopped) {
             due = self.monitors_of(part, next);
             let start = self.steps.add(part, Task::Start, Some(node), false);
             for interval in &due {
@@ -91,7 +91,7 @@ impl Round<'_> {
         // What has left the configuration and may not be stopped is left as it is.
         let is_left_alone = self[part].is_surplus && !self[part].is_managed;
         for (node, interval) in watched.into_iter().filter(|_| !restarts && !is_left_alone) {
-            let is_known = self[part].is_maintained || self.repeats(part, interval);
+            let is_known = self.repeats(part, interval);
             let stays = self[part].node() == Some(node)
                 && self[part].running_on.contains(&node)
                 && self[node].is_online
@@ -107,15 +107,20 @@ impl Round<'_> {
         }
     }
 
-    /// What the configuration has no more is ended wherever the service runs, even if it leaves that node.
+    /// Whether a service is not even watched there.
+    pub(super) fn is_maintained(&self, part: PartIndex, node: NodeIndex) -> bool {
+        self[part].is_maintained || self[node].is_maintained
+    }
+
+    /// What the configuration has no more, or not for now, is ended wherever the service runs, even if it leaves that node.
     fn end_dropped_monitors(&mut self, part: PartIndex) {
         // What gets no node is not asked for anything any more.
-        if self[part].is_surplus || self[part].is_maintained || self[part].node().is_none() {
+        if self[part].is_surplus || self[part].node().is_none() {
             return;
         }
         for (node, interval) in self[part].watched.clone() {
             let is_there = self[part].running_on.contains(&node) && self[node].is_compared();
-            if is_there && !self.repeats(part, interval) {
+            if is_there && (self.is_maintained(part, node) || !self.repeats(part, interval)) {
                 let cancel = self.steps.add(part, Task::Cancel(interval), Some(node), true);
                 for stop in self.steps.of(part, Task::Stop) {
                     self.steps.bind(stop, cancel, Force::LOOSE);

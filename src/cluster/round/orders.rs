@@ -6,6 +6,7 @@ use super::Round;
 use super::links::Link;
 use super::part::{Kind, PartIndex};
 use super::steps::{Force, Milestone, Needs, StepIndex};
+use super::ties::Tie;
 use crate::cluster::configuration::Role;
 use crate::cluster::plan::Task;
 use crate::cluster::score::Score;
@@ -323,7 +324,7 @@ impl Round<'_> {
                 // Who goes by a group was told its node, and does not ask whether all of it can start.
                 let is_asked = self[self.root(tie.primary)].kind != Kind::Group;
                 if tie.score == Score::ALWAYS && !tie.is_internal && is_asked {
-                    has_changed |= self.block_dependent(tie.primary, tie.dependent, tie.dependent_role);
+                    has_changed |= self.block_dependent(tie);
                 }
             }
             if !has_changed {
@@ -332,10 +333,14 @@ impl Round<'_> {
         }
     }
 
-    fn block_dependent(&mut self, primary: PartIndex, dependent: PartIndex, role: Option<Role>) -> bool {
-        let starts: Vec<StepIndex> =
-            self.leaves(primary).into_iter().flat_map(|leaf| self.steps.of(leaf, Task::Start)).collect();
-        if starts.is_empty() || starts.iter().any(|start| self.steps.all[start.0].is_possible) {
+    fn block_dependent(&mut self, tie: Tie) -> bool {
+        let Tie { primary, dependent, dependent_role: role, .. } = tie;
+        let steps =
+            |task| self.leaves(primary).into_iter().flat_map(|leaf| self.steps.of(leaf, task)).collect::<Vec<_>>();
+        let cannot = |task| !steps(task).iter().any(|step| self.steps.all[step.0].is_possible);
+        let cannot_start = cannot(Task::Start) && !steps(Task::Start).is_empty();
+        let needs_promoted = tie.primary_role == Some(Role::Promoted) && self.can_be_promoted(primary);
+        if !(cannot_start || (needs_promoted && cannot(Task::Promote))) {
             return false;
         }
         let task = if role == Some(Role::Promoted) { Task::Promote } else { Task::Start };

@@ -94,21 +94,28 @@ impl Round<'_> {
         self[part].assignment = Assignment::Open;
     }
 
-    /// The best node: the highest score, then the fewest services, then the present one, then the name.
+    /// The better node first: the highest score, then the most room, the fewest services, the present one, the name.
+    pub(super) fn compare_nodes(
+        &self,
+        part: PartIndex,
+        current: Option<NodeIndex>,
+        one: NodeIndex,
+        other: NodeIndex,
+    ) -> Ordering {
+        let value = |node: NodeIndex| if self[node].is_available() { self[part].scores[&node] } else { Score::NEVER };
+        let balance = self.configuration.options.balance;
+        let rank = |node: NodeIndex| (self[node].load, Some(node) != current);
+        let by_room =
+            if balance == Balance::Free { self.compare_capacity(one, other).cmp(&0) } else { Ordering::Equal };
+        let by_load = if balance == Balance::Few { Ordering::Equal } else { rank(one).cmp(&rank(other)) };
+        value(other).cmp(&value(one)).then(by_room).then(by_load).then(one.cmp(&other))
+    }
+
     fn best_node(&self, part: PartIndex, preferred: Option<NodeIndex>) -> Option<NodeIndex> {
         let scores = &self[part].scores;
         // What is on its way is where it came from.
         let current = self[part].running_on.iter().copied().find(|node| Some(*node) != self[part].half_way);
-        let value = |node: NodeIndex| if self[node].is_available() { scores[&node] } else { Score::NEVER };
-        let balance = self.configuration.options.balance;
-        let rank = |node: NodeIndex| (self[node].load, Some(node) != current);
-        let best = scores.keys().copied().min_by(|one, other| {
-            let by_score = value(*other).cmp(&value(*one));
-            let by_room =
-                if balance == Balance::Free { self.compare_capacity(*one, *other).cmp(&0) } else { Ordering::Equal };
-            let by_load = if balance == Balance::Few { Ordering::Equal } else { rank(*one).cmp(&rank(*other)) };
-            by_score.then(by_room).then(by_load).then(one.cmp(other))
-        })?;
+        let best = scores.keys().copied().min_by(|one, other| self.compare_nodes(part, current, *one, *other))?;
         let is_as_good = |node: &NodeIndex| {
             self[*node].is_available()
                 && scores.get(node).is_some_and(|score| score.may_run() && *score >= scores[&best])

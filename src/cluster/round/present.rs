@@ -9,7 +9,9 @@ use std::time::Duration;
 use super::Round;
 use super::machine::NodeIndex;
 use super::part::{Change, Kind, PartIndex};
-use crate::cluster::configuration::{MultipleActive, OnFail, Operation, Role, ServiceKind, TIMEOUT_DEFAULT};
+use crate::cluster::configuration::{
+    MultipleActive, OnFail, Operation, Requirement, Role, ServiceKind, TIMEOUT_DEFAULT,
+};
 use crate::cluster::digest;
 use crate::cluster::plan::Reason;
 use crate::cluster::score::Score;
@@ -103,10 +105,15 @@ impl Round<'_> {
         let Some(instance) = self.instance(first) else { return Some(first) };
         let host = |part: &PartIndex| self.instance(*part).map_or(&[][..], |instance| &self[instance].running_on);
         let active = parts.iter().find(|part| host(part).contains(&node));
-        if let Some(part) = active.or_else(|| parts.iter().find(|part| host(part).is_empty())) {
+        // What does not wait for fencing spends none of its few instances on a lost node.
+        let is_spared = (self[node].is_unclean || !self[node].is_online)
+            && self.requirement(first) < Requirement::Fencing
+            && self.instances_wanted(self.root(first)) != self.machines.len();
+        if let Some(part) = active.or_else(|| parts.iter().find(|part| host(part).is_empty() && !is_spared)) {
             return Some(*part);
         }
-        let is_active = records.last().is_some_and(|record| record.code != code::NOT_RUNNING);
+        let is_active =
+            records.last().is_some_and(|record| self.judge(first, record) != Verdict::Fine(code::NOT_RUNNING));
         let clone = self[instance].parent.filter(|_| is_active)?;
         let surplus = self.add_surplus(clone)?;
         self.leaves(surplus).into_iter().find(|part| self[*part].name() == service)
@@ -261,13 +268,16 @@ impl Round<'_> {
             let is_dropped = is_active && !record.interval.is_zero() && !self.repeats(part, record.interval);
             if record.interval.is_zero() {
                 self[part].change = self[part].change.max(change);
-            } else if change.is_none() || is_dropped || self[part].is_maintained {
+            } else if change.is_none() || is_dropped || self.is_maintained(part, node) {
                 self[part].watched.insert((node, record.interval));
             }
             if (change.is_some() || is_dropped) && self.failures(part, node) > Score::ZERO {
                 // They count once more: where it was too often, it leaves.
                 self.forgiven.push((part, node));
             }
+        }
+        if self.is_maintained(part, node) {
+            return;
         }
         // A monitor that has said nothing but a failure that is forgotten begins anew, or the next failure would not be noticed.
         let mut heard = BTreeSet::new();
@@ -282,7 +292,7 @@ impl Round<'_> {
     /// What an operation was told that the configuration does not say any more.
     fn change_since(&self, part: PartIndex, node: NodeIndex, record: &Record) -> Option<Change> {
         let ServiceKind::Primitive(primitive) = &self[part].source.kind else { return None };
-        let told = record.told.as_ref().filter(|_| !self[part].is_surplus)?;
+        let told = record.told.as_ref().filter(|_| !self[part].is_leftover())?;
         if !matches!(record.operation.as_str(), "start" | "promote" | "monitor" | "migrate_from") {
             return None;
         }
@@ -327,7 +337,6 @@ impl Round<'_> {
         }
         if self[node].is_maintained {
             self[part].is_managed = false;
-            self[part].is_maintained = true;
         }
         // Whoever runs on a node that is not there makes it unclean.
         self[node].is_unclean |= !self[node].is_online && self[part].is_managed;

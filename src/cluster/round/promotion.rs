@@ -162,11 +162,13 @@ impl Round<'_> {
         self[clone].is_asked = true;
         for tie in self.ties_of(clone).into_iter().filter(|tie| tie.dependent_role == Some(Role::Promoted)) {
             let is_rule = tie.score == Score::ALWAYS;
-            let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: !is_rule, keeps_likes: false };
+            let hearing =
+                Hearing { weight: tie.score.weight(), may_be_dropped: !is_rule, keeps_likes: false, looks_up: false };
             scores = self.heard(tie.primary, scores, hearing);
         }
         for tie in self.listened(clone).into_iter().filter(|tie| tie.primary_role == Some(Role::Promoted)) {
-            let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true };
+            let hearing =
+                Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true, looks_up: false };
             scores = self.heard(tie.dependent, scores, hearing);
         }
         self[clone].is_asked = false;

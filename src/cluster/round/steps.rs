@@ -100,6 +100,8 @@ pub(super) struct Force {
     pub(super) blocks: bool,
     /// If `first` cannot be done, `then` cannot, unless it was done long ago.
     pub(super) holds_up: bool,
+    /// It does not hold if `first` is the stop of something that moves while it runs.
+    pub(super) yields: bool,
 }
 
 impl Force {
@@ -112,7 +114,10 @@ impl Force {
         gives_up: false,
         blocks: false,
         holds_up: false,
+        yields: false,
     };
+    /// An order that is no more than a wish.
+    pub(super) const OPTIONAL: Self = Self { yields: true, ..Self::LOOSE };
     /// `then` waits for `first`, and then has nothing to do with it any more.
     pub(super) const HOLDS_UP: Self = Self { holds_up: true, ..Self::LOOSE };
     /// `then` has no sense without `first`, and is done again with it.

@@ -67,6 +67,8 @@ pub(super) struct Hearing {
     pub(super) may_be_dropped: bool,
     /// A node that is liked is not spoilt by others.
     pub(super) keeps_likes: bool,
+    /// Those that somebody goes by are asked, not those that go by him.
+    pub(super) looks_up: bool,
 }
 
 /// What has been said about nodes so far.
@@ -192,7 +194,7 @@ impl Round<'_> {
     }
 
     fn pull_to_primitive(&mut self, part: PartIndex, primary: PartIndex, tie: Tie) {
-        if !self.concerns(part, primary, tie) {
+        if self[part].is_done() || !self.has_roles(part, primary, tie) {
             return;
         }
         let there = self[primary].node();
@@ -215,10 +217,7 @@ impl Round<'_> {
     }
 
     /// Whether the roles that a tie names are those that the parts are going to have.
-    fn concerns(&self, part: PartIndex, primary: PartIndex, tie: Tie) -> bool {
-        if self[part].is_done() {
-            return false;
-        }
+    pub(super) fn has_roles(&self, part: PartIndex, primary: PartIndex, tie: Tie) -> bool {
         let fits = |named: Option<Role>, next: Option<Role>| match named {
             None => true,
             named if tie.score > Score::ZERO => named == next,
@@ -264,15 +263,11 @@ impl Round<'_> {
 
     /// An instance goes with the one on a node that it may use.
     fn pair(&mut self, part: PartIndex, instances: &[PartIndex], tie: Tie) {
-        let mut nodes: Vec<NodeIndex> = self[part].scores.keys().copied().collect();
-        let value = |node: &NodeIndex| if self[*node].is_available() { self[part].scores[node] } else { Score::NEVER };
-        nodes.sort_by_key(|node| (Reverse(value(node)), self[*node].load, *node));
-        let is_there = |instance: &&PartIndex, node: &NodeIndex| {
-            self.instance_node(**instance) == Some(*node) && !self.is_stuck(**instance)
-        };
-        let partner = nodes.iter().find_map(|node| instances.iter().find(|instance| is_there(instance, node)).copied());
-        match partner {
-            Some(partner) => self.pull(part, partner, tie),
+        let usable = instances.iter().filter(|instance| !self.is_stuck(**instance));
+        let placed = usable.filter_map(|instance| Some((*instance, self.instance_node(*instance)?)));
+        let allowed = placed.filter(|(_, node)| self[part].scores.contains_key(node));
+        match allowed.min_by(|(_, one), (_, other)| self.compare_nodes(part, None, *one, *other)) {
+            Some((partner, _)) => self.pull(part, partner, tie),
             None if tie.score == Score::ALWAYS => self.ban(part),
             None => {}
         }
@@ -298,7 +293,7 @@ impl Round<'_> {
 
     /// Hears what a dependent likes.
     pub(super) fn listen(&mut self, part: PartIndex, tie: Tie) {
-        let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: false };
+        let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: false, looks_up: false };
         let scores = self[part].scores.clone();
         self[part].scores = self.heard(tie.dependent, scores, hearing);
     }
@@ -329,10 +324,14 @@ impl Round<'_> {
             .any(|(node, score)| !poll.spoilt.contains(node) && score.may_run() && self[*node].is_available())
         {
             let sign = if hearing.weight < 0.0 { -1.0 } else { 1.0 };
-            for tie in self.listened(speaker) {
+            let asked: Vec<(PartIndex, Score)> = match hearing.looks_up {
+                true => self.ties.of(from).iter().map(|tie| (tie.primary, tie.score)).collect(),
+                false => self.listened(speaker).iter().map(|tie| (tie.dependent, tie.score)).collect(),
+            };
+            for (other, score) in asked {
                 // How much it counts is a matter of that tie alone.
-                let weight = sign * tie.score.weight();
-                poll = self.poll(tie.dependent, poll, Hearing { weight, may_be_dropped: true, ..hearing });
+                let weight = sign * score.weight();
+                poll = self.poll(other, poll, Hearing { weight, may_be_dropped: true, ..hearing });
             }
         } else if hearing.may_be_dropped {
             poll = before;
@@ -344,6 +343,31 @@ impl Round<'_> {
         }
         self[from].is_asked = false;
         poll
+    }
+
+    /// How much a service likes the node that it is on, and then each of `nodes`, with what those like that it goes by.
+    pub(super) fn eagerness(&mut self, part: PartIndex, nodes: &[NodeIndex]) -> (Score, Vec<Score>) {
+        let scores = self.eager_scores(part);
+        let on = |node: &NodeIndex| scores.get(node).copied().unwrap_or(Score::NEVER);
+        (self[part].running_on.first().map_or(Score::NEVER, on), nodes.iter().map(on).collect())
+    }
+
+    fn eager_scores(&mut self, part: PartIndex) -> Scores {
+        let last = self[part].children.last().copied().filter(|_| self[part].kind == Kind::Group);
+        let mut scores = match last {
+            Some(last) => self.eager_scores(last),
+            None => self[part].scores.clone(),
+        };
+        if self.has_node(&scores) {
+            self[part].is_asked = true;
+            for tie in self.ties.of(part) {
+                let weight = tie.score.weight();
+                let hearing = Hearing { weight, may_be_dropped: true, keeps_likes: false, looks_up: true };
+                scores = self.heard(tie.primary, scores, hearing);
+            }
+            self[part].is_asked = false;
+        }
+        scores
     }
 
     fn add_votes(&self, from: PartIndex, poll: &mut Poll, hearing: Hearing) {

@@ -55,6 +55,10 @@ impl Round<'_> {
     fn course(&self, part: PartIndex, next: Role) -> Course {
         let node = self[part].node();
         let mut here = self[part].places();
+        // What does not wait for fencing is not disturbed by a copy on a lost node.
+        if self.requirement(part) < Requirement::Fencing && here.iter().any(|node| !self[*node].is_unclean) {
+            here.retain(|node| !self[*node].is_unclean);
+        }
         let source = here.iter().copied().find(|source| Some(*source) != node);
         // What is half-way to where it should go is treated as if it had not left.
         let half_way = self[part].half_way.filter(|target| {
@@ -65,11 +69,12 @@ impl Round<'_> {
         let now = &self[part];
         let is_cured = now.is_failed && now.is_demoted_for_failure;
         let keeps_one = now.meta.multiple_active == Some(MultipleActive::StopUnexpected)
+            && !now.is_failed
             && here.len() > 1
             && node.is_some_and(|node| here.contains(&node));
         let moves = next > Role::Stopped && here.first().is_some_and(|current| Some(*current) != node);
         let has_to = moves || here.len() > 1;
-        let restarts = (has_to && !keeps_one) || now.change == Some(Change::Restart) || (now.is_failed && !is_cured);
+        let restarts = ((has_to || now.change == Some(Change::Restart)) && !keeps_one) || (now.is_failed && !is_cured);
         let journey = source.zip(node).filter(|_| moves && here.len() == 1 && self[part].dangling.is_empty());
         Course { here, node, next, restarts, is_cured, keeps_one, journey }
     }
