@@ -1,16 +1,15 @@
 //! One cluster's life, with both schedulers asked in every round.
 
-use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
 use shimai::cluster;
-use shimai::cluster::cib::Cib;
+use shimai::cluster::cib::{Cib, Element};
 use shimai::cluster::status::Moment;
 
 use crate::facts::Facts;
-use crate::generator::World;
+use crate::generator::{SCHEMA, World};
+use crate::known::{self, Case};
 use crate::oracle;
 use crate::scribe::Scribe;
 use crate::shrink;
@@ -21,13 +20,26 @@ const ROUNDS: usize = 5;
 /// How a life went.
 #[derive(Debug, Default)]
 pub(crate) struct Life {
-    pub(crate) rounds: usize,
+    /// Rounds in which the plans were equal.
+    pub(crate) equal: usize,
+    /// The known difference of each of the others.
+    pub(crate) known: Vec<&'static str>,
     /// Pacemaker called its own plan invalid, so there was nothing to compare with.
     pub(crate) is_cut_short: bool,
     pub(crate) difference: Option<String>,
 }
 
-/// Lives until the first difference.
+/// How two plans compare.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    Equal,
+    /// They differ in the way that has this name.
+    Known(&'static str),
+    /// What differs, a line each.
+    Differs(String),
+}
+
+/// Lives until the first difference that is not known.
 pub(crate) fn live(seed: u64) -> Life {
     let folder = crate::folder(seed);
     let mut life = Life::default();
@@ -35,7 +47,7 @@ pub(crate) fn live(seed: u64) -> Life {
     let mut scribe = Scribe::default();
     let mut status = String::from("<status/>");
     for round in 0..ROUNDS {
-        match live_round(&mut world, &mut scribe, &status, &folder, round) {
+        match live_round(&mut world, &mut scribe, &status, &folder, round, &mut life) {
             Ok(Some(next)) => status = next,
             Ok(None) => {
                 life.is_cut_short = true;
@@ -46,7 +58,6 @@ pub(crate) fn live(seed: u64) -> Life {
                 return life;
             }
         }
-        life.rounds += 1;
     }
     let _ = std::fs::remove_dir_all(&folder);
     life
@@ -59,20 +70,26 @@ fn live_round(
     status: &str,
     folder: &Path,
     round: usize,
+    life: &mut Life,
 ) -> Result<Option<String>, String> {
     let file = |name: &str| folder.join(format!("{round}-{name}.xml"));
     let (plain, input, output) = (file("plain"), file("input"), file("output"));
     let events = if round == 0 { world.begin() } else { world.change() };
     write(&plain, &world.cib(status, round == 0))?;
     oracle::inject(&plain, &events, &input)?;
-    let known = scribe.correct(world, status, &read(&input)?);
+    // The schema has been asked once, which takes longer than a decision.
+    let known = scribe.correct(world, status, &read(&input)?).replacen(SCHEMA, "none", 1);
     write(&input, &known)?;
-    let Some((theirs, difference)) = compare(&known, &input, &output)? else { return Ok(None) };
-    if !difference.is_empty() {
-        if std::env::var_os("SHIMAI_SCHEDULER_SHRINK").is_some() {
-            shrink::shrink(&known, &file("small"))?;
+    let Some((theirs, verdict)) = compare(&known, &input, &output)? else { return Ok(None) };
+    match verdict {
+        Verdict::Equal => life.equal += 1,
+        Verdict::Known(name) => life.known.push(name),
+        Verdict::Differs(difference) => {
+            if std::env::var_os("SHIMAI_SCHEDULER_SHRINK").is_some() {
+                shrink::shrink(&known, &file("small"))?;
+            }
+            return Err(format!("{events:?}\n{difference}"));
         }
-        return Err(format!("{events:?}\n{difference}"));
     }
     let actual = match world.failing(&theirs) {
         Some(failing) => oracle::decide(&input, Some(&failing), &output)?,
@@ -87,13 +104,16 @@ fn live_round(
 }
 
 /// What Pacemaker decides for a CIB, which `input` holds too, and how our plan differs; `None` if its own plan is invalid.
-pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<(Facts, String)>, String> {
+pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<(Facts, Verdict)>, String> {
     let Some(theirs) = oracle::decide(input, None, output)? else { return Ok(None) };
-    let ours = decide(text)?.without_better_knowledge(&theirs).without_reloads(&theirs, text).without(&theirs.shuffled);
-    let shuffled = theirs.shuffled.clone();
-    let theirs = theirs.without(&shuffled);
-    let difference = difference(&ours, &theirs);
-    Ok(Some((theirs, difference)))
+    let ours = decide(text)?;
+    let difference = ours.difference(&theirs);
+    if difference.is_empty() {
+        return Ok(Some((theirs, Verdict::Equal)));
+    }
+    let cib = Element::parse(text).map_err(|error| error.to_string())?;
+    let name = known::name(&Case { cib: &cib, ours: &ours, theirs: &theirs });
+    Ok(Some((theirs, name.map_or(Verdict::Differs(difference), Verdict::Known))))
 }
 
 fn read(path: &Path) -> Result<String, String> {
@@ -114,28 +134,4 @@ fn decide(text: &str) -> Result<Facts, String> {
 #[expect(clippy::disallowed_methods, reason = "the oracle stamps with the date, and nothing waits for it")]
 pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970").as_secs()
-}
-
-/// What differs, a line each; nothing if all is well. More order than Pacemaker's is no difference.
-fn difference(ours: &Facts, theirs: &Facts) -> String {
-    let mut text = String::new();
-    let mut after = [ours.as_simulated(), theirs.after.clone()];
-    after.iter_mut().for_each(|after| after.retain(|(_, _, node)| !ours.offline.contains(node)));
-    tell(&mut text, "after", &after[0], &after[1]);
-    tell(&mut text, "action", &ours.actions, &theirs.actions);
-    if text.is_empty() {
-        for (first, then) in theirs.order.difference(&ours.order) {
-            let _ = writeln!(text, "  not ordered: {first:?} before {then:?}");
-        }
-    }
-    text
-}
-
-fn tell<T: std::fmt::Debug + Ord>(text: &mut String, what: &str, ours: &BTreeSet<T>, theirs: &BTreeSet<T>) {
-    for fact in theirs.difference(ours) {
-        let _ = writeln!(text, "  {what} missing: {fact:?}");
-    }
-    for fact in ours.difference(theirs) {
-        let _ = writeln!(text, "  {what} too much: {fact:?}");
-    }
 }

@@ -1,7 +1,9 @@
 //! What two schedulers can be compared by.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 
+use shimai::cluster::cib::Element;
 use shimai::cluster::plan::{Plan, Task};
 
 /// An action by name: service, task with its interval, node.
@@ -15,8 +17,8 @@ pub(crate) struct Facts {
     pub(crate) actions: BTreeSet<Action>,
     /// Nodes of which nobody knows anything: the simulator leaves out what runs there in a clone.
     pub(crate) offline: BTreeSet<String>,
-    /// Services and nodes where instances of a clone only change their numbers.
-    pub(crate) shuffled: BTreeSet<(String, String)>,
+    /// All that Pacemaker has said, if these are its facts.
+    pub(crate) report: Element,
     /// Each pair of actions of which the first must have ended before the other begins.
     pub(crate) order: BTreeSet<(Action, Action)>,
 }
@@ -63,59 +65,47 @@ impl Facts {
         }
         let is_offline = |(_, state): &&(String, &str)| state.contains("offline");
         let offline = plan.nodes.iter().filter(is_offline).map(|(name, _)| name.clone()).collect();
-        Self { after, actions: actions.into_iter().collect(), offline, shuffled: BTreeSet::new(), order }
+        Self { after, actions: actions.into_iter().collect(), offline, report: Element::default(), order }
     }
-}
 
-impl Facts {
-    /// Known difference "promoted instance that starts anew" of `docs/scheduler.md`: Pacemaker starts it, and watches it as if it
-    /// were promoted, but does not promote it. That we do is left out.
-    pub(crate) fn without_better_knowledge(mut self, theirs: &Self) -> Self {
-        let is_forgotten = |(service, task, node): &Action| {
-            let has = |task: &str| theirs.actions.contains(&(service.clone(), task.to_owned(), node.clone()));
-            task == "promote" && !has("promote") && has("demote") && has("start")
-        };
-        let forgotten: Vec<Action> = self.actions.iter().filter(|action| is_forgotten(action)).cloned().collect();
-        for promote in forgotten {
-            self.actions.remove(&promote);
-            let (service, _, node) = promote;
-            let is_watched = theirs.after.contains(&(service.clone(), "Promoted".into(), node.clone()));
-            if !is_watched && self.after.remove(&(service.clone(), "Promoted".into(), node.clone())) {
-                self.after.insert((service, "Unpromoted".into(), node));
+    pub(crate) fn does(&self, service: &str, task: &str, node: &str) -> bool {
+        self.actions.contains(&(service.into(), task.into(), node.into()))
+    }
+
+    /// What is decided for all services but these.
+    pub(crate) fn without(&self, services: &BTreeSet<&str>) -> Self {
+        let counts = |fact: &Action| !services.contains(fact.0.as_str());
+        Self {
+            after: self.after.iter().filter(|fact| counts(fact)).cloned().collect(),
+            actions: self.actions.iter().filter(|fact| counts(fact)).cloned().collect(),
+            offline: self.offline.clone(),
+            report: Element::default(),
+            order: self.order.iter().filter(|(first, then)| counts(first) && counts(then)).cloned().collect(),
+        }
+    }
+
+    /// What differs, a line each; nothing if all is well. More order than Pacemaker's is no difference.
+    pub(crate) fn difference(&self, theirs: &Self) -> String {
+        let mut text = String::new();
+        let mut after = [self.as_simulated(), theirs.after.clone()];
+        after.iter_mut().for_each(|after| after.retain(|(_, _, node)| !self.offline.contains(node)));
+        tell(&mut text, "after", &after[0], &after[1]);
+        tell(&mut text, "action", &self.actions, &theirs.actions);
+        if text.is_empty() {
+            // A circle would order everything.
+            for (first, _) in self.order.iter().filter(|(first, then)| first == then) {
+                let _ = writeln!(text, "  waits for itself: {first:?}");
+            }
+            for (first, then) in theirs.order.difference(&self.order) {
+                let _ = writeln!(text, "  not ordered: {first:?} before {then:?}");
             }
         }
-        self
-    }
-
-    /// Known difference "reload after an old failure" of `docs/scheduler.md`: Pacemaker starts it anew.
-    pub(crate) fn without_reloads(mut self, theirs: &Self, text: &str) -> Self {
-        let has_failed = |service: &str| {
-            let failure = format!("id=\"{service}_last_failure_0\" operation_key=\"{service}_start_0\"");
-            text.contains(&failure)
-        };
-        let is_replaced = |(service, task, node): &Action| {
-            let does = |task: &str| theirs.actions.contains(&(service.clone(), task.into(), node.clone()));
-            task == "reload-agent" && does("stop") && does("start") && has_failed(service)
-        };
-        let reloads: Vec<Action> = self.actions.iter().filter(|action| is_replaced(action)).cloned().collect();
-        for (service, task, node) in reloads {
-            let [stop, start] = ["stop", "start"].map(|task| (service.clone(), task.to_owned(), node.clone()));
-            self.actions.extend([stop.clone(), start.clone()]);
-            self.order.insert((stop, start));
-            self.actions.remove(&(service, task, node));
-        }
-        self
-    }
-
-    /// Known difference "instances that change places" of `docs/scheduler.md`.
-    pub(crate) fn without(mut self, shuffled: &BTreeSet<(String, String)>) -> Self {
-        self.actions.retain(|(service, _, node)| !shuffled.contains(&(service.clone(), node.clone())));
-        self
+        text
     }
 
     /// Where everything is, as Pacemaker would say after it has simulated this: it notes down a reload as a start, and so
     /// takes what is promoted for unpromoted.
-    pub(crate) fn as_simulated(&self) -> BTreeSet<(String, String, String)> {
+    fn as_simulated(&self) -> BTreeSet<(String, String, String)> {
         let is_reloaded = |service: &str, node: &str| {
             let there = self.actions.iter().filter(|(other, _, place)| other == service && place == node);
             let tasks: Vec<&str> = there.map(|(_, task, _)| task.as_str()).collect();
@@ -127,17 +117,19 @@ impl Facts {
             true => "Unpromoted".to_owned(),
             false => role.to_owned(),
         };
-        let after = self.after.iter();
-        let after = after.map(|(service, now, node)| (service.clone(), role(service, now, node), node.clone()));
-        // What is written down last counts, and the end of a monitor comes after the stop.
-        let does = |stop: &Action, what: &str| {
-            self.actions
-                .iter()
-                .any(|(service, task, node)| (service, node) == (&stop.0, &stop.2) && task.starts_with(what))
-        };
-        let stops = self.actions.iter().filter(|(_, task, _)| task == "stop");
-        let revived = stops.filter(|stop| does(stop, "cancel_") && !does(stop, "start"));
-        after.chain(revived.map(|(service, _, node)| (service.clone(), "Started".into(), node.clone()))).collect()
+        self.after
+            .iter()
+            .map(|(service, now, node)| (service.clone(), role(service, now, node), node.clone()))
+            .collect()
+    }
+}
+
+fn tell<T: std::fmt::Debug + Ord>(text: &mut String, what: &str, ours: &BTreeSet<T>, theirs: &BTreeSet<T>) {
+    for fact in theirs.difference(ours) {
+        let _ = writeln!(text, "  {what} missing: {fact:?}");
+    }
+    for fact in ours.difference(theirs) {
+        let _ = writeln!(text, "  {what} too much: {fact:?}");
     }
 }
 

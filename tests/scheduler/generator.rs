@@ -13,6 +13,9 @@ use crate::random::Random;
 /// Parameters of an agent; only the second one can change while it runs.
 pub(crate) const PARAMETERS: [&str; 2] = ["fixed", "loose"];
 
+/// What the first CIB of each cluster is checked against.
+pub(crate) const SCHEMA: &str = "pacemaker-3.9";
+
 /// What a cluster may consist of; each one has some of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
@@ -35,9 +38,6 @@ pub(crate) enum Topic {
     Special,
     Capacity,
 }
-
-/// Those that are taken if nobody asks for others. The last two have differences that are not understood yet.
-const TOPICS_DEFAULT: usize = TOPICS.len() - 2;
 
 const TOPICS: &[Topic] = &[
     Topic::Locations,
@@ -120,11 +120,11 @@ impl World {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut topics: Vec<Topic> = TOPICS.to_vec();
-        match std::env::var("SHIMAI_SCHEDULER_TOPICS") {
-            Ok(chosen) => topics.retain(|topic| chosen.split(',').any(|name| name == format!("{topic:?}"))),
-            Err(_) => topics.truncate(TOPICS_DEFAULT),
+        if let Ok(chosen) = std::env::var("SHIMAI_SCHEDULER_TOPICS") {
+            topics.retain(|topic| chosen.split(',').any(|name| name == format!("{topic:?}")));
         }
-        topics.retain(|_| random.percent(60));
+        // Where room is scarce, little runs to which anything else could happen.
+        topics.retain(|topic| random.percent(if *topic == Topic::Capacity { 20 } else { 60 }));
         let count = 2 + random.below(3);
         let mut nodes = Vec::new();
         for number in 1..=count {
@@ -171,15 +171,13 @@ impl World {
         if self.has(Topic::Groups) {
             kinds.extend([Kind::Group, Kind::Group]);
         }
-        // Known difference "clones where room is scarce" of `docs/scheduler.md`.
-        let has_clones = !self.has(Topic::Capacity);
-        if has_clones && self.has(Topic::Clones) {
+        if self.has(Topic::Clones) {
             kinds.push(Kind::Clone);
             if self.has(Topic::Groups) {
                 kinds.push(Kind::ClonedGroup);
             }
         }
-        if has_clones && self.has(Topic::Promotable) {
+        if self.has(Topic::Promotable) {
             kinds.push(Kind::Promotable);
         }
         let kind = *self.random.pick(&kinds);
@@ -514,7 +512,7 @@ impl World {
     pub(crate) fn cib(&self, status: &str, is_checked: bool) -> String {
         let mut text = String::new();
         let quorum = u8::from(self.has_quorum);
-        let schema = if is_checked { "pacemaker-3.9" } else { "none" };
+        let schema = if is_checked { SCHEMA } else { "none" };
         let _ = write!(
             text,
             "<cib crm_feature_set=\"3.16.1\" validate-with=\"{schema}\" epoch=\"1\" num_updates=\"0\" \
@@ -526,8 +524,10 @@ impl World {
         text.push_str(">\n<configuration>\n<crm_config>");
         set(&mut text, "cluster_property_set", "options", &self.options);
         text.push_str("</crm_config>\n<nodes>\n");
+        // Known difference "equal room" of `docs/scheduler.md`: odd numbers lie in Pacemaker's table in the order of the names.
+        let stride = if self.has(Topic::Capacity) { 2 } else { 1 };
         for (index, node) in self.nodes.iter().enumerate() {
-            let _ = write!(text, "<node id=\"{}\" uname=\"{}\">", index + 1, node.name);
+            let _ = write!(text, "<node id=\"{}\" uname=\"{}\">", stride * index + 1, node.name);
             set(&mut text, "instance_attributes", &format!("{}-attributes", node.name), &node.attributes);
             write_memory(&mut text, &node.name, node.memory);
             text.push_str("</node>\n");

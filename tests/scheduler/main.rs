@@ -12,14 +12,18 @@ mod compare;
 mod export;
 mod facts;
 mod generator;
+mod known;
 mod oracle;
 mod random;
 mod scribe;
 mod shrink;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+
+use compare::Verdict;
 
 /// Clusters of a short run.
 const CASES_DEFAULT: u64 = 100;
@@ -41,7 +45,8 @@ fn plans_are_those_of_pacemaker() {
     let cases = number("SHIMAI_SCHEDULER_CASES", CASES_DEFAULT);
     let next = AtomicU64::new(first);
     let workers = thread::available_parallelism().map_or(1, usize::from);
-    let (mut rounds, mut cut_short, mut differences) = (0, 0, Vec::new());
+    let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    let (mut equal, mut cut_short, mut differences) = (0, 0, Vec::new());
     thread::scope(|scope| {
         let work = || {
             let mut results = Vec::new();
@@ -57,16 +62,22 @@ fn plans_are_those_of_pacemaker() {
         for result in threads.into_iter().flat_map(|thread| thread.join().expect("a worker reports, it does not panic"))
         {
             let (seed, life) = result;
-            rounds += life.rounds;
+            equal += life.equal;
+            life.known.iter().for_each(|name| known.entry(name).or_default().push(seed));
             cut_short += usize::from(life.is_cut_short);
             differences.extend(life.difference.map(|difference| (seed, difference)));
         }
     });
     differences.sort_by_key(|(seed, _)| *seed);
-    println!("{cases} clusters, {rounds} rounds, {} differences", differences.len());
-    println!(
-        "{cut_short} ended early, since Pacemaker called its own plan invalid or started a second instance of something blocked"
-    );
+    let rounds = equal + known.values().map(Vec::len).sum::<usize>() + differences.len();
+    println!("{cases} clusters, {rounds} rounds: {equal} equal, {} differ for no known reason", differences.len());
+    for (name, mut seeds) in known {
+        let rounds = seeds.len();
+        seeds.sort_unstable();
+        seeds.dedup();
+        println!("{rounds} differ as is known, {name:?}: seeds {seeds:?}");
+    }
+    println!("{cut_short} clusters ended early, since Pacemaker called its own plan invalid");
     for (seed, difference) in differences.iter().take(SHOWN_MAX) {
         println!("\nseed {seed}: {difference}");
     }
@@ -90,8 +101,9 @@ fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
     for path in &clusters {
         let text = std::fs::read_to_string(path).expect("it can be read");
         let found = match compare::compare(&text, path, &output) {
-            Ok(Some((_, difference))) if difference.is_empty() => continue,
-            Ok(Some((_, difference))) => difference,
+            Ok(Some((_, Verdict::Equal))) => continue,
+            Ok(Some((_, Verdict::Known(name)))) => name.into(),
+            Ok(Some((_, Verdict::Differs(difference)))) => difference,
             Ok(None) => "Pacemaker calls its own plan invalid".into(),
             Err(error) => error,
         };

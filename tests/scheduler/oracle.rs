@@ -27,7 +27,7 @@ pub(crate) fn inject(input: &Path, events: &[String], output: &Path) -> Result<(
 }
 
 /// What Pacemaker decides for the cluster in `input`. What is known when all is done goes to `output`; with `failing`, when
-/// that operation has failed. `None` if there is nothing to compare with: it finds its own plan invalid, or the plan has a known mistake.
+/// that operation has failed. `None` if there is nothing to compare with: it finds its own plan invalid.
 pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Result<Option<Facts>, String> {
     let dot = output.with_extension("dot");
     let mut command = Command::new(PROGRAM);
@@ -43,14 +43,17 @@ pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Resu
     let root = Element::parse(&text).map_err(|error| format!("{PROGRAM} says what is no XML: {error}"))?;
     let graph = std::fs::read_to_string(&dot).map_err(|error| error.to_string())?;
     let actions = actions(&root);
-    if doubles_blocked(&root, &actions) || watches_stopped(&actions) {
-        return Ok(None);
-    }
     // What a fenced node would have to do is in the graph, and is not done.
     let mut order = order(&graph);
     order.retain(|(first, then)| actions.contains(first) && actions.contains(then));
-    let shuffled = shuffled(&root);
-    Ok(Some(Facts { after: after(&root), actions, offline: BTreeSet::new(), shuffled, order }))
+    let mut facts = Facts { actions, order, ..Facts::default() };
+    // The simulator takes the end of a monitor for a sign of life, even after a stop.
+    let is_revived = |service: &str, node: &str| {
+        let does = |task| facts.does(service, task, node);
+        (does("cancel_10000") || does("cancel_11000")) && does("stop") && !does("start")
+    };
+    facts.after = after(&root).into_iter().filter(|(service, _, node)| !is_revived(service, node)).collect();
+    Ok(Some(Facts { report: root, ..facts }))
 }
 
 fn run(command: &mut Command) -> Result<String, String> {
@@ -76,27 +79,6 @@ fn after(root: &Element) -> BTreeSet<(String, String, String)> {
     found
 }
 
-/// Known difference "monitors of what has gone" of `docs/scheduler.md`.
-fn watches_stopped(actions: &BTreeSet<Action>) -> bool {
-    actions.iter().filter(|(_, task, _)| task.starts_with("monitor_")).any(|(service, _, node)| {
-        let does = |task: &str| actions.contains(&(service.clone(), task.into(), node.clone()));
-        does("stop") && !does("start") && !does("migrate_from")
-    })
-}
-
-/// Known difference "blocked instances" of `docs/scheduler.md`: whether something is started where an instance of the same clone waits for
-/// an operator.
-fn doubles_blocked(root: &Element, actions: &BTreeSet<Action>) -> bool {
-    let status = root.child("cluster_status").and_then(|status| status.child("resources"));
-    status.into_iter().flat_map(|status| status.descendants("resource")).any(|service| {
-        let name = without_number(service.attribute("id").unwrap_or_default()).to_owned();
-        let nodes =
-            service.children.iter().filter(|child| child.name == "node").filter_map(|node| node.attribute("name"));
-        let starts = |node: &str| actions.contains(&(name.clone(), "start".into(), node.into()));
-        service.attribute("blocked") == Some("true") && nodes.into_iter().any(starts)
-    })
-}
-
 fn actions(root: &Element) -> BTreeSet<Action> {
     let mut found = BTreeSet::new();
     for element in root.child("transition").into_iter().flat_map(|transition| &transition.children) {
@@ -117,29 +99,8 @@ fn actions(root: &Element) -> BTreeSet<Action> {
     found
 }
 
-/// Where one instance of a clone stops, and another one starts in its place.
-fn shuffled(root: &Element) -> BTreeSet<(String, String)> {
-    let mut found = BTreeSet::new();
-    let actions = root.child("actions").map_or(&[][..], |actions| &actions.children);
-    let of = |element: &Element, name: &str| element.attribute(name).unwrap_or_default().to_owned();
-    for stop in actions.iter().filter(|action| action.attribute("action") == Some("stop")) {
-        let (name, node) = (of(stop, "resource"), of(stop, "node"));
-        let is_other = |start: &&Element| {
-            let other = of(start, "resource");
-            start.attribute("action") == Some("start")
-                && of(start, "node") == node
-                && other != name
-                && without_number(&other) == without_number(&name)
-        };
-        if actions.iter().any(|action| is_other(&action)) {
-            found.insert((without_number(&name).to_owned(), node));
-        }
-    }
-    found
-}
-
 /// Instances of clones are all the same.
-fn without_number(name: &str) -> &str {
+pub(crate) fn without_number(name: &str) -> &str {
     match name.rsplit_once(':') {
         Some((name, number)) if number.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => name,
@@ -178,8 +139,15 @@ fn action(name: &str) -> Option<Action> {
     if let Some(rest) = key.strip_prefix("stonith ") {
         return Some((rest.trim_matches('\'').into(), "fence".into(), node.into()));
     }
+    if key == "do_shutdown" {
+        return Some((String::new(), key.into(), node.into()));
+    }
     let (rest, interval) = key.rsplit_once('_')?;
-    let (service, task) = rest.rsplit_once('_')?;
+    let long = ["migrate_to", "migrate_from", "clear_failcount"].into_iter().find(|task| rest.ends_with(task));
+    let (service, task) = match long {
+        Some(task) => (rest.strip_suffix(task)?.strip_suffix('_')?, task),
+        None => rest.rsplit_once('_')?,
+    };
     let (service, task) = match service.strip_prefix("Cancel ") {
         Some(service) => (service, "cancel"),
         None => (service, task),

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use crate::compare;
+use crate::compare::{self, Verdict};
 
 /// Writes the smallest CIB to `small` that differs from Pacemaker's plan as `text` does.
 pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
@@ -50,7 +50,9 @@ fn sign(lines: &[String], file: &Path) -> Option<String> {
     }
     let text = lines.join("\n");
     compare::write(file, &text).ok()?;
-    let (_, difference) = compare::compare(&text, file, &file.with_extension("out")).ok()??;
+    let (_, Verdict::Differs(difference)) = compare::compare(&text, file, &file.with_extension("out")).ok()?? else {
+        return None;
+    };
     let action = difference.lines().find(|line| line.starts_with("  action"));
     action.or(difference.lines().next()).map(str::to_owned)
 }

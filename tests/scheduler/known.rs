@@ -1,0 +1,160 @@
+//! Differences whose reason is known, by their names in `docs/scheduler.md`.
+//!
+//! They are looked for only after two plans have been found to differ, and each by what Pacemaker's own plan shows. A difference
+//! counts as known if nothing is left of it without the services that the mistake touches.
+
+use std::collections::BTreeSet;
+
+use shimai::cluster::cib::Element;
+
+use crate::facts::Facts;
+use crate::oracle::without_number;
+
+/// A round in which the plans differ.
+pub(crate) struct Case<'a> {
+    pub(crate) cib: &'a Element,
+    pub(crate) ours: &'a Facts,
+    pub(crate) theirs: &'a Facts,
+}
+
+/// Whether a primitive on a node shows a known difference.
+type Sign = fn(&Case<'_>, &str, &str) -> bool;
+
+/// Plans that put two instances where one may be. That takes room from everybody else, so nothing of them can be compared.
+const UNLAWFUL: &[(&str, Sign)] =
+    &[("blocked instances", doubles_blocked), ("cloned group that likes a node", is_doubled)];
+
+/// Differences that end with the service that shows them, and its group.
+const KNOWN: &[(&str, Sign)] = &[
+    ("instances that change places", is_shuffled),
+    ("promoted instance that starts anew", is_not_promoted_again),
+    ("reload after an old failure", is_not_reloaded),
+    ("monitor after an old failure", is_watched_anew),
+    ("copies that are not expected", is_taken_for_started),
+    ("groups of which one is enough", follows_stopped_group),
+    ("monitors of what has gone", watches_stopped),
+];
+
+/// The name of the known difference that explains all of it.
+pub(crate) fn name(case: &Case<'_>) -> Option<&'static str> {
+    let showing = |sign: Sign| {
+        case.theirs.actions.union(&case.ours.actions).filter(move |(service, _, node)| sign(case, service, node))
+    };
+    let explains = |sign: Sign| {
+        let touched: BTreeSet<&str> = showing(sign).flat_map(|(service, ..)| case.beside(service)).collect();
+        case.ours.without(&touched).difference(&case.theirs.without(&touched)).is_empty()
+    };
+    let unlawful = UNLAWFUL.iter().find(|(_, sign)| showing(*sign).next().is_some());
+    unlawful.or_else(|| KNOWN.iter().find(|(_, sign)| explains(*sign))).map(|(name, _)| *name)
+}
+
+impl Case<'_> {
+    /// A primitive and the other members of its group.
+    fn beside<'a>(&'a self, service: &'a str) -> Vec<&'a str> {
+        let mut groups = self.cib.descendants("group").into_iter().map(primitives);
+        groups.find(|members| members.contains(&service)).unwrap_or_else(|| vec![service])
+    }
+
+    /// The service that a primitive is, or stands in.
+    fn root(&self, service: &str) -> Option<&Element> {
+        let all = &self.cib.child("configuration")?.child("resources")?.children;
+        all.iter().find(|root| of(root, "id") == service || primitives(root).contains(&service))
+    }
+
+    /// Whether there is a failure of that operation on record.
+    fn has_failed(&self, service: &str, operation: &str) -> bool {
+        let failure = [format!("{service}_last_failure_0"), operation.into()];
+        self.cib.descendants("lrm_rsc_op").iter().any(|record| [of(record, "id"), of(record, "operation")] == failure)
+    }
+
+    /// The instances to which Pacemaker's summary does one of these things there, each with its number.
+    fn instances(&self, service: &str, deeds: &[&str], place: &str, node: &str) -> BTreeSet<&str> {
+        let all = self.theirs.report.child("actions").into_iter().flat_map(|summary| &summary.children);
+        all.filter(|line| deeds.contains(&of(line, "action")) && [of(line, place), of(line, "node")].contains(&node))
+            .map(|line| of(line, "resource"))
+            .filter(|name| without_number(name) == service)
+            .collect()
+    }
+
+    /// What Pacemaker has found of a primitive there before it decides.
+    fn found(&self, service: &str, node: &str) -> Option<&Element> {
+        let all = self.theirs.report.child("cluster_status")?.descendants("resource");
+        let is_there = |found: &Element| found.children.iter().any(|child| of(child, "name") == node);
+        all.into_iter().find(|found| without_number(of(found, "id")) == service && is_there(found))
+    }
+}
+
+fn of<'a>(element: &'a Element, name: &str) -> &'a str {
+    element.attribute(name).unwrap_or_default()
+}
+
+fn primitives(service: &Element) -> Vec<&str> {
+    service.descendants("primitive").into_iter().map(|primitive| of(primitive, "id")).collect()
+}
+
+fn option<'a>(service: &'a Element, name: &str) -> Option<&'a str> {
+    service.descendants("nvpair").into_iter().find(|pair| of(pair, "name") == name)?.attribute("value")
+}
+
+fn doubles_blocked(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let is_blocked = case.found(service, node).is_some_and(|found| of(found, "blocked") == "true");
+    is_blocked && case.theirs.does(service, "start", node)
+}
+
+fn is_doubled(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let stays = case.found(service, node).is_some() && !case.theirs.does(service, "stop", node);
+    let mut starting = case.instances(service, &["start", "move", "recover"], "dest", node);
+    starting.extend(case.instances(service, &["restart"], "source", node));
+    case.beside(service).len() > 1 && starting.len() + usize::from(stays) > 1
+}
+
+fn is_shuffled(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let going = case.instances(service, &["stop", "move"], "source", node);
+    let coming = case.instances(service, &["start", "move"], "dest", node);
+    !going.is_empty() && !coming.is_subset(&going) && case.ours.after == case.theirs.after
+}
+
+fn is_not_promoted_again(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let does = |task| case.theirs.does(service, task, node);
+    case.ours.does(service, "promote", node) && does("demote") && does("start") && !does("promote")
+}
+
+fn is_not_reloaded(case: &Case<'_>, service: &str, node: &str) -> bool {
+    case.has_failed(service, "start")
+        && case.ours.does(service, "reload-agent", node)
+        && case.theirs.does(service, "start", node)
+}
+
+fn is_watched_anew(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let is_well =
+        case.found(service, node).is_some_and(|found| [of(found, "managed"), of(found, "failed")] == ["false"; 2]);
+    let mut differing = case.theirs.actions.symmetric_difference(&case.ours.actions);
+    is_well
+        && case.has_failed(service, "monitor")
+        && differing.all(|action| action.1.starts_with("monitor_") && case.theirs.actions.contains(action))
+}
+
+fn is_taken_for_started(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let keeps_one = case.root(service).and_then(|root| option(root, "multiple-active")) == Some("stop_unexpected");
+    let has_copies = case.found(service, node).is_some_and(|found| found.children.len() > 1);
+    let is_left_out =
+        case.ours.actions.difference(&case.theirs.actions).any(|(other, task, _)| other == service && task == "start");
+    keeps_one && has_copies && (is_left_out || case.theirs.does(service, "migrate_to", node))
+}
+
+fn follows_stopped_group(case: &Case<'_>, service: &str, _: &str) -> bool {
+    let running = |facts: &Facts, name: &str| facts.after.iter().filter(|fact| fact.0 == name).count();
+    let is_too_few = |first: &Element| {
+        let least = option(first, "clone-min").and_then(|least| least.parse().ok()).unwrap_or(0);
+        first.child("group").is_some() && primitives(first).iter().any(|member| running(case.theirs, member) < least)
+    };
+    let root = case.root(service).map(|root| of(root, "id"));
+    let mut orders = case.cib.descendants("rsc_order").into_iter().filter(|order| order.attribute("then") == root);
+    orders.any(|order| case.root(of(order, "first")).is_some_and(is_too_few))
+        && running(case.ours, service) < running(case.theirs, service)
+}
+
+fn watches_stopped(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let does = |task| case.theirs.does(service, task, node);
+    (does("monitor_10000") || does("monitor_11000")) && does("stop") && !does("start") && !does("migrate_from")
+}
