@@ -141,8 +141,6 @@ impl Force {
 pub(super) struct Steps {
     pub(super) all: Vec<Step>,
     pub(super) bonds: Vec<Bond>,
-    /// The same bonds, to find one.
-    known: BTreeSet<Bond>,
     /// By part, task and node.
     index: BTreeMap<(Option<PartIndex>, Task, Option<NodeIndex>), StepIndex>,
     milestones: BTreeMap<(PartIndex, Task), StepIndex>,
@@ -246,9 +244,8 @@ impl Steps {
 
     /// Ties two steps together; a step is never tied to itself.
     pub(super) fn bind(&mut self, first: StepIndex, then: StepIndex, force: Force) {
-        let bond = Bond { first, then, force };
-        if first != then && self.known.insert(bond) {
-            self.bonds.push(bond);
+        if first != then {
+            self.bonds.push(Bond { first, then, force });
         }
     }
 
@@ -264,7 +261,9 @@ impl Steps {
                 work.insert(Work::Milestone(index));
             }
         }
-        for (index, bond) in self.bonds.iter().enumerate() {
+        // Most bonds are those of probes, which carry nothing.
+        let carries = |bond: &Bond| self.all[bond.first.0].task != Task::Probe;
+        for (index, bond) in self.bonds.iter().enumerate().filter(|(_, bond)| carries(bond)) {
             touching[bond.first.0].push(Work::Bond(index));
             touching[bond.then.0].push(Work::Bond(index));
             work.insert(Work::Bond(index));
