@@ -70,14 +70,7 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
         all.services.push(primitive(format!("pair{number}"), "ocf:pacemaker:Dummy"));
         if number % 2 == 1 {
             let (first, then) = (format!("pair{}", number - 1), format!("pair{number}"));
-            all.colocations.push(Colocation {
-                id: format!("with{number}"),
-                dependent: then.clone(),
-                dependent_role: None,
-                primary: first.clone(),
-                primary_role: None,
-                score: Score::ALWAYS,
-            });
+            all.colocations.push(Colocation::new(format!("with{number}"), &then, &first, Score::ALWAYS));
             all.orders.push(Order {
                 id: format!("after{number}"),
                 first,

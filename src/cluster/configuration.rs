@@ -305,6 +305,8 @@ pub struct Meta {
     pub clone_min: Option<usize>,
     /// Whether instances start one after the other; no.
     pub is_ordered: Option<bool>,
+    /// Whether the members of a group run on one node; they do.
+    pub is_together: Option<bool>,
     /// Whether instances differ, and have numbers; no.
     pub is_unique: Option<bool>,
     /// How many such instances may be on one node; 1.
@@ -339,6 +341,7 @@ impl Meta {
             notifies: self.notifies.or(outer.notifies),
             clone_min: self.clone_min.or(outer.clone_min),
             is_ordered: self.is_ordered.or(outer.is_ordered),
+            is_together: self.is_together.or(outer.is_together),
             is_unique: self.is_unique.or(outer.is_unique),
             clone_node_max: self.clone_node_max.or(outer.clone_node_max),
             multiple_active: self.multiple_active.or(outer.multiple_active),
@@ -452,6 +455,10 @@ pub struct Colocation {
     pub primary_role: Option<Role>,
     /// How much it wants to be there, or elsewhere.
     pub score: Score,
+    /// Nodes that agree in this attribute count as one place.
+    pub attribute: Option<String>,
+    /// Whether the primary would move for the dependent; if that is critical.
+    pub has_say: Option<bool>,
 }
 
 /// Which action comes first.
@@ -704,7 +711,7 @@ impl Colocation {
     #[must_use]
     pub fn new(id: impl Into<String>, dependent: impl Into<String>, primary: impl Into<String>, score: Score) -> Self {
         let (id, dependent, primary) = (id.into(), dependent.into(), primary.into());
-        Self { id, dependent, dependent_role: None, primary, primary_role: None, score }
+        Self { id, dependent, dependent_role: None, primary, primary_role: None, score, attribute: None, has_say: None }
     }
 }
 

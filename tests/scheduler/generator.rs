@@ -16,6 +16,9 @@ pub(crate) const PARAMETERS: [&str; 2] = ["fixed", "loose"];
 /// What the first CIB of each cluster is checked against.
 pub(crate) const SCHEMA: &str = "pacemaker-3.9";
 
+/// The last letter of primitives whose instances differ.
+pub(crate) const UNIQUE: char = 'u';
+
 /// What a cluster may consist of; each one has some of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
@@ -37,6 +40,13 @@ pub(crate) enum Topic {
     Expiry,
     Special,
     Capacity,
+    Unique,
+    LooseGroups,
+    Sites,
+    Absence,
+    Options,
+    Escalation,
+    Members,
 }
 
 const TOPICS: &[Topic] = &[
@@ -58,6 +68,26 @@ const TOPICS: &[Topic] = &[
     Topic::Expiry,
     Topic::Special,
     Topic::Capacity,
+];
+
+/// What few clusters use. They have dice of their own, so that a new one leaves the other clusters as they are.
+const TOPICS_RARE: &[Topic] = &[
+    Topic::Unique,
+    Topic::LooseGroups,
+    Topic::Sites,
+    Topic::Absence,
+    Topic::Options,
+    Topic::Escalation,
+    Topic::Members,
+];
+
+/// Options of the cluster that come and go.
+const SWITCHES: &[(&str, &str)] = &[
+    ("symmetric-cluster", "false"),
+    ("maintenance-mode", "true"),
+    ("stop-all-resources", "true"),
+    ("stop-orphan-resources", "false"),
+    ("concurrent-fencing", "true"),
 ];
 
 /// A cluster with everything that can be said about it.
@@ -102,6 +132,8 @@ struct Service {
     members: Vec<String>,
     meta: Vec<(String, String)>,
     has_monitor: bool,
+    /// Whether it is watched where it should not run, too.
+    has_absence: bool,
     /// Attributes of its monitors, and of the one for the role Promoted.
     monitors: [String; 2],
     /// What each member needs.
@@ -120,17 +152,19 @@ impl World {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
         let mut topics: Vec<Topic> = TOPICS.to_vec();
+        // Where room is scarce, little runs to which anything else could happen.
+        topics.retain(|topic| random.percent(if *topic == Topic::Capacity { 20 } else { 60 }));
+        let mut dice = Random::new(!seed);
+        topics.extend(TOPICS_RARE.iter().filter(|_| dice.percent(10)));
         if let Ok(chosen) = std::env::var("SHIMAI_SCHEDULER_TOPICS") {
             topics.retain(|topic| chosen.split(',').any(|name| name == format!("{topic:?}")));
         }
-        // Where room is scarce, little runs to which anything else could happen.
-        topics.retain(|topic| random.percent(if *topic == Topic::Capacity { 20 } else { 60 }));
         let count = 2 + random.below(3);
         let mut nodes = Vec::new();
         for number in 1..=count {
             let mut attributes = Vec::new();
             for (name, values) in [("pingd", &["0", "100", "1000"][..]), ("site", &["east", "west"])] {
-                if topics.contains(&Topic::Rules) && random.percent(70) {
+                if (topics.contains(&Topic::Rules) || topics.contains(&Topic::Sites)) && random.percent(70) {
                     attributes.push((name.to_owned(), (*random.pick(values)).to_owned()));
                 }
             }
@@ -152,6 +186,10 @@ impl World {
         if world.has(Topic::Capacity) {
             let strategy = *world.random.pick(&["utilization", "balanced", "minimal"]);
             world.options.push(("placement-strategy".into(), strategy.into()));
+        }
+        if world.has(Topic::Options) {
+            let policy = *world.random.pick(&["freeze", "ignore", "demote"]);
+            world.options.push(("no-quorum-policy".into(), policy.into()));
         }
         for _ in 0..=world.random.below(4) {
             world.add_service();
@@ -182,7 +220,9 @@ impl World {
         }
         let kind = *self.random.pick(&kinds);
         let letter = char::from(b'a' + u8::try_from(self.services.len()).expect("there are few"));
+        let is_unique = self.has(Topic::Unique) && matches!(kind, Kind::Clone | Kind::Promotable);
         let members = match kind {
+            _ if is_unique => vec![format!("{letter}{UNIQUE}")],
             Kind::Primitive => vec![letter.to_string()],
             Kind::Group | Kind::ClonedGroup => {
                 (1..=2 + self.random.below(2)).map(|number| format!("{letter}{number}")).collect()
@@ -205,6 +245,14 @@ impl World {
             && self.random.percent(60)
         {
             say("allow-migrate", &"true");
+        }
+        if is_unique {
+            say("globally-unique", &"true");
+            say("clone-node-max", self.random.pick(&["1", "2", "3"]));
+        }
+        if self.has(Topic::LooseGroups) && kind == Kind::Group {
+            let name = *self.random.pick(&["ordered", "collocated"]);
+            say(name, &"false");
         }
         let is_clone = kind.is_cloned();
         if self.topics.contains(&Topic::Special) {
@@ -234,10 +282,15 @@ impl World {
         }
         if kind == Kind::Promotable {
             say("promotable", &"true");
+            if self.has(Topic::Options) {
+                say("promoted-max", &"2");
+            }
             for node in &mut self.nodes {
                 if self.random.percent(70) {
                     let score = *self.random.pick(&["5", "10", "100"]);
-                    node.attributes.push((format!("master-{}", members[0]), score.into()));
+                    let numbers: &[&str] = if is_unique { &[":0", ":1"] } else { &[""] };
+                    node.attributes
+                        .extend(numbers.iter().map(|number| (format!("master-{}{number}", members[0]), score.into())));
                 }
             }
         }
@@ -252,17 +305,22 @@ impl World {
                 }
             }
         }
+        if self.has(Topic::Escalation) && self.random.percent(50) {
+            let on_fail = if self.has(Topic::Fencing) && self.random.percent(50) { "fence" } else { "standby" };
+            monitors[0] = format!(" on-fail=\"{on_fail}\"");
+        }
         let parameters = self.has(Topic::Changes).then_some([0, 0]);
         let memory = (self.has(Topic::Capacity) && self.random.percent(80)).then(|| 1 + self.random.below(4));
         let id = letter.to_string();
-        self.services.push(Service { id, kind, members, meta, has_monitor, monitors, memory, parameters });
+        let has_absence = self.has(Topic::Absence);
+        self.services.push(Service { id, kind, members, meta, has_monitor, has_absence, monitors, memory, parameters });
     }
 
     fn add_constraint(&mut self) {
         let id = format!("k{}", self.constraints.len());
         let one = self.random.below(self.services.len());
         let other = self.random.below(self.services.len());
-        let (first, then) = (&self.services[one].id, &self.services[other].id);
+        let (first, then) = (self.name_in(one), self.name_in(other));
         let mut kinds: Vec<Topic> = self.topics.clone();
         kinds.retain(|topic| {
             matches!(topic, Topic::Locations | Topic::Colocations | Topic::Orders | Topic::Sets | Topic::Rules)
@@ -300,8 +358,10 @@ impl World {
             Topic::Colocations if one != other => {
                 let dependent = role(&self.services[one], "rsc-role", &mut self.random);
                 let primary = role(&self.services[other], "with-rsc-role", &mut self.random);
+                let more = [" node-attribute=\"site\"", " node-attribute=\"site\"", " influence=\"false\""];
+                let more = if self.has(Topic::Sites) { *self.random.pick(&more) } else { "" };
                 format!(
-                    "<rsc_colocation id=\"{id}\" rsc=\"{first}\"{dependent} with-rsc=\"{then}\"{primary} score=\"{score}\"/>"
+                    "<rsc_colocation id=\"{id}\" rsc=\"{first}\"{dependent} with-rsc=\"{then}\"{primary} score=\"{score}\"{more}/>"
                 )
             }
             Topic::Orders if one != other => {
@@ -335,6 +395,13 @@ impl World {
             }
         };
         self.constraints.push(constraint);
+    }
+
+    /// The name of a service, or that of one of its members.
+    fn name_in(&mut self, index: usize) -> String {
+        let service = &self.services[index];
+        let is_member = self.has(Topic::Members) && service.kind == Kind::Group;
+        if is_member { self.random.pick(&service.members).clone() } else { service.id.clone() }
     }
 
     /// Several services in one or two sets.
@@ -392,6 +459,10 @@ impl World {
     /// Something happens; what has to be injected is returned.
     pub(crate) fn change(&mut self) -> Vec<String> {
         let mut events = Vec::new();
+        if self.has(Topic::Options) && self.random.percent(30) {
+            let (name, value) = self.random.pick(SWITCHES);
+            toggle(&mut self.options, name, value);
+        }
         for _ in 0..=self.random.below(2) {
             match self.random.below(16) {
                 13 if self.has(Topic::Rules) => {
@@ -451,8 +522,9 @@ impl World {
     /// A service that nothing else speaks of leaves the configuration.
     fn remove_service(&mut self) {
         let index = self.random.below(self.services.len());
-        let name = format!("=\"{}\"", self.services[index].id);
-        let is_free = !self.constraints.iter().any(|constraint| constraint.contains(&name));
+        let Service { id, members, .. } = &self.services[index];
+        let mut names = members.iter().chain(std::iter::once(id)).map(|name| format!("=\"{name}\""));
+        let is_free = !names.any(|name| self.constraints.iter().any(|constraint| constraint.contains(&name)));
         if self.services.len() > 1 && is_free {
             self.services.remove(index);
         }
@@ -471,7 +543,12 @@ impl World {
     pub(crate) fn learn(&mut self, plan: &Facts) {
         let watched: Vec<&String> =
             self.services.iter().filter(|service| service.has_monitor).flat_map(|service| &service.members).collect();
-        self.running = plan.after.iter().filter(|(service, ..)| watched.contains(&service)).cloned().collect();
+        self.running = plan
+            .after
+            .iter()
+            .filter(|(service, ..)| watched.iter().any(|name| *name == primitive_of(service)))
+            .cloned()
+            .collect();
     }
 
     fn fail_monitor(&mut self) -> Option<String> {
@@ -487,7 +564,11 @@ impl World {
 
     /// An operation of the plan that fails when it is done.
     pub(crate) fn failing(&mut self, plan: &Facts) -> Option<String> {
-        let tasks = ["start", "promote", "migrate_to", "migrate_from"];
+        let tasks: &[&str] = if self.has(Topic::Escalation) {
+            &["stop", "demote"]
+        } else {
+            &["start", "promote", "migrate_to", "migrate_from"]
+        };
         let candidates: Vec<_> = plan.actions.iter().filter(|(_, task, _)| tasks.contains(&task.as_str())).collect();
         if !self.has(Topic::Failures) || candidates.is_empty() || !self.random.percent(25) {
             return None;
@@ -613,10 +694,18 @@ impl Service {
                 let _ =
                     write!(text, "<op id=\"{id}-p\" name=\"monitor\" interval=\"11s\" role=\"Promoted\"{promoted}/>");
             }
+            if self.has_absence {
+                let _ = write!(text, "<op id=\"{id}-s\" name=\"monitor\" interval=\"12s\" role=\"Stopped\"/>");
+            }
             text.push_str("</operations>\n");
         }
         text.push_str("</primitive>\n");
     }
+}
+
+/// The name without the number of an instance.
+pub(crate) fn primitive_of(instance: &str) -> &str {
+    instance.split(':').next().unwrap_or(instance)
 }
 
 /// A rule about how many hosts a node reaches, where it stands, and what time it is.
@@ -675,7 +764,8 @@ fn set(text: &mut String, tag: &str, id: &str, pairs: &[(String, String)]) {
     }
     let _ = write!(text, "<{tag} id=\"{id}\">");
     for (name, value) in pairs {
-        let _ = write!(text, "<nvpair id=\"{id}-{name}\" name=\"{name}\" value=\"{value}\"/>");
+        let key = name.replace(':', ".");
+        let _ = write!(text, "<nvpair id=\"{id}-{key}\" name=\"{name}\" value=\"{value}\"/>");
     }
     let _ = writeln!(text, "</{tag}>");
 }

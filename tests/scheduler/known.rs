@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use shimai::cluster::cib::Element;
 
 use crate::facts::Facts;
+use crate::generator::primitive_of;
 use crate::oracle::without_number;
 
 /// A round in which the plans differ.
@@ -32,6 +33,9 @@ const KNOWN: &[(&str, Sign)] = &[
     ("monitor after an old failure", is_watched_anew),
     ("copies that are not expected", is_taken_for_started),
     ("groups of which one is enough", follows_stopped_group),
+    ("maintenance without a partner", is_still_watched),
+    ("promotion that cannot begin", outlives_promotion),
+    ("changed while frozen", is_only_stopped),
     ("monitors of what has gone", watches_stopped),
 ];
 
@@ -40,12 +44,14 @@ pub(crate) fn name(case: &Case<'_>) -> Option<&'static str> {
     let showing = |sign: Sign| {
         case.theirs.actions.union(&case.ours.actions).filter(move |(service, _, node)| sign(case, service, node))
     };
-    let explains = |sign: Sign| {
-        let touched: BTreeSet<&str> = showing(sign).flat_map(|(service, ..)| case.beside(service)).collect();
+    let explains = |known: &[(&str, Sign)]| {
+        let places = known.iter().flat_map(|(_, sign)| showing(*sign));
+        let touched: BTreeSet<&str> = places.flat_map(|(service, ..)| case.beside(service)).collect();
         case.ours.without(&touched).difference(&case.theirs.without(&touched)).is_empty()
     };
     let unlawful = UNLAWFUL.iter().find(|(_, sign)| showing(*sign).next().is_some());
-    unlawful.or_else(|| KNOWN.iter().find(|(_, sign)| explains(*sign))).map(|(name, _)| *name)
+    let one = unlawful.or_else(|| KNOWN.iter().find(|known| explains(&[**known])));
+    one.map(|(name, _)| *name).or_else(|| explains(KNOWN).then_some("several at once"))
 }
 
 impl Case<'_> {
@@ -58,7 +64,14 @@ impl Case<'_> {
     /// The service that a primitive is, or stands in.
     fn root(&self, service: &str) -> Option<&Element> {
         let all = &self.cib.child("configuration")?.child("resources")?.children;
-        all.iter().find(|root| of(root, "id") == service || primitives(root).contains(&service))
+        all.iter().find(|root| of(root, "id") == service || primitives(root).contains(&primitive_of(service)))
+    }
+
+    /// The services that plain orders put before a primitive, or before anything in the same service.
+    fn firsts(&self, service: &str) -> Vec<&Element> {
+        let orders = self.cib.descendants("rsc_order").into_iter();
+        let own = orders.filter(|order| self.root(of(order, "then")) == self.root(service));
+        own.filter_map(|order| self.root(of(order, "first"))).collect()
     }
 
     /// Whether there is a failure of that operation on record.
@@ -137,9 +150,13 @@ fn is_watched_anew(case: &Case<'_>, service: &str, node: &str) -> bool {
 fn is_taken_for_started(case: &Case<'_>, service: &str, node: &str) -> bool {
     let keeps_one = case.root(service).and_then(|root| option(root, "multiple-active")) == Some("stop_unexpected");
     let has_copies = case.found(service, node).is_some_and(|found| found.children.len() > 1);
-    let is_left_out =
-        case.ours.actions.difference(&case.theirs.actions).any(|(other, task, _)| other == service && task == "start");
-    keeps_one && has_copies && (is_left_out || case.theirs.does(service, "migrate_to", node))
+    let is_left_out = case
+        .ours
+        .actions
+        .difference(&case.theirs.actions)
+        .any(|(other, task, _)| other == service && (task == "start" || task == "stop"));
+    let is_kept = case.ours.after.iter().any(|fact| fact.0 == service);
+    keeps_one && has_copies && is_kept && (is_left_out || case.theirs.does(service, "migrate_to", node))
 }
 
 fn follows_stopped_group(case: &Case<'_>, service: &str, _: &str) -> bool {
@@ -148,10 +165,39 @@ fn follows_stopped_group(case: &Case<'_>, service: &str, _: &str) -> bool {
         let least = option(first, "clone-min").and_then(|least| least.parse().ok()).unwrap_or(0);
         first.child("group").is_some() && primitives(first).iter().any(|member| running(case.theirs, member) < least)
     };
-    let root = case.root(service).map(|root| of(root, "id"));
-    let mut orders = case.cib.descendants("rsc_order").into_iter().filter(|order| order.attribute("then") == root);
-    orders.any(|order| case.root(of(order, "first")).is_some_and(is_too_few))
-        && running(case.ours, service) < running(case.theirs, service)
+    case.firsts(service).into_iter().any(is_too_few) && running(case.ours, service) < running(case.theirs, service)
+}
+
+fn is_still_watched(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let is_paired = case
+        .root(service)
+        .is_some_and(|root| option(root, "interleave").is_some() && !case.cib.descendants("rsc_colocation").is_empty());
+    let mut differing = case.theirs.actions.symmetric_difference(&case.ours.actions);
+    is_paired
+        && case.found(service, node).is_some_and(|found| of(found, "managed") == "false")
+        && differing.all(|action| action.1.starts_with("cancel_") && case.ours.actions.contains(action))
+}
+
+fn outlives_promotion(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let waits =
+        |order: &&Element| of(order, "first-action") == "promote" && case.root(of(order, "then")) == case.root(service);
+    let is_held_up = |name: &str| {
+        let mut lines = case.theirs.report.child("actions").into_iter().flat_map(|summary| &summary.children);
+        lines.any(|line| [primitive_of(of(line, "resource")), of(line, "blocked")] == [name, "true"])
+    };
+    let firsts =
+        case.cib.descendants("rsc_order").into_iter().filter(waits).filter_map(|order| case.root(of(order, "first")));
+    let is_left = case.ours.does(service, "stop", node) && !case.theirs.does(service, "stop", node);
+    is_left && firsts.flat_map(primitives).any(is_held_up)
+}
+
+fn is_only_stopped(case: &Case<'_>, service: &str, node: &str) -> bool {
+    let is_frozen = of(case.cib, "have-quorum") == "0" && option(case.cib, "no-quorum-policy") == Some("freeze");
+    let mut lines = case.theirs.report.child("actions").into_iter().flat_map(|summary| &summary.children);
+    let sought = [service, "stop", "resource definition change"];
+    is_frozen
+        && case.ours.does(service, "start", node)
+        && lines.any(|line| [without_number(of(line, "resource")), of(line, "action"), of(line, "reason")] == sought)
 }
 
 fn watches_stopped(case: &Case<'_>, service: &str, node: &str) -> bool {

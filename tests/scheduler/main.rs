@@ -77,7 +77,7 @@ fn plans_are_those_of_pacemaker() {
         seeds.dedup();
         println!("{rounds} differ as is known, {name:?}: seeds {seeds:?}");
     }
-    println!("{cut_short} clusters ended early, since Pacemaker called its own plan invalid");
+    println!("{cut_short} clusters ended early, since Pacemaker crashed or called its own plan invalid");
     for (seed, difference) in differences.iter().take(SHOWN_MAX) {
         println!("\nseed {seed}: {difference}");
     }

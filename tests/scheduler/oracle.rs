@@ -7,11 +7,13 @@ use std::process::Command;
 use shimai::cluster::cib::Element;
 
 use crate::facts::{Action, Facts, reachable};
+use crate::generator::UNIQUE;
 
 const PROGRAM: &str = "crm_simulate";
 
-/// What it says when its plan cannot be carried out.
-const INVALID: &str = "An invalid transition was produced";
+/// What it says when its plan cannot be carried out, and when it ends without one.
+const INVALID: [&str; 2] =
+    ["An invalid transition was produced", "add_sort_index_to_node_weight: Triggered fatal assertion"];
 
 /// Fails with the package's name where the program is missing.
 pub(crate) fn ensure_installed() {
@@ -37,7 +39,7 @@ pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Resu
         command.arg("--op-fail").arg(failing);
     }
     let text = match run(&mut command) {
-        Err(error) if error.contains(INVALID) => return Ok(None),
+        Err(error) if INVALID.iter().any(|words| error.contains(words)) => return Ok(None),
         result => result?,
     };
     let root = Element::parse(&text).map_err(|error| format!("{PROGRAM} says what is no XML: {error}"))?;
@@ -47,12 +49,18 @@ pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Resu
     let mut order = order(&graph);
     order.retain(|(first, then)| actions.contains(first) && actions.contains(then));
     let mut facts = Facts { actions, order, ..Facts::default() };
-    // The simulator takes the end of a monitor for a sign of life, even after a stop.
+    let before = places(&root, "cluster_status");
+    // The simulator takes the end of a monitor for a sign of life, even where nothing runs.
     let is_revived = |service: &str, node: &str| {
         let does = |task| facts.does(service, task, node);
-        (does("cancel_10000") || does("cancel_11000")) && does("stop") && !does("start")
+        let has_run = before.iter().any(|(name, _, place)| name == service && place == node);
+        let is_gone = (does("stop") || !has_run) && !does("start") && !does("migrate_from");
+        is_gone && ["cancel_10000", "cancel_11000", "cancel_12000"].into_iter().any(does)
     };
-    facts.after = after(&root).into_iter().filter(|(service, _, node)| !is_revived(service, node)).collect();
+    facts.after = places(&root, "revised_cluster_status")
+        .into_iter()
+        .filter(|(service, _, node)| !is_revived(service, node))
+        .collect();
     Ok(Some(Facts { report: root, ..facts }))
 }
 
@@ -65,9 +73,9 @@ fn run(command: &mut Command) -> Result<String, String> {
     Ok(said)
 }
 
-fn after(root: &Element) -> BTreeSet<(String, String, String)> {
+fn places(root: &Element, section: &str) -> BTreeSet<(String, String, String)> {
     let mut found = BTreeSet::new();
-    let status = root.child("revised_cluster_status").and_then(|status| status.child("resources"));
+    let status = root.child(section).and_then(|status| status.child("resources"));
     for service in status.into_iter().flat_map(|status| status.descendants("resource")) {
         let name = without_number(service.attribute("id").unwrap_or_default());
         let role = service.attribute("role").unwrap_or_default().to_owned();
@@ -99,10 +107,10 @@ fn actions(root: &Element) -> BTreeSet<Action> {
     found
 }
 
-/// Instances of clones are all the same.
+/// Instances of clones are all the same, but for those whose name says that they are not.
 pub(crate) fn without_number(name: &str) -> &str {
     match name.rsplit_once(':') {
-        Some((name, number)) if number.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        Some((name, number)) if !name.ends_with(UNIQUE) && number.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => name,
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shimai::cluster::digest;
 
-use crate::generator::{PARAMETERS, World};
+use crate::generator::{PARAMETERS, World, primitive_of};
 
 /// Every monitor of these clusters has the default.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -101,7 +101,7 @@ impl Scribe {
             }
             let is_repeated = !key.ends_with("_0");
             let present = || {
-                let parameters = parameters.get(line.service).cloned().unwrap_or_default();
+                let parameters = parameters.get(primitive_of(line.service)).cloned().unwrap_or_default();
                 digest::of(&parameters, is_repeated.then_some(TIMEOUT))
             };
             let own = same.get(&(line.node, identity(line.text)));

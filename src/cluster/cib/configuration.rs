@@ -48,6 +48,9 @@ const OPTIONS_OF_TIME: &[&str] = &[
     "transition-delay",
 ];
 
+/// The options of a set, and when they count.
+type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
+
 /// One option of a set.
 struct Pair<'a> {
     set: &'a Element,
@@ -79,12 +82,14 @@ fn pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
 fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
     set.has_only(&["id", "score"])?;
     let read = |child| read_pair(set, child);
-    set.children.iter().filter(|child| child.name != "rule").map(read).collect()
+    // An option without a value says nothing.
+    let is_empty =
+        |child: &Element| child.name == "nvpair" && child.attribute("value").is_none_or(|value| value == "#default");
+    set.children.iter().filter(|child| child.name != "rule" && !is_empty(child)).map(read).collect()
 }
 
-/// The sets of an element, those that count more first; each with its rule, if it has one. Whatever has a rule must come before
-/// what always counts.
-fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<(&'a Element, Option<Rule>)>, CibError> {
+/// The sets of an element, those that count more first; each with its rule, if it has one.
+fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> {
     let mut found: Vec<(Score, &Element)> = Vec::new();
     for set in element.children.iter().filter(|child| child.name == name) {
         let score = set.attribute("score").unwrap_or("0").parse().map_err(|_| set.refuses_attribute("score"))?;
@@ -92,14 +97,14 @@ fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<(&'a Element, Option
     }
     found.sort_by_key(|(score, _)| std::cmp::Reverse(*score));
     let mut sets = Vec::new();
-    let mut has_plain = false;
+    // What a set says that always counts, no later one can change.
+    let mut settled = BTreeSet::new();
     for (_, set) in found {
         let rule = set.child("rule").map(rules::read).transpose()?;
-        if let Some(rule) = set.child("rule").filter(|_| has_plain) {
-            return Err(rule.refused());
-        }
-        has_plain |= rule.is_none();
-        sets.push((set, rule));
+        let mut pairs = all_pairs(set)?;
+        pairs.retain(|pair| !settled.contains(pair.name));
+        settled.extend(pairs.iter().filter(|_| rule.is_none()).map(|pair| pair.name));
+        sets.push((pairs, rule));
     }
     Ok(sets)
 }
@@ -301,10 +306,19 @@ fn amounts(set: &Element) -> Result<BTreeMap<String, i64>, CibError> {
 
 fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, CibError> {
     let id = element.required("id")?.to_owned();
-    let whole = reader.templates.complete(element)?;
+    let mut whole = reader.templates.complete(element)?;
+    hand_down(&mut whole);
     let element = &whole;
-    let meta = read_metas(element, Some(&id), &mut reader.metas)?;
-    let inner = || element.children.iter().filter(|child| child.name != "meta_attributes");
+    let mut meta = read_metas(element, Some(&id), &mut reader.metas)?;
+    if element.name == "master" {
+        meta.is_promotable = Some(true);
+    }
+    let inner = || {
+        element
+            .children
+            .iter()
+            .filter(|child| !matches!(child.name.as_str(), "meta_attributes" | "instance_attributes"))
+    };
     let kind = match element.name.as_str() {
         "primitive" => ServiceKind::Primitive(read_primitive(element, &id, &mut reader.parameters)?),
         "group" => {
@@ -317,7 +331,7 @@ fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, C
                 members.into_iter().map(|member| read_service(member, reader)).collect::<Result<_, _>>()?,
             )
         }
-        "clone" => {
+        "clone" | "master" => {
             element.has_only(&["id", "description"])?;
             match inner().collect::<Vec<_>>().as_slice() {
                 [one] if matches!(one.name.as_str(), "primitive" | "group") => {
@@ -330,6 +344,15 @@ fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, C
         _ => return Err(element.refused()),
     };
     Ok(Service { id, meta, kind })
+}
+
+/// Parameters of a group or clone are those of everything in it that does not say otherwise.
+fn hand_down(service: &mut Element) {
+    let sets: Vec<Element> =
+        service.children.iter().filter(|child| child.name == "instance_attributes").cloned().collect();
+    for inner in service.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
+        inner.children.extend(sets.iter().cloned());
+    }
 }
 
 fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
@@ -356,8 +379,10 @@ fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
         "requires" => meta.requires = pair.take(requirement(pair.value))?,
         "critical" => meta.is_critical = flag()?,
         "allow-migrate" => meta.migrates = flag()?,
-        "clone-node-max" if pair.value == "1" => {}
-        "globally-unique" if boolean(pair.value) == Some(false) => {}
+        "clone-node-max" => meta.clone_node_max = count()?,
+        "globally-unique" => meta.is_unique = flag()?,
+        "description" => {}
+        "collocated" => meta.is_together = flag()?,
         _ => return Err(pair.refused()),
     }
     Ok(())
@@ -373,9 +398,9 @@ fn read_defaults(section: &Element, rules: &mut Vec<MetaRule>) -> Result<Meta, C
 /// Everything that the sets of an element say; what is said twice counts as it was said first.
 fn read_metas(element: &Element, service: Option<&str>, rules: &mut Vec<MetaRule>) -> Result<Meta, CibError> {
     let mut all = Meta::default();
-    for (set, rule) in sets(element, "meta_attributes")? {
+    for (pairs, rule) in sets(element, "meta_attributes")? {
         let mut meta = Meta::default();
-        for pair in all_pairs(set)?.iter().rev() {
+        for pair in pairs.iter().rev() {
             read_meta(pair, &mut meta)?;
         }
         match rule {
@@ -395,6 +420,7 @@ fn read_operation_defaults(section: &Element) -> Result<OperationDefaults, CibEr
         for pair in pairs(set)? {
             match pair.name {
                 "timeout" => defaults.timeout = pair.take(duration(pair.value))?,
+                "record-pending" => {}
                 "on-fail" => defaults.on_fail = pair.take(on_fail(pair.value))?,
                 _ => return Err(pair.refused()),
             }
@@ -409,13 +435,11 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
     let parts = [Some(class), element.attribute("provider"), Some(element.required("type")?)];
     let agent = parts.into_iter().flatten().collect::<Vec<_>>().join(":");
     let mut primitive = Primitive { agent, ..Primitive::default() };
-    for (set, rule) in sets(element, "instance_attributes")? {
-        let parameters = named_values(all_pairs(set)?);
+    for (pairs, rule) in sets(element, "instance_attributes")? {
+        let parameters = named_values(pairs);
         match rule {
             Some(rule) => rules.push(ParameterRule { service: id.to_owned(), rule, parameters }),
-            None => parameters.into_iter().for_each(|(name, value)| {
-                primitive.parameters.entry(name).or_insert(value);
-            }),
+            None => primitive.parameters.extend(parameters),
         }
     }
     for child in &element.children {
@@ -435,7 +459,19 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
 }
 
 fn read_operation(element: &Element) -> Result<Operation, CibError> {
-    element.has_only(&["id", "name", "interval", "timeout", "on-fail", "role", "enabled", "description"])?;
+    element.has_only(&[
+        "id",
+        "name",
+        "interval",
+        "timeout",
+        "on-fail",
+        "role",
+        "enabled",
+        "description",
+        "start-delay",
+        "interval-origin",
+        "record-pending",
+    ])?;
     let mut own = BTreeMap::new();
     for set in &element.children {
         match set.name.as_str() {

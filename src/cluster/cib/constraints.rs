@@ -145,7 +145,16 @@ fn worth(rule: &Element) -> Result<Worth, CibError> {
 
 fn read_colocation(element: &Element, known: &BTreeSet<String>) -> Result<Colocation, CibError> {
     has_no_children(element)?;
-    element.has_only(&["id", "rsc", "with-rsc", "score", "rsc-role", "with-rsc-role"])?;
+    element.has_only(&[
+        "id",
+        "rsc",
+        "with-rsc",
+        "score",
+        "rsc-role",
+        "with-rsc-role",
+        "node-attribute",
+        "influence",
+    ])?;
     Ok(Colocation {
         id: element.required("id")?.into(),
         dependent: service(element, "rsc", known)?,
@@ -153,6 +162,8 @@ fn read_colocation(element: &Element, known: &BTreeSet<String>) -> Result<Coloca
         primary: service(element, "with-rsc", known)?,
         primary_role: constrained_role(element, "with-rsc-role")?,
         score: score(element)?,
+        attribute: element.attribute("node-attribute").map(ToOwned::to_owned),
+        has_say: element.attribute("influence").map(|_| flag(element, "influence", true)).transpose()?,
     })
 }
 

@@ -7,6 +7,7 @@
 
 mod configuration;
 mod constraints;
+mod references;
 pub(super) mod rules;
 mod status;
 mod templates;
@@ -133,7 +134,7 @@ impl Cib {
             return Err(CibError::NoRoot);
         }
         let configuration = match root.child("configuration") {
-            Some(element) => configuration::read(element)?,
+            Some(element) => configuration::read(&references::resolve(element)?)?,
             None => Configuration::default(),
         };
         let mut status = status::read(root.child("status").ok_or(CibError::NoStatus)?, &configuration)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::configuration::attributes;
 use super::values::boolean;
 use super::{CibError, Element};
-use crate::cluster::configuration::Configuration;
+use crate::cluster::configuration::{Configuration, ServiceKind};
 use crate::cluster::status::{FailureCount, Join, Moment, NodeStatus, Record, Status, Told};
 
 /// Attributes of a node's status that say where it comes from.
@@ -15,7 +15,8 @@ const NODE_ATTRIBUTES: &[&str] =
 /// Reads `<status>`.
 pub(super) fn read(element: &Element, configuration: &Configuration) -> Result<Status, CibError> {
     let mut status = Status::default();
-    for state in &element.children {
+    let alike = anonymous(configuration);
+    for state in element.children.iter().filter(|child| child.name != "tickets" || !child.children.is_empty()) {
         if state.name != "node_state" {
             return Err(state.refused());
         }
@@ -23,12 +24,27 @@ pub(super) fn read(element: &Element, configuration: &Configuration) -> Result<S
         let node = configuration.nodes.iter().find(|node| node.id == id);
         let unknown = || CibError::Unknown { line: state.line, what: "node with the id", name: id.into() };
         let node = node.ok_or_else(unknown)?;
-        status.nodes.insert(node.name.clone(), read_node(state)?);
+        status.nodes.insert(node.name.clone(), read_node(state, &alike)?);
     }
     Ok(status)
 }
 
-fn read_node(element: &Element) -> Result<NodeStatus, CibError> {
+/// Primitives whose instances are all the same.
+fn anonymous(configuration: &Configuration) -> Vec<&str> {
+    let mut names = Vec::new();
+    for service in
+        configuration.services.iter().filter(|service| service.meta.or(&configuration.defaults).is_unique != Some(true))
+    {
+        let ServiceKind::Clone(inner) = &service.kind else { continue };
+        match &inner.kind {
+            ServiceKind::Group(members) => names.extend(members.iter().map(|member| member.id.as_str())),
+            _ => names.push(inner.id.as_str()),
+        }
+    }
+    names
+}
+
+fn read_node(element: &Element, alike: &[&str]) -> Result<NodeStatus, CibError> {
     element.has_only(NODE_ATTRIBUTES)?;
     let mut node = NodeStatus {
         is_member: element.attribute("in_ccm").and_then(boolean).unwrap_or(false),
@@ -52,7 +68,12 @@ fn read_node(element: &Element) -> Result<NodeStatus, CibError> {
             "lrm" => {
                 for service in child.descendants("lrm_resource") {
                     let id = service.required("id")?;
-                    node.history.insert(id.into(), read_history(service)?);
+                    // Older clusters gave these a number, too.
+                    let id =
+                        id.rsplit_once(':').map(|(name, _)| name).filter(|name| alike.contains(name)).unwrap_or(id);
+                    if node.history.insert(id.into(), read_history(service)?).is_some() {
+                        return Err(CibError::Twice { line: service.line, name: id.into() });
+                    }
                 }
             }
             _ => return Err(child.refused()),

@@ -13,6 +13,11 @@ fn refusal(configuration: &str) -> String {
 fn what_is_not_supported_is_refused_by_name() {
     let cases = [
         ("<resources><bundle id='b'/></resources>", "line 3: <bundle> \"b\" is not supported"),
+        (
+            "<rsc_defaults><meta_attributes id-ref='m'/></rsc_defaults>",
+            "line 3: there is no element of that kind with the id \"m\"",
+        ),
+        ("<constraints><rule id='r'><rule id-ref='r'/></rule></constraints>", "line 3: the elements are too deep"),
         ("<resources><primitive id='p' template='t'/></resources>", "line 3: there is no template \"t\""),
         (
             "<resources><primitive id='p' class='ocf' type='x'/></resources>",
@@ -24,9 +29,9 @@ fn what_is_not_supported_is_refused_by_name() {
             "line 3: the option node-health-strategy=\"custom\" is not supported in <cluster_property_set>",
         ),
         (
-            "<resources><clone id='c'><meta_attributes id='m'><nvpair name='globally-unique' value='true'/></meta_attributes>\
+            "<resources><clone id='c'><meta_attributes id='m'><nvpair name='requires' value='unfencing'/></meta_attributes>\
              <primitive id='p' class='ocf' type='x'/></clone></resources>",
-            "line 3: the option globally-unique=\"true\" is not supported in <meta_attributes>",
+            "line 3: the option requires=\"unfencing\" is not supported in <meta_attributes>",
         ),
         (
             "<resources><primitive id='f' class='stonith' type='x'/></resources>\

@@ -30,11 +30,11 @@ pub(in crate::cluster) fn duration(text: &str) -> Option<Duration> {
 
 /// A role, also under its old name.
 pub(in crate::cluster) fn role(text: &str) -> Option<Role> {
-    match text {
-        "Stopped" => Some(Role::Stopped),
-        "Started" => Some(Role::Started),
-        "Unpromoted" | "Slave" => Some(Role::Unpromoted),
-        "Promoted" | "Master" => Some(Role::Promoted),
+    match text.to_ascii_lowercase().as_str() {
+        "stopped" => Some(Role::Stopped),
+        "started" => Some(Role::Started),
+        "unpromoted" | "slave" => Some(Role::Unpromoted),
+        "promoted" | "master" => Some(Role::Promoted),
         _ => None,
     }
 }

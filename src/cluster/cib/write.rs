@@ -249,6 +249,8 @@ fn colocation(colocation: &Colocation) -> Tag {
         .with("with-rsc", &colocation.primary)
         .with_some("with-rsc-role", colocation.primary_role.map(|role| role.to_string()))
         .with("score", colocation.score.to_string())
+        .with_some("node-attribute", colocation.attribute.clone())
+        .with_some("influence", colocation.has_say.map(|has_say| has_say.to_string()))
 }
 
 fn order(order: &Order) -> Tag {

@@ -84,7 +84,7 @@ impl Round<'_> {
             if !found.insert(next) {
                 continue;
             }
-            if self[next].kind == Kind::Group {
+            if self[next].keeps_together() {
                 left.extend(&self[next].children);
             }
             for tie in self.ties_of(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {

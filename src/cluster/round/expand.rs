@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Round;
 use super::part::{Assignment, Kind, Part, PartIndex};
-use super::ties::Tie;
+use super::ties::{Reach, Tie};
 use crate::cluster::configuration::{Colocation, ColocationSet, Meta, Role, Service, ServiceKind, ServiceSet};
 use crate::cluster::score::Score;
 
@@ -16,12 +16,15 @@ impl<'a> Round<'a> {
             self.add(service, None);
         }
         for service in self.leftovers {
+            if self.named(&service.id).is_some() {
+                continue;
+            }
             let part = self.add(service, None);
             self[part].is_surplus = true;
             self[part].is_managed &= configuration.options.stops_leftovers;
         }
-        for colocation in &configuration.colocations {
-            self.add_tie(colocation);
+        for (place, colocation) in configuration.colocations.iter().enumerate() {
+            self.add_tie(place, colocation);
         }
         for colocation in &configuration.colocation_sets {
             self.add_tie_set(colocation);
@@ -29,10 +32,22 @@ impl<'a> Round<'a> {
         self.tie_members(0);
     }
 
-    fn add_tie(&mut self, colocation: &'a Colocation) {
+    fn add_tie(&mut self, place: usize, colocation: &'a Colocation) {
         let Colocation { dependent, dependent_role, primary, primary_role, score, .. } = colocation;
         if let (Some(dependent), Some(primary)) = (self.named(dependent), self.named(primary)) {
-            self.tie((dependent, *dependent_role), (primary, *primary_role), *score, false);
+            let has_say = colocation.has_say.or(self[dependent].meta.is_critical).unwrap_or(true);
+            let reach = if colocation.attribute.is_some() { Reach::AttributeOf(place) } else { Reach::Node };
+            let (dependent_role, primary_role, score) = (*dependent_role, *primary_role, *score);
+            self.ties.push(Tie {
+                dependent,
+                dependent_role,
+                primary,
+                primary_role,
+                score,
+                reach,
+                has_say,
+                is_internal: false,
+            });
         }
     }
 
@@ -44,7 +59,8 @@ impl<'a> Round<'a> {
         is_internal: bool,
     ) {
         let has_say = self[dependent].meta.is_critical.unwrap_or(true);
-        self.ties.push(Tie { dependent, dependent_role, primary, primary_role, score, has_say, is_internal });
+        let reach = Reach::Node;
+        self.ties.push(Tie { dependent, dependent_role, primary, primary_role, score, reach, has_say, is_internal });
     }
 
     /// Inside a set each goes where the one before it is, and a set as a whole goes where the one after it is.
@@ -112,7 +128,7 @@ impl<'a> Round<'a> {
         let index = PartIndex(self.parts.len());
         let part = self.fresh(service, kind, parent, meta);
         self.parts.push(part);
-        self.names.entry(&service.id).or_default().push(index);
+        self.names.entry(self[index].name().to_owned()).or_default().push(index);
         match &service.kind {
             ServiceKind::Primitive(_) => {}
             ServiceKind::Group(members) => {
@@ -155,8 +171,11 @@ impl<'a> Round<'a> {
         let nodes = self.nodes().filter(|_| options.is_symmetric);
         // As much as possible is what is done anyway.
         let target = meta.target_role.filter(|role| matches!(role, Role::Stopped | Role::Unpromoted));
+        // An instance joins its clone when all of it is there.
+        let clone = parent.map(|parent| &self[self.root(parent)]).filter(|root| root.is_unique());
         Part {
             source,
+            numbered: clone.map(|clone| format!("{}:{}", source.id, clone.children.len())),
             kind,
             parent,
             children: Vec::new(),
@@ -181,7 +200,7 @@ impl<'a> Round<'a> {
             scores: nodes.map(|node| (node, Score::ZERO)).collect::<BTreeMap<_, _>>(),
             assignment: Assignment::Open,
             next_role: target,
-            promotion: Score::ZERO,
+            promotion: meta.priority.unwrap_or_default(),
             is_asked: false,
             obstacle: None,
             meta,
@@ -191,7 +210,7 @@ impl<'a> Round<'a> {
     /// In each group from the part `first` on, members go where the one before them is.
     fn tie_members(&mut self, first: usize) {
         for group in
-            (first..self.parts.len()).map(PartIndex).filter(|part| self[*part].kind == Kind::Group).collect::<Vec<_>>()
+            (first..self.parts.len()).map(PartIndex).filter(|part| self[*part].keeps_together()).collect::<Vec<_>>()
         {
             let members = self[group].children.clone();
             for pair in members.windows(2) {
@@ -209,6 +228,11 @@ impl<'a> Round<'a> {
     pub(super) fn instance(&self, part: PartIndex) -> Option<PartIndex> {
         let parent = self[part].parent?;
         if self[parent].kind == Kind::Clone { Some(part) } else { self.instance(parent) }
+    }
+
+    /// Whom a failure of it is held against: the whole clone, where instances are all the same.
+    pub(super) fn culprit(&self, part: PartIndex) -> PartIndex {
+        if self.instance(part).is_some() && self[part].numbered.is_none() { self.root(part) } else { part }
     }
 
     /// All primitives in it, in order; itself, if it is one.

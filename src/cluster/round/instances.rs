@@ -26,8 +26,7 @@ impl Round<'_> {
             self.assign(tie.primary, None);
         }
         for tie in self.listened(clone) {
-            let hearing =
-                Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true, looks_up: false };
+            let hearing = Hearing { keeps_likes: true, ..Hearing::of(tie) };
             let scores = self[clone].scores.clone();
             self[clone].scores = self.heard(tie.dependent, scores, hearing);
         }
@@ -88,7 +87,8 @@ impl Round<'_> {
         let nodes: Vec<NodeIndex> = self[instance].scores.keys().copied().collect();
         for node in nodes {
             let is_allowed = self[clone].scores.get(&node).is_some_and(|score| score.may_run());
-            let has_room = !crowd.contains_key(&node) && self[node].is_available();
+            let has_room =
+                crowd.get(&node).copied().unwrap_or(0) < self[clone].crowd_max() && self[node].is_available();
             let limit = if is_allowed && has_room { Score::ZERO } else { Score::NEVER };
             self.lean(instance, node, limit);
         }
@@ -123,13 +123,11 @@ impl Round<'_> {
             let Some(node) = self[instance].running_on.first().copied() else { continue };
             let mut scores = BTreeMap::from([(node, Score::ZERO)]);
             for tie in self.ties_of(clone) {
-                let hearing =
-                    Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: false, looks_up: false };
+                let hearing = Hearing { may_be_dropped: false, ..Hearing::of(tie) };
                 scores = self.heard(tie.primary, scores, hearing);
             }
             for tie in self.ties_on(clone).into_iter().filter(|tie| tie.has_say) {
-                let hearing =
-                    Hearing { weight: tie.score.weight(), may_be_dropped: false, keeps_likes: true, looks_up: false };
+                let hearing = Hearing { may_be_dropped: false, keeps_likes: true, ..Hearing::of(tie) };
                 scores = self.heard(tie.dependent, scores, hearing);
             }
             pulls.insert(instance, scores[&node]);
@@ -153,7 +151,7 @@ impl Round<'_> {
         let rank = |part: PartIndex| {
             (
                 !is_allowed(part),
-                Reverse(self[part].promotion.max(self[part].priority)),
+                Reverse(self[part].promotion),
                 !is_allowed(part) || place(part).is_none(),
                 !is_available(part),
                 has_failed(part),

@@ -15,7 +15,7 @@ impl Round<'_> {
                 if self.failures(part, node) > Score::ZERO {
                     self.forgive(part, node);
                 }
-                if self[node].is_compared() && !self[node].is_unclean {
+                if self[node].is_compared() {
                     self.forget(part, node);
                 }
             }

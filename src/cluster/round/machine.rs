@@ -69,7 +69,7 @@ impl Machine {
 
     /// Whether what runs there is compared with the configuration. Where everything has to leave, that is no matter.
     pub(super) const fn is_compared(&self) -> bool {
-        self.is_available() || (self.is_maintained && self.is_online)
+        self.is_available() || (self.is_maintained && self.is_online && !self.is_unclean)
     }
 
     /// Whether something may be placed there.

@@ -13,7 +13,7 @@ use super::Round;
 use super::machine::NodeIndex;
 use super::part::PartIndex;
 use super::steps::{Bond, Force, StepIndex, Steps};
-use crate::cluster::configuration::Role;
+use crate::cluster::configuration::{Balance, Role};
 use crate::cluster::plan::Task;
 use crate::cluster::status::{Record, code};
 
@@ -49,8 +49,8 @@ impl Round<'_> {
         may && !self[source].is_unclean && !self[target].is_unclean
     }
 
-    /// When all is settled: whoever can still move while it runs does so.
-    pub(super) fn settle_migrations(&mut self) {
+    /// When all is settled: whoever can still move while it runs does so. `roots` is the order in which services were placed.
+    pub(super) fn settle_migrations(&mut self, roots: &[PartIndex]) {
         let mut all: Vec<Migration> = Vec::new();
         for from in self.steps.with(&[Task::MigrateFrom]) {
             let Some(part) = self.steps.all[from.0].part else { continue };
@@ -75,12 +75,30 @@ impl Round<'_> {
         for migration in &all {
             self.bind_migration(migration, &all, &bonds);
         }
+        if self.configuration.options.balance != Balance::Number {
+            let root = |migration: &Migration| self.steps.all[migration.stop.0].part.map(|part| self.root(part));
+            all.sort_by_cached_key(|migration| roots.iter().position(|part| Some(*part) == root(migration)));
+            all.iter().for_each(|migration| self.wait_for_room(migration, &stops));
+        }
         for Migration { to, from, start, .. } in all {
             for step in to.into_iter().chain([from]) {
                 self.steps.all[step.0].is_wanted = true;
             }
             // It runs already when it has come.
             self.steps.all[start.0].is_pretended = true;
+        }
+    }
+
+    /// A journey waits for those that leave its new node. Of two that change places only one can.
+    fn wait_for_room(&mut self, migration: &Migration, stops: &BTreeSet<StepIndex>) {
+        let (begin, target) = (migration.to.unwrap_or(migration.from), self.steps.all[migration.from.0].node);
+        let leaving: BTreeSet<StepIndex> =
+            stops.iter().copied().filter(|stop| self.steps.all[stop.0].node == target).collect();
+        if leaving.is_empty() {
+            return;
+        }
+        for stop in leaving.difference(&self.steps.after(begin)) {
+            self.steps.bind(*stop, begin, Force::LOOSE);
         }
     }
 

@@ -45,7 +45,7 @@ use wishes::Liking;
 /// Everything that is known and decided so far.
 pub(super) struct Round<'a> {
     configuration: &'a Configuration,
-    /// Services that have left the configuration, and may still run.
+    /// Services that may have left the configuration, and may still run.
     leftovers: &'a [Service],
     status: &'a Status,
     now: Moment,
@@ -53,7 +53,7 @@ pub(super) struct Round<'a> {
     machines: Vec<Machine>,
     parts: Vec<Part<'a>>,
     /// All parts of a name; those inside a clone share it.
-    names: BTreeMap<&'a str, Vec<PartIndex>>,
+    names: BTreeMap<String, Vec<PartIndex>>,
     /// Who goes where another one is.
     ties: Ties,
     /// Who likes which node, as rules say.
@@ -88,8 +88,9 @@ impl<'a> Round<'a> {
         for (part, node) in std::mem::take(&mut self.forgiven) {
             self.forgive(part, node);
         }
-        for part in self.roots_by_priority() {
-            self.assign(part, None);
+        let roots = self.roots_by_priority();
+        for part in &roots {
+            self.assign(*part, None);
         }
         self.draft_probes();
         self.draft_fencing();
@@ -101,7 +102,7 @@ impl<'a> Round<'a> {
         self.draft_leaving();
         self.settle();
         self.settle_leaving();
-        self.settle_migrations();
+        self.settle_migrations(&roots);
         self.outcome()
     }
 
@@ -153,18 +154,9 @@ impl<'a> Round<'a> {
     }
 }
 
-/// What is known of services that the configuration does not have any more.
+/// What is known of services that the configuration may not have any more. Which names its clones have shows later.
 pub(super) fn leftovers(configuration: &Configuration, status: &Status) -> Vec<Service> {
-    let mut known = BTreeSet::new();
-    let mut left: Vec<&Service> = configuration.services.iter().collect();
-    while let Some(service) = left.pop() {
-        known.insert(service.id.as_str());
-        match &service.kind {
-            ServiceKind::Primitive(_) => {}
-            ServiceKind::Group(members) => left.extend(members),
-            ServiceKind::Clone(inner) => left.push(inner),
-        }
-    }
+    let known: BTreeSet<&str> = configuration.services.iter().map(|service| service.id.as_str()).collect();
     let names: BTreeSet<&String> = status.nodes.values().flat_map(|node| node.history.keys()).collect();
     let strange = names.into_iter().filter(|name| !known.contains(name.as_str()));
     let service = |id: &String| Service {

@@ -6,7 +6,7 @@ use super::Round;
 use super::machine::NodeIndex;
 use super::part::{Kind, PartIndex};
 use super::steps::Force;
-use crate::cluster::configuration::{Discovery, Role};
+use crate::cluster::configuration::{Discovery, Operation, Role};
 use crate::cluster::plan::Task;
 
 impl Round<'_> {
@@ -34,15 +34,16 @@ impl Round<'_> {
                     self.steps.add(part, Task::Probe, Some(node), true);
                 }
             }
-            Kind::Group => children.into_iter().for_each(|child| self.probe(child, node)),
+
             // Instances are all the same: one is asked for all, the one that is going to be there if there is one.
-            Kind::Clone => {
+            Kind::Clone if !self[part].is_unique() => {
                 children.sort();
                 let placed = children.iter().find(|child| self.instance_node(**child) == Some(node));
                 if let Some(instance) = placed.or(children.first()).copied() {
                     self.probe(instance, node);
                 }
             }
+            Kind::Group | Kind::Clone => children.into_iter().for_each(|child| self.probe(child, node)),
         }
     }
 
@@ -62,10 +63,13 @@ impl Round<'_> {
         if self[part].is_blocked {
             return;
         }
+        self.draft_absence(part);
         let node = self[part].node();
         let watched = self[part].watched.clone();
         let mut due: Vec<Duration> = Vec::new();
-        if let Some(node) = node.filter(|node| !self.is_maintained(part, *node) && next > Role::Stopped) {
+        if let Some(node) =
+            node.filter(|node| !self.is_maintained(part, *node) && !self[*node].is_unclean && next > Role::Stopped)
+        {
             due = self.monitors_of(part, next);
             let start = self.steps.add(part, Task::Start, Some(node), false);
             for interval in &due {
@@ -91,7 +95,7 @@ impl Round<'_> {
         // What has left the configuration and may not be stopped is left as it is.
         let is_left_alone = self[part].is_surplus && !self[part].is_managed;
         for (node, interval) in watched.into_iter().filter(|_| !restarts && !is_left_alone) {
-            let is_known = self.repeats(part, interval);
+            let is_known = self.repeats(part, interval) && !self.is_maintained(part, node);
             let stays = self[part].node() == Some(node)
                 && self[part].running_on.contains(&node)
                 && self[node].is_online
@@ -102,6 +106,40 @@ impl Round<'_> {
                     for step in self.steps.of(part, task) {
                         self.steps.bind(cancel, step, Force::LOOSE);
                     }
+                }
+            }
+        }
+    }
+
+    /// Monitors of the role Stopped run wherever the service is not meant to. Instances that are all the same have none.
+    fn draft_absence(&mut self, part: PartIndex) {
+        if self[part].is_maintained || self.culprit(part) != part {
+            return;
+        }
+        let watches =
+            |said: &&Operation| said.is_enabled && said.role == Some(Role::Stopped) && !said.interval.is_zero();
+        let intervals: Vec<Duration> =
+            self[part].operations().iter().filter(watches).map(|said| said.interval).collect();
+        for interval in intervals {
+            for node in self.nodes() {
+                self.watch_absence(part, node, interval);
+            }
+        }
+    }
+
+    fn watch_absence(&mut self, part: PartIndex, node: NodeIndex, interval: Duration) {
+        let is_watched = self[part].watched.contains(&(node, interval));
+        if self[part].node() == Some(node) {
+            let cancel = self.steps.add(part, Task::Cancel(interval), Some(node), is_watched);
+            for start in self.steps.of(part, Task::Start) {
+                self.steps.bind(cancel, start, Force::LOOSE);
+            }
+        } else if self[node].is_online && !self[node].is_unclean {
+            let monitor = self.steps.add(part, Task::Monitor(interval), Some(node), !is_watched);
+            for (task, force) in [(Task::Probe, Force::LOOSE), (Task::Stop, Force::NEEDS)] {
+                if self.steps.has(part, task, node) {
+                    let first = self.steps.add(part, task, Some(node), false);
+                    self.steps.bind(first, monitor, force);
                 }
             }
         }

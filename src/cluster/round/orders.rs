@@ -1,6 +1,6 @@
 //! Which step comes before which, and what follows if one of them cannot be done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Round;
 use super::links::Link;
@@ -56,7 +56,8 @@ impl Round<'_> {
     /// Each member after the one before it, and down in the opposite order.
     fn bind_members(&mut self, group: PartIndex) {
         let members = self[group].children.clone();
-        for pair in members.windows(2) {
+        let is_ordered = self[group].meta.is_ordered.unwrap_or(true);
+        for pair in members.windows(2).filter(|_| is_ordered) {
             self.connect(pair[0], Task::Start, pair[1], Task::Start, Force::NEEDS);
             self.connect(pair[1], Task::Stop, pair[0], Task::Stop, Force::UNSTACKS);
             if self.can_be_promoted(group) {
@@ -114,6 +115,10 @@ impl Round<'_> {
             self.connect_by_node(first, begin, then, end, force);
             force = Force::LOOSE;
         }
+        if are_clones && (begin, end) == (Task::Start, Task::Start) {
+            // Even if no start comes of it, the stops before it count.
+            self.connect(first, Task::Stop, then, end, Force::LOOSE);
+        }
         // A clone is still there when one of its instances goes. Nobody moves on it while it runs if one of them starts anew.
         let is_whole = self[then].kind == Kind::Clone && !self[then].children.iter().any(|one| self.is_reborn(*one));
         let force = if force.grounds && is_whole { Force::LOOSE } else { force };
@@ -128,11 +133,13 @@ impl Round<'_> {
             self.steps.add(first, begin, None, false);
         }
         let mut whole = force;
-        if force.drags && self[first].kind == Kind::Clone && self[then].kind != Kind::Clone {
+        let nodes: BTreeSet<_> = self.leaves(then).into_iter().filter_map(|leaf| self[leaf].node()).collect();
+        if force.drags && self[first].kind == Kind::Clone && self[then].kind != Kind::Clone && nodes.len() < 2 {
             // Instances elsewhere come and go without disturbing anybody.
             whole.drags = false;
+            let grows = self.is_underway(first, begin);
             for instance in self[first].children.clone() {
-                if !self.leaves(instance).iter().any(|leaf| Some(self[*leaf].role) > self[*leaf].next_role) {
+                if grows || !self.leaves(instance).iter().any(|leaf| Some(self[*leaf].role) > self[*leaf].next_role) {
                     self.bind_on_same_node(instance, begin, then, end, Force::DRAGS);
                 }
             }
@@ -163,13 +170,12 @@ impl Round<'_> {
 
     /// Whether an instance is stopped and started.
     fn is_reborn(&self, instance: PartIndex) -> bool {
-        let does = |task: Task| {
-            self.leaves(instance)
-                .iter()
-                .flat_map(|leaf| self.steps.of(*leaf, task))
-                .any(|step| self.steps.is_done(step))
-        };
-        does(Task::Stop) && does(Task::Start)
+        self.is_underway(instance, Task::Stop) && self.is_underway(instance, Task::Start)
+    }
+
+    /// Whether anything in it does that for a reason of its own.
+    fn is_underway(&self, part: PartIndex, task: Task) -> bool {
+        self.leaves(part).iter().flat_map(|leaf| self.steps.of(*leaf, task)).any(|step| self.steps.is_done(step))
     }
 
     fn connect_by_node(&mut self, first: PartIndex, begin: Task, then: PartIndex, end: Task, force: Force) {
@@ -180,7 +186,8 @@ impl Round<'_> {
         let mut pairs: Vec<(PartIndex, Option<PartIndex>)> = Vec::new();
         for other in &self[then].children {
             let Some(node) = place(*other, end) else { continue };
-            let partner = self[first].children.iter().find(|one| place(**one, begin) == Some(node));
+            let partner =
+                self[first].children.iter().find(|one| place(**one, begin) == Some(node) && !self.is_stuck(**one));
             pairs.push((*other, partner.copied()));
         }
         for (other, partner) in pairs {

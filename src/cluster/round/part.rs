@@ -47,6 +47,8 @@ pub(super) enum Change {
 #[derive(Clone, Debug)]
 pub(super) struct Part<'a> {
     pub(super) source: &'a Service,
+    /// In a clone whose instances differ: its name with the number of its instance.
+    pub(super) numbered: Option<String>,
     pub(super) kind: Kind,
     pub(super) parent: Option<PartIndex>,
     pub(super) children: Vec<PartIndex>,
@@ -103,9 +105,25 @@ impl Part<'_> {
         matches!(self.kind, Kind::Primitive)
     }
 
-    /// The name in histories and in plans; instances share it.
+    /// The name in histories and in plans; instances that are all the same share it.
     pub(super) fn name(&self) -> &str {
-        &self.source.id
+        self.numbered.as_ref().unwrap_or(&self.source.id)
+    }
+
+    /// Whether it is a group whose members run on one node.
+    pub(super) fn keeps_together(&self) -> bool {
+        self.kind == Kind::Group && self.meta.is_together.unwrap_or(true)
+    }
+
+    /// Whether it is a clone whose instances differ.
+    pub(super) fn is_unique(&self) -> bool {
+        self.kind == Kind::Clone && self.meta.is_unique.unwrap_or(false)
+    }
+
+    /// How many instances of a clone a node may have. Nobody could tell two apart that are the same.
+    pub(super) fn crowd_max(&self) -> usize {
+        let said = self.meta.clone_node_max.unwrap_or(1);
+        if self.is_unique() { said } else { said.min(1) }
     }
 
     /// Whether it has left the configuration.

@@ -123,8 +123,9 @@ impl Round<'_> {
         if let Some(preferred) = preferred.filter(is_as_good) {
             return Some(preferred);
         }
-        // What runs does not move for the sake of balance, if anybody cares where it is.
-        let stays = current.filter(|_| scores[&best] > Score::ZERO).filter(is_as_good);
+        // What runs does not move for the sake of balance, if anybody cares where it is. Instances that differ do.
+        let is_spread = self[part].parent.is_some_and(|parent| self[parent].is_unique());
+        let stays = current.filter(|_| scores[&best] > Score::ZERO && !is_spread).filter(is_as_good);
         Some(stays.unwrap_or(best))
     }
 

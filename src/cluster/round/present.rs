@@ -102,7 +102,9 @@ impl Round<'_> {
     fn part_of_history(&mut self, service: &str, node: NodeIndex, records: &[Record]) -> Option<PartIndex> {
         let parts = self.alike(service).to_vec();
         let first = *parts.first()?;
-        let Some(instance) = self.instance(first) else { return Some(first) };
+        let Some(instance) = self.instance(first).filter(|_| self[first].numbered.is_none()) else {
+            return Some(first);
+        };
         let host = |part: &PartIndex| self.instance(*part).map_or(&[][..], |instance| &self[instance].running_on);
         let active = parts.iter().find(|part| host(part).contains(&node));
         // What does not wait for fencing spends none of its few instances on a lost node.
@@ -214,7 +216,7 @@ impl Round<'_> {
             _ if record.code == code::FAILED_PROMOTED => Role::Promoted,
             _ => replay.role.max(Role::Started),
         };
-        let banned = if self.instance(part).is_some() { self.root(part) } else { part };
+        let banned = self.culprit(part);
         if record.operation == "stop" {
             self.lean(part, node, Score::NEVER);
         }
@@ -256,7 +258,7 @@ impl Round<'_> {
 
     /// Notes which monitors run since it was last started, and whether anything was told what does not hold any more.
     fn watch(&mut self, part: PartIndex, node: NodeIndex, records: &[Record], forgotten: &[&Record]) {
-        let is_done = |record: &Record, name: &str| record.operation == name && record.code == code::OK;
+        let is_done = |record: &Record, name: &str| record.operation == name && record.is_answered;
         let stop = records.iter().rposition(|record| is_done(record, "stop"));
         let start = records.iter().rposition(|record| matches!(record.operation.as_str(), "start" | "migrate_from"));
         let turn = records.iter().rposition(|record| matches!(record.operation.as_str(), "promote" | "demote"));
@@ -301,7 +303,8 @@ impl Round<'_> {
         let usual = self.configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT);
         let timeout = operation.map_or(usual, |operation| operation.timeout);
         let timeout = (!record.interval.is_zero()).then_some(timeout);
-        let configured = self.configuration.parameters(self[part].name(), primitive, &self[node].attributes, self.now);
+        let configured =
+            self.configuration.parameters(&self[part].source.id, primitive, &self[node].attributes, self.now);
         let mut parameters = configured.clone();
         parameters.extend(operation.iter().flat_map(|operation| operation.attributes.clone()));
         if digest::of(&parameters, timeout) == told.digest {
@@ -317,7 +320,19 @@ impl Round<'_> {
     /// Takes the result of a replay.
     fn note(&mut self, part: PartIndex, node: NodeIndex, replay: Replay) {
         self[part].known_on.insert(node);
+        // What a failure says about the node outlasts the stop.
+        match replay.failure {
+            Some(OnFail::Migrate) => self.lean(part, node, Score::NEVER),
+            Some(OnFail::Standby) => self[node].is_standby = true,
+            _ => {}
+        }
         if replay.role == Role::Stopped {
+            // A failed promotion is held against it until a later node says that all is well there.
+            if self[part].next_role == Some(Role::Unpromoted) && self[part].meta.target_role != Some(Role::Unpromoted) {
+                self[part].next_role = None;
+            }
+            self[node].is_unclean |= replay.failure == Some(OnFail::Fence);
+
             if self[part].half_way.is_some() && !self[part].running_on.is_empty() {
                 self[part].role = self[part].role.max(Role::Started);
             }
@@ -342,13 +357,12 @@ impl Round<'_> {
         self[node].is_unclean |= !self[node].is_online && self[part].is_managed;
         // What has failed on a lost node may be started again when that is fenced.
         match replay.failure.filter(|_| !self[node].is_unclean) {
-            None | Some(OnFail::Ignore) => {}
+            None | Some(OnFail::Ignore | OnFail::Migrate) => {}
             Some(OnFail::Demote) => {
                 self[part].is_failed = true;
                 self[part].is_demoted_for_failure = true;
             }
-            Some(OnFail::Restart) => self[part].is_failed = true,
-            Some(OnFail::Migrate) => self.lean(part, node, Score::NEVER),
+            Some(OnFail::Restart | OnFail::Standby) => self[part].is_failed = true,
             Some(OnFail::Block) => {
                 self[part].is_managed = false;
                 self[part].is_blocked = true;
@@ -358,10 +372,6 @@ impl Round<'_> {
                 self[part].is_failed = true;
                 self[part].next_role = Some(Role::Stopped);
                 self[part].obstacle = Some(Reason::FailedForGood);
-            }
-            Some(OnFail::Standby) => {
-                self[part].is_failed = true;
-                self[node].is_standby = true;
             }
             Some(OnFail::Fence) => {
                 self[part].is_failed = true;
@@ -394,7 +404,8 @@ impl Replay {
         let is_same = |failure: &Record| failure.operation == record.operation && failure.interval == record.interval;
         let clears = match record.operation.as_str() {
             _ if answer == code::NOT_RUNNING => {
-                self.role = Role::Stopped;
+                // Whatever a failure has asked for, it is over.
+                *self = Self::default();
                 true
             }
             "start" | "migrate_from" => {

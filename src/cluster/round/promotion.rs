@@ -36,7 +36,10 @@ impl Round<'_> {
             return None;
         }
         let attribute = format!("master-{}", self[part].name());
-        self[node].attributes.get(&attribute).and_then(|text| text.parse().ok())
+        // Older clusters numbered instances that are all the same.
+        let is_numbered = |name: &str| name.strip_prefix(&attribute).is_some_and(|rest| rest.starts_with(':'));
+        let said = self[node].attributes.iter().find(|(name, _)| **name == attribute || is_numbered(name));
+        said.map(|(_, text)| text).and_then(|text| text.parse().ok())
     }
 
     /// What was said about a node counts where the state is known, or if it is known nowhere yet. It belongs to the instance
@@ -61,6 +64,7 @@ impl Round<'_> {
         self[clone].children = order.iter().map(|(instance, _)| *instance).collect();
         let is_bound = self[clone].is_managed;
         let mut left = self[clone].meta.promoted_max.unwrap_or(1);
+        let mut room = vec![self[clone].meta.promoted_node_max.unwrap_or(1); self.machines.len()];
         for (instance, rank) in order {
             let Some(node) = self.instance_node(instance) else { continue };
             let was_promoted = self[instance].role == Role::Promoted;
@@ -68,8 +72,9 @@ impl Round<'_> {
             let may_be =
                 if is_managed { self[instance].promotion.may_run() && self[node].is_available() } else { was_promoted };
             let is_frozen = !was_promoted && self.without_quorum() == NoQuorum::Freeze;
-            let is_promoted = (left > 0 || !is_bound) && may_be && rank.may_run() && !is_frozen;
+            let is_promoted = (left.min(room[node.0]) > 0 || !is_bound) && may_be && rank.may_run() && !is_frozen;
             left = left.saturating_sub(usize::from(is_promoted));
+            room[node.0] = room[node.0].saturating_sub(usize::from(is_promoted));
             self.raise(instance, if is_promoted { Role::Promoted } else { Role::Unpromoted });
         }
     }
@@ -101,6 +106,9 @@ impl Round<'_> {
         let members = &self[primary].children;
         match self[primary].kind {
             Kind::Primitive => self.with_one(wish, node, primary, tie),
+            Kind::Group if !self[primary].keeps_together() => {
+                members.iter().filter(|_| !is_rule).fold(wish, |wish, member| self.with_one(wish, node, *member, tie))
+            }
             Kind::Group => {
                 let member = if is_rule { members.last() } else { members.first() };
                 member.map_or(wish, |member| self.with_primary(wish, node, *member, tie))
@@ -136,8 +144,10 @@ impl Round<'_> {
         let is_for_promoted = tie.dependent_role == Some(Role::Promoted);
         match self[primary].node() {
             None => wish,
-            Some(there) if there != node && tie.score == Score::ALWAYS && is_for_promoted => Score::NEVER,
-            Some(there) if there != node => wish,
+            Some(there) if !self.is_near(tie.reach, there, node) && tie.score == Score::ALWAYS && is_for_promoted => {
+                Score::NEVER
+            }
+            Some(there) if !self.is_near(tie.reach, there, node) => wish,
             Some(_) if tie.primary_role.is_some() && tie.primary_role != self[primary].next_role => wish,
             Some(_) if is_for_promoted => wish + tie.score,
             Some(_) => wish + -tie.score,
@@ -162,13 +172,11 @@ impl Round<'_> {
         self[clone].is_asked = true;
         for tie in self.ties_of(clone).into_iter().filter(|tie| tie.dependent_role == Some(Role::Promoted)) {
             let is_rule = tie.score == Score::ALWAYS;
-            let hearing =
-                Hearing { weight: tie.score.weight(), may_be_dropped: !is_rule, keeps_likes: false, looks_up: false };
+            let hearing = Hearing { may_be_dropped: !is_rule, ..Hearing::of(tie) };
             scores = self.heard(tie.primary, scores, hearing);
         }
         for tie in self.listened(clone).into_iter().filter(|tie| tie.primary_role == Some(Role::Promoted)) {
-            let hearing =
-                Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: true, looks_up: false };
+            let hearing = Hearing { keeps_likes: true, ..Hearing::of(tie) };
             scores = self.heard(tie.dependent, scores, hearing);
         }
         self[clone].is_asked = false;

@@ -249,6 +249,19 @@ impl Steps {
         }
     }
 
+    /// Every step that is bound to come after this one, over however many others.
+    pub(super) fn after(&self, step: StepIndex) -> BTreeSet<StepIndex> {
+        let mut next = vec![Vec::new(); self.all.len()];
+        for bond in &self.bonds {
+            self.parts_of(bond.first).into_iter().for_each(|first| next[first.0].push(bond.then));
+        }
+        let (mut found, mut left) = (BTreeSet::new(), vec![step]);
+        while let Some(first) = left.pop() {
+            left.extend(next[first.0].iter().filter(|then| found.insert(**then)));
+        }
+        found
+    }
+
     /// Carries wishes and obstacles along the bonds until nothing changes. What no change has reached is not looked at again.
     pub(super) fn settle(&mut self) {
         let mut touching: Vec<Vec<Work>> = vec![Vec::new(); self.all.len()];
@@ -311,10 +324,12 @@ impl Steps {
         let holds = force.drags || force.demands || force.grounds || force.blocks;
         let stops_then = !one.is_possible
             && (force.gates
-                || (force.blocks && one.is_wanted)
+                || (force.blocks && (one.is_wanted || (one.is_fixed && other.is_wanted)))
                 || (force.holds_up && other.is_wanted)
                 || (holds && one.is_stuck));
         let wants_first = force.demands && other.is_wanted && !other.is_live;
+        // In a group even a journey is noticed by the members above.
+        let makes_way = force.blocks && other.is_wanted;
         let gives_up = force.gives_up && !other.is_possible && one.is_possible;
         // A service moves while it runs only if nothing that it needs goes down, and if it can do all of it.
         let is_own = force.gives_up;
@@ -329,7 +344,7 @@ impl Steps {
         self.all[then].is_live &= !ends_then;
         self.all[first].is_live &= !ends_first;
         self.all[then].is_wanted |= wants_then && !self.all[then].is_fixed;
-        self.all[first].is_wanted |= (wants_first || gives_up) && !self.all[first].is_fixed;
+        self.all[first].is_wanted |= (wants_first || gives_up || makes_way) && !self.all[first].is_fixed;
         let after = (self.all[first].state(), self.all[then].state());
         [(before.0 != after.0).then_some(first), (before.1 != after.1).then_some(then)]
     }

@@ -21,10 +21,19 @@ pub(super) struct Tie {
     pub(super) primary: PartIndex,
     pub(super) primary_role: Option<Role>,
     pub(super) score: Score,
+    pub(super) reach: Reach,
     /// Whether the primary listens to the dependent even if that would make it move.
     pub(super) has_say: bool,
     /// It holds the members of a group together.
     pub(super) is_internal: bool,
+}
+
+/// What counts as the same place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    Node,
+    /// All nodes that agree in the attribute which this colocation of the configuration names.
+    AttributeOf(usize),
 }
 
 /// All ties.
@@ -67,8 +76,16 @@ pub(super) struct Hearing {
     pub(super) may_be_dropped: bool,
     /// A node that is liked is not spoilt by others.
     pub(super) keeps_likes: bool,
-    /// Those that somebody goes by are asked, not those that go by him.
+    /// Those that a part goes by are asked, not those that go by it.
     pub(super) looks_up: bool,
+    pub(super) reach: Reach,
+}
+
+impl Hearing {
+    /// The usual one.
+    pub(super) fn of(tie: Tie) -> Self {
+        Self { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: false, looks_up: false, reach: tie.reach }
+    }
 }
 
 /// What has been said about nodes so far.
@@ -149,6 +166,14 @@ impl Round<'_> {
         self.instances_wanted(clone) < available
     }
 
+    /// Whether two nodes count as one place. Those that lack the attribute agree in that.
+    pub(super) fn is_near(&self, reach: Reach, one: NodeIndex, other: NodeIndex) -> bool {
+        let Reach::AttributeOf(place) = reach else { return one == other };
+        let name = self.configuration.colocations[place].attribute.as_ref();
+        let value = |node: NodeIndex| self[node].attributes.get(name?).map(|value| value.to_ascii_lowercase());
+        value(one) == value(other)
+    }
+
     /// Goes by a tie.
     pub(super) fn follow(&mut self, part: PartIndex, tie: Tie) {
         let before = self[part].scores.clone();
@@ -178,6 +203,12 @@ impl Round<'_> {
         }
         match self[primary].kind {
             Kind::Primitive => self.pull_to_primitive(part, primary, tie),
+            // Nobody can be with all members that are apart, and nobody has to.
+            Kind::Group if !self[primary].keeps_together() => {
+                for member in self[primary].children.clone().into_iter().filter(|_| tie.score < Score::ALWAYS) {
+                    self.pull(part, member, tie);
+                }
+            }
             Kind::Group => {
                 let members = &self[primary].children;
                 // Who must be with a group needs all of it.
@@ -205,8 +236,8 @@ impl Round<'_> {
         for (node, score) in &mut scores {
             *score = match there {
                 None => *score + -tie.score,
-                Some(there) if there == *node && tie.score < Score::ALWAYS => *score + tie.score,
-                Some(there) if there != *node && tie.score == Score::ALWAYS => Score::NEVER,
+                Some(there) if self.is_near(tie.reach, there, *node) && tie.score < Score::ALWAYS => *score + tie.score,
+                Some(there) if !self.is_near(tie.reach, there, *node) && tie.score == Score::ALWAYS => Score::NEVER,
                 Some(_) => *score,
             };
         }
@@ -235,8 +266,10 @@ impl Round<'_> {
             }
         }
         if tie.score < Score::ALWAYS {
-            for node in there {
-                if self[part].scores.contains_key(&node) {
+            for (place, node) in
+                there.into_iter().flat_map(|place| self.nodes().map(move |node| (place, node))).collect::<Vec<_>>()
+            {
+                if self.is_near(tie.reach, place, node) && self[part].scores.contains_key(&node) {
                     self.add_score(part, node, tie.score);
                 }
             }
@@ -248,7 +281,8 @@ impl Round<'_> {
     fn pull_to_instances(&mut self, part: PartIndex, clone: PartIndex, tie: Tie) {
         let instances = self[clone].children.clone();
         let dependent = &self[tie.dependent];
-        if dependent.kind == Kind::Clone && dependent.meta.interleaves.unwrap_or(false) {
+        let is_alike = dependent.kind == Kind::Clone && dependent.crowd_max() == self[clone].crowd_max();
+        if is_alike && dependent.meta.interleaves.unwrap_or(false) {
             self.pair(part, &instances, tie);
         } else if tie.score == Score::ALWAYS {
             let usable = instances.iter().filter(|instance| !self.is_stuck(**instance));
@@ -293,7 +327,7 @@ impl Round<'_> {
 
     /// Hears what a dependent likes.
     pub(super) fn listen(&mut self, part: PartIndex, tie: Tie) {
-        let hearing = Hearing { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: false, looks_up: false };
+        let hearing = Hearing::of(tie);
         let scores = self[part].scores.clone();
         self[part].scores = self.heard(tie.dependent, scores, hearing);
     }
@@ -324,14 +358,11 @@ impl Round<'_> {
             .any(|(node, score)| !poll.spoilt.contains(node) && score.may_run() && self[*node].is_available())
         {
             let sign = if hearing.weight < 0.0 { -1.0 } else { 1.0 };
-            let asked: Vec<(PartIndex, Score)> = match hearing.looks_up {
-                true => self.ties.of(from).iter().map(|tie| (tie.primary, tie.score)).collect(),
-                false => self.listened(speaker).iter().map(|tie| (tie.dependent, tie.score)).collect(),
-            };
-            for (other, score) in asked {
+            for tie in if hearing.looks_up { self.ties.of(from) } else { self.listened(speaker) } {
+                let other = if hearing.looks_up { tie.primary } else { tie.dependent };
                 // How much it counts is a matter of that tie alone.
-                let weight = sign * score.weight();
-                poll = self.poll(other, poll, Hearing { weight, may_be_dropped: true, ..hearing });
+                let weight = sign * tie.score.weight();
+                poll = self.poll(other, poll, Hearing { weight, may_be_dropped: true, reach: tie.reach, ..hearing });
             }
         } else if hearing.may_be_dropped {
             poll = before;
@@ -361,8 +392,7 @@ impl Round<'_> {
         if self.has_node(&scores) {
             self[part].is_asked = true;
             for tie in self.ties.of(part) {
-                let weight = tie.score.weight();
-                let hearing = Hearing { weight, may_be_dropped: true, keeps_likes: false, looks_up: true };
+                let hearing = Hearing { looks_up: true, ..Hearing::of(tie) };
                 scores = self.heard(tie.primary, scores, hearing);
             }
             self[part].is_asked = false;
@@ -372,8 +402,12 @@ impl Round<'_> {
 
     fn add_votes(&self, from: PartIndex, poll: &mut Poll, hearing: Hearing) {
         for (node, score) in &mut poll.scores {
-            let own = self[from].scores.get(node).copied().filter(|_| self[*node].is_available());
-            let own = own.unwrap_or(Score::NEVER);
+            let near = self[from].scores.iter().filter(|(other, _)| self.is_near(hearing.reach, *node, **other));
+            let own = near
+                .filter(|(other, _)| self[**other].is_available())
+                .map(|(_, own)| *own)
+                .max()
+                .unwrap_or(Score::NEVER);
             // That somebody keeps away from a node is no reason for another one to go there.
             if poll.spoilt.contains(node) || (hearing.weight < 0.0 && own < Score::ZERO) {
                 continue;

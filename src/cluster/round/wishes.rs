@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Round;
 use super::machine::NodeIndex;
-use super::part::{Kind, PartIndex};
+use super::part::PartIndex;
 use crate::cluster::configuration::{Discovery, Location, LocationRule, OnFail, Operation, Worth};
 use crate::cluster::plan::{Reason, Task};
 use crate::cluster::score::Score;
@@ -79,9 +79,9 @@ impl<'a> Round<'a> {
         likings
     }
 
-    /// Who is only looked for on some nodes runs on these alone.
+    /// Who is only looked for on some nodes runs on these alone; a member goes with its group all the same.
     fn keep_to_exclusive(&mut self, part: PartIndex) {
-        if !self.is_exclusive(part) {
+        if !self[self.root(part)].is_exclusive {
             return;
         }
         for node in self.nodes() {
@@ -103,7 +103,7 @@ impl<'a> Round<'a> {
         *said = (*said).max(discovery);
         let children = self[part].children.clone();
         for (position, child) in children.into_iter().enumerate() {
-            let is_told_already = self[part].kind == Kind::Group && position > 0;
+            let is_told_already = self[part].keeps_together() && position > 0;
             self.like(child, node, if is_told_already { Score::ZERO } else { score }, discovery);
         }
     }
@@ -151,7 +151,7 @@ impl<'a> Round<'a> {
         if threshold <= Score::ZERO || failures <= Score::ZERO || failures < threshold {
             return;
         }
-        let banned = if self.instance(part).is_some() { self.root(part) } else { part };
+        let banned = self.culprit(part);
         self.lean(banned, node, Score::NEVER);
         self[part].obstacle.get_or_insert(Reason::FailedTooOften);
     }
