@@ -334,14 +334,14 @@ impl World {
             if is_named { format!(" {name}=\"Promoted\"") } else { String::new() }
         };
         let topic = *self.random.pick(&kinds);
-        // Known difference "contradicting colocations" of `docs/scheduler.md`.
+        // Known difference "colocations in a circle" of `docs/scheduler.md`.
         let names = [format!("=\"{first}\""), format!("=\"{then}\"")];
         let has_both = |known: &String| known.contains("colocation") && names.iter().all(|name| known.contains(name));
         let has_order = |known: &String| known.contains("<rsc_order") && names.iter().all(|name| known.contains(name));
-        let are_clones = self.services[one].kind.is_cloned() && self.services[other].kind.is_cloned();
+        // Known difference "keeping away node by node".
+        let are_paired = self.services[one].interleaves() && self.services[other].kind.is_cloned();
         if (topic == Topic::Colocations && self.constraints.iter().any(has_both))
-            || (topic == Topic::Colocations && are_clones && score.starts_with('-'))
-            || (topic == Topic::Colocations && self.services[other].kind.is_cloned() && score == "-50")
+            || (topic == Topic::Colocations && are_paired && score.starts_with('-'))
             || (topic == Topic::Orders && one != other && self.constraints.iter().any(has_order))
         {
             return;
@@ -443,10 +443,10 @@ impl World {
         if self.constraints.iter().any(|known| known.contains("colocation")) {
             return None;
         }
-        // Known difference "keeping away from clones" of `docs/scheduler.md`.
-        let has_clones = names.iter().any(|service| service.kind.is_cloned());
+        // Known difference "keeping away node by node" of `docs/scheduler.md`.
+        let are_paired = names.iter().any(|service| service.interleaves());
         let scores: &[&str] =
-            if has_clones { &["INFINITY", "100"] } else { &["INFINITY", "INFINITY", "-INFINITY", "100", "-50"] };
+            if are_paired { &["INFINITY", "100"] } else { &["INFINITY", "INFINITY", "-INFINITY", "100", "-50"] };
         let score = *self.random.pick(scores);
         Some(format!("<rsc_colocation id=\"{id}\" score=\"{score}\">{text}</rsc_colocation>"))
     }
@@ -639,6 +639,10 @@ impl World {
 }
 
 impl Service {
+    fn interleaves(&self) -> bool {
+        self.meta.iter().any(|(name, _)| name == "interleave")
+    }
+
     /// What its agents are told.
     fn parameters(&self) -> BTreeMap<String, String> {
         let values = self.parameters.into_iter().flatten().map(|value| value.to_string());

@@ -183,7 +183,7 @@ fn outlives_promotion(case: &Case<'_>, service: &str, node: &str) -> bool {
         |order: &&Element| of(order, "first-action") == "promote" && case.root(of(order, "then")) == case.root(service);
     let is_held_up = |name: &str| {
         let mut lines = case.theirs.report.child("actions").into_iter().flat_map(|summary| &summary.children);
-        lines.any(|line| [primitive_of(of(line, "resource")), of(line, "blocked")] == [name, "true"])
+        lines.any(|line| primitive_of(of(line, "resource")) == name && of(line, "reason").starts_with("unrunnable"))
     };
     let firsts =
         case.cib.descendants("rsc_order").into_iter().filter(waits).filter_map(|order| case.root(of(order, "first")));

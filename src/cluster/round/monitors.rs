@@ -98,6 +98,7 @@ impl Round<'_> {
             let is_known = self.repeats(part, interval) && !self.is_maintained(part, node);
             let stays = self[part].node() == Some(node)
                 && self[part].running_on.contains(&node)
+                && !self[node].is_unclean
                 && self[node].is_online
                 && next > Role::Stopped;
             if is_known && stays && !due.contains(&interval) {

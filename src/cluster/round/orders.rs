@@ -132,18 +132,8 @@ impl Round<'_> {
             // It cannot be done anywhere; whoever needs it shall know.
             self.steps.add(first, begin, None, false);
         }
-        let mut whole = force;
-        let nodes: BTreeSet<_> = self.leaves(then).into_iter().filter_map(|leaf| self[leaf].node()).collect();
-        if force.drags && self[first].kind == Kind::Clone && self[then].kind != Kind::Clone && nodes.len() < 2 {
-            // Instances elsewhere come and go without disturbing anybody.
-            whole.drags = false;
-            let grows = self.is_underway(first, begin);
-            for instance in self[first].children.clone() {
-                if grows || !self.leaves(instance).iter().any(|leaf| Some(self[*leaf].role) > self[*leaf].next_role) {
-                    self.bind_on_same_node(instance, begin, then, end, Force::DRAGS);
-                }
-            }
-        }
+        let is_told = force.drags && self[first].kind == Kind::Clone && self.drag_by_instances(first, begin, then, end);
+        let whole = Force { drags: force.drags && !is_told, ..force };
         for one in self.reached(first, begin) {
             for leaf in self.leaves(then) {
                 for other in self.steps.of(leaf, end) {
@@ -166,6 +156,33 @@ impl Round<'_> {
                 }
             }
         }
+    }
+
+    /// Ties `then` to those instances that it notices; `false` if that is all of them, and nothing was done.
+    fn drag_by_instances(&mut self, clone: PartIndex, begin: Task, then: PartIndex, end: Task) -> bool {
+        let mut noticed = self[clone].children.clone();
+        noticed.retain(|instance| self.is_noticed(*instance, begin));
+        // Who is on one node lets instances elsewhere come and go.
+        let nodes: BTreeSet<_> = self.leaves(then).into_iter().filter_map(|leaf| self[leaf].node()).collect();
+        let is_local = self[then].kind != Kind::Clone && nodes.len() < 2;
+        if !is_local && noticed == self[clone].children {
+            return false;
+        }
+        for instance in noticed {
+            if is_local {
+                self.bind_on_same_node(instance, begin, then, end, Force::DRAGS);
+            } else {
+                self.connect(instance, begin, then, end, Force::DRAGS);
+            }
+        }
+        true
+    }
+
+    /// An instance that goes down a role is started for its stop, which others notice only beside other starts.
+    fn is_noticed(&self, instance: PartIndex, task: Task) -> bool {
+        let sinks =
+            |leaf: &PartIndex| Some(self[*leaf].role) > self[*leaf].next_role && !self.steps.of(*leaf, task).is_empty();
+        !self.leaves(instance).iter().any(sinks) || self.is_underway(self.root(instance), task)
     }
 
     /// Whether an instance is stopped and started.
@@ -192,7 +209,10 @@ impl Round<'_> {
         }
         for (other, partner) in pairs {
             match partner {
-                Some(one) => self.connect(one, begin, other, end, force),
+                Some(one) => {
+                    let drags = force.drags && self.is_noticed(one, begin);
+                    self.connect(one, begin, other, end, Force { drags, ..force });
+                }
                 None if force.gates => {
                     for leaf in self.leaves(other) {
                         for step in self.steps.of(leaf, end) {
@@ -345,7 +365,7 @@ impl Round<'_> {
         let steps =
             |task| self.leaves(primary).into_iter().flat_map(|leaf| self.steps.of(leaf, task)).collect::<Vec<_>>();
         let cannot = |task| !steps(task).iter().any(|step| self.steps.all[step.0].is_possible);
-        let cannot_start = cannot(Task::Start) && !steps(Task::Start).is_empty();
+        let cannot_start = cannot(Task::Start) && (self[primary].kind == Kind::Clone || !steps(Task::Start).is_empty());
         let needs_promoted = tie.primary_role == Some(Role::Promoted) && self.can_be_promoted(primary);
         if !(cannot_start || (needs_promoted && cannot(Task::Promote))) {
             return false;
