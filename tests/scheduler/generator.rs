@@ -337,6 +337,7 @@ impl World {
         // Known difference "colocations in a circle" of `docs/scheduler.md`.
         let names = [format!("=\"{first}\""), format!("=\"{then}\"")];
         let has_both = |known: &String| known.contains("colocation") && names.iter().all(|name| known.contains(name));
+        // Known difference "two orders of the same services".
         let has_order = |known: &String| known.contains("<rsc_order") && names.iter().all(|name| known.contains(name));
         // Known difference "keeping away node by node".
         let are_paired = self.services[one].interleaves() && self.services[other].kind.is_cloned();

@@ -203,16 +203,14 @@ impl Round<'_> {
         let mut pairs: Vec<(PartIndex, Option<PartIndex>)> = Vec::new();
         for other in &self[then].children {
             let Some(node) = place(*other, end) else { continue };
-            let partner =
-                self[first].children.iter().find(|one| place(**one, begin) == Some(node) && !self.is_stuck(**one));
+            let is_there = |one: &&PartIndex| place(**one, begin) == Some(node) && !self.is_stuck(**one);
+            // Of several on a node it is the one with the lowest number.
+            let partner = self[first].children.iter().filter(is_there).min();
             pairs.push((*other, partner.copied()));
         }
         for (other, partner) in pairs {
             match partner {
-                Some(one) => {
-                    let drags = force.drags && self.is_noticed(one, begin);
-                    self.connect(one, begin, other, end, Force { drags, ..force });
-                }
+                Some(one) => self.connect(one, begin, other, end, force),
                 None if force.gates => {
                     for leaf in self.leaves(other) {
                         for step in self.steps.of(leaf, end) {
