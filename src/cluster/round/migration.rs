@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use super::Round;
 use super::machine::NodeIndex;
 use super::part::PartIndex;
-use super::steps::{Bond, Force, StepIndex};
-use crate::cluster::configuration::Role;
+use super::steps::{Bond, Force, StepIndex, Steps};
+use crate::cluster::configuration::{Balance, Role};
 use crate::cluster::plan::Task;
 use crate::cluster::status::{Record, code};
 
@@ -49,8 +49,8 @@ impl Round<'_> {
         may && !self[source].is_unclean && !self[target].is_unclean
     }
 
-    /// When all is settled: whoever can still move while it runs does so.
-    pub(super) fn settle_migrations(&mut self) {
+    /// When all is settled: whoever can still move while it runs does so. `roots` is the order in which services were placed.
+    pub(super) fn settle_migrations(&mut self, roots: &[PartIndex]) {
         let mut all: Vec<Migration> = Vec::new();
         for from in self.steps.with(&[Task::MigrateFrom]) {
             let Some(part) = self.steps.all[from.0].part else { continue };
@@ -66,10 +66,19 @@ impl Round<'_> {
                 all.push(Migration { to: self.steps.of(part, Task::MigrateTo).first().copied(), from, stop, start });
             }
         }
-        let ends: BTreeSet<StepIndex> = all.iter().flat_map(|migration| [migration.start, migration.stop]).collect();
-        let bonds: Vec<Bond> = self.steps.bonds.iter().filter(|bond| ends.contains(&bond.then)).copied().collect();
+        // What merely likes to stop later does not wait for a journey, which may wait for its start.
+        let stops: BTreeSet<StepIndex> = all.iter().map(|migration| migration.stop).collect();
+        let Steps { all: steps, bonds, .. } = &mut self.steps;
+        bonds.retain(|bond| !(bond.force.yields && stops.contains(&bond.first)));
+        let is_down_or_up = |bond: &&Bond| matches!(steps[bond.then.0].task, Task::Stop | Task::Demote | Task::Start);
+        let bonds: Vec<Bond> = bonds.iter().filter(is_down_or_up).copied().collect();
         for migration in &all {
             self.bind_migration(migration, &all, &bonds);
+        }
+        if self.configuration.options.balance != Balance::Number {
+            let root = |migration: &Migration| self.steps.all[migration.stop.0].part.map(|part| self.root(part));
+            all.sort_by_cached_key(|migration| roots.iter().position(|part| Some(*part) == root(migration)));
+            all.iter().for_each(|migration| self.wait_for_room(migration, &stops));
         }
         for Migration { to, from, start, .. } in all {
             for step in to.into_iter().chain([from]) {
@@ -80,15 +89,35 @@ impl Round<'_> {
         }
     }
 
+    /// A journey waits for those that leave its new node. Of two that change places only one can.
+    fn wait_for_room(&mut self, migration: &Migration, stops: &BTreeSet<StepIndex>) {
+        let (begin, target) = (migration.to.unwrap_or(migration.from), self.steps.all[migration.from.0].node);
+        let leaving: BTreeSet<StepIndex> =
+            stops.iter().copied().filter(|stop| self.steps.all[stop.0].node == target).collect();
+        if leaving.is_empty() {
+            return;
+        }
+        for stop in leaving.difference(&self.steps.after(begin)) {
+            self.steps.bind(*stop, begin, Force::LOOSE);
+        }
+    }
+
     fn bind_migration(&mut self, migration: &Migration, all: &[Migration], bonds: &[Bond]) {
         let Migration { to, from, stop, start } = *migration;
         let begin = to.unwrap_or(from);
+        let root = |round: &Self, step: StepIndex| round.steps.all[step.0].part.map(|part| round.root(part));
+        // Who goes down after the whole group cannot be up again before a member leaves.
+        let later = bonds.iter().filter(|bond| self.is_after_group(bond, stop) && self.steps.is_done(bond.then));
+        let waiting: BTreeSet<_> = later.map(|bond| root(self, bond.then)).collect();
         for bond in bonds.iter().filter(|bond| bond.then == start || bond.then == stop) {
             for first in self.steps.parts_of(bond.first) {
-                let arrival = all.iter().find(|other| other.start == first).map(|other| other.from);
+                // A group has started when its members have left their old node, too.
+                let arrival = all.iter().find(|other| other.start == bond.first).map(|other| other.from);
                 let step = &self.steps.all[first.0];
                 let counts = match step.task {
+                    Task::Start | Task::Promote if waiting.contains(&root(self, first)) => false,
                     Task::Fence | Task::Probe | Task::Start | Task::Promote => bond.then == start,
+                    Task::Stop if self.is_after_group(bond, first) && self.is_alone(stop) => true,
                     // On the new node it is about the room that it needs.
                     Task::Stop | Task::Demote => {
                         !step.is_live && (bond.then == stop || step.node == self.steps.all[start.0].node)
@@ -106,6 +135,16 @@ impl Round<'_> {
         }
         self.steps.bind(from, stop, Force::LOOSE);
         self.steps.bind(from, start, Force::LOOSE);
+    }
+
+    /// Whether the bond has something go down after the whole group of which `member` is a step.
+    fn is_after_group(&self, bond: &Bond, member: StepIndex) -> bool {
+        let is_whole = self.steps.all[bond.first.0].milestone.is_some();
+        is_whole && self.steps.all[bond.then.0].task != Task::Start && self.steps.parts_of(bond.first).contains(&member)
+    }
+
+    fn is_alone(&self, step: StepIndex) -> bool {
+        self.steps.all[step.0].part.is_some_and(|part| self[part].parent.is_none())
     }
 
     /// What an operation of a service that was to move while it runs says about the other node, and its role on this one.

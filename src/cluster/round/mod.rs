@@ -35,10 +35,9 @@ use std::ops::{Index, IndexMut};
 
 use super::configuration::{Balance, Configuration, Meta, NoQuorum, Primitive, Role, Service, ServiceKind};
 use super::plan::Plan;
-use super::score::Score;
 use super::status::{Moment, Status};
 use machine::{Machine, NodeIndex};
-use part::{Kind, Part, PartIndex};
+use part::{Part, PartIndex};
 use steps::Steps;
 use ties::Ties;
 use wishes::Liking;
@@ -46,7 +45,7 @@ use wishes::Liking;
 /// Everything that is known and decided so far.
 pub(super) struct Round<'a> {
     configuration: &'a Configuration,
-    /// Services that have left the configuration, and may still run.
+    /// Services that may have left the configuration, and may still run.
     leftovers: &'a [Service],
     status: &'a Status,
     now: Moment,
@@ -54,7 +53,7 @@ pub(super) struct Round<'a> {
     machines: Vec<Machine>,
     parts: Vec<Part<'a>>,
     /// All parts of a name; those inside a clone share it.
-    names: BTreeMap<&'a str, Vec<PartIndex>>,
+    names: BTreeMap<String, Vec<PartIndex>>,
     /// Who goes where another one is.
     ties: Ties,
     /// Who likes which node, as rules say.
@@ -89,8 +88,9 @@ impl<'a> Round<'a> {
         for (part, node) in std::mem::take(&mut self.forgiven) {
             self.forgive(part, node);
         }
-        for part in self.roots_by_priority() {
-            self.assign(part, None);
+        let roots = self.roots_by_priority();
+        for part in &roots {
+            self.assign(*part, None);
         }
         self.draft_probes();
         self.draft_fencing();
@@ -102,29 +102,22 @@ impl<'a> Round<'a> {
         self.draft_leaving();
         self.settle();
         self.settle_leaving();
-        self.settle_migrations();
+        self.settle_migrations(&roots);
         self.outcome()
     }
 
     /// Services that stand in nothing else, the most important first.
-    fn roots_by_priority(&self) -> Vec<PartIndex> {
+    fn roots_by_priority(&mut self) -> Vec<PartIndex> {
         let mut roots: Vec<PartIndex> = self.all().filter(|part| self[*part].parent.is_none()).collect();
         roots.sort_by_key(|part| std::cmp::Reverse(self[*part].priority));
         if self.configuration.options.balance != Balance::Number {
             // Where room is scarce, whoever cares most for a node comes first.
-            roots.sort_by_key(|part| std::cmp::Reverse((self[*part].priority, self.eagerness(*part))));
+            let nodes = self.nodes_by_room();
+            let eager: BTreeMap<PartIndex, _> =
+                roots.iter().map(|part| (*part, self.eagerness(*part, &nodes))).collect();
+            roots.sort_by_key(|part| std::cmp::Reverse((self[*part].priority, &eager[part])));
         }
         roots
-    }
-
-    /// How much a service likes the node that it is on, and then each of the others.
-    fn eagerness(&self, part: PartIndex) -> (Score, Vec<Score>) {
-        let parts = if self[part].kind == Kind::Group { self.leaves(part) } else { vec![part] };
-        let on = |node: &NodeIndex| {
-            let scores = parts.iter().map(|part| self[*part].scores.get(node).copied().unwrap_or(Score::NEVER));
-            if self[*node].is_available() { scores.fold(Score::ZERO, |sum, score| sum + score) } else { Score::NEVER }
-        };
-        (self[part].running_on.first().map_or(Score::NEVER, on), self.nodes().map(|node| on(&node)).collect())
     }
 
     fn all(&self) -> impl DoubleEndedIterator<Item = PartIndex> + use<> {
@@ -161,18 +154,9 @@ impl<'a> Round<'a> {
     }
 }
 
-/// What is known of services that the configuration does not have any more.
+/// What is known of services that the configuration may not have any more. Which names its clones have shows later.
 pub(super) fn leftovers(configuration: &Configuration, status: &Status) -> Vec<Service> {
-    let mut known = BTreeSet::new();
-    let mut left: Vec<&Service> = configuration.services.iter().collect();
-    while let Some(service) = left.pop() {
-        known.insert(service.id.as_str());
-        match &service.kind {
-            ServiceKind::Primitive(_) => {}
-            ServiceKind::Group(members) => left.extend(members),
-            ServiceKind::Clone(inner) => left.push(inner),
-        }
-    }
+    let known: BTreeSet<&str> = configuration.services.iter().map(|service| service.id.as_str()).collect();
     let names: BTreeSet<&String> = status.nodes.values().flat_map(|node| node.history.keys()).collect();
     let strange = names.into_iter().filter(|name| !known.contains(name.as_str()));
     let service = |id: &String| Service {

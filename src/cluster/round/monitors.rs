@@ -6,7 +6,7 @@ use super::Round;
 use super::machine::NodeIndex;
 use super::part::{Kind, PartIndex};
 use super::steps::Force;
-use crate::cluster::configuration::{Discovery, Role};
+use crate::cluster::configuration::{Discovery, Operation, Role};
 use crate::cluster::plan::Task;
 
 impl Round<'_> {
@@ -34,15 +34,16 @@ impl Round<'_> {
                     self.steps.add(part, Task::Probe, Some(node), true);
                 }
             }
-            Kind::Group => children.into_iter().for_each(|child| self.probe(child, node)),
+
             // Instances are all the same: one is asked for all, the one that is going to be there if there is one.
-            Kind::Clone => {
+            Kind::Clone if !self[part].is_unique() => {
                 children.sort();
                 let placed = children.iter().find(|child| self.instance_node(**child) == Some(node));
                 if let Some(instance) = placed.or(children.first()).copied() {
                     self.probe(instance, node);
                 }
             }
+            Kind::Group | Kind::Clone => children.into_iter().for_each(|child| self.probe(child, node)),
         }
     }
 
@@ -59,13 +60,16 @@ impl Round<'_> {
     /// The monitors that a primitive should have in its next role; those it has besides are ended.
     pub(super) fn draft_monitors(&mut self, part: PartIndex, next: Role) {
         self.end_dropped_monitors(part);
-        if self[part].is_blocked && !self[part].is_maintained {
+        if self[part].is_blocked {
             return;
         }
+        self.draft_absence(part);
         let node = self[part].node();
         let watched = self[part].watched.clone();
         let mut due: Vec<Duration> = Vec::new();
-        if let Some(node) = node.filter(|_| !self[part].is_maintained && next > Role::Stopped) {
+        if let Some(node) =
+            node.filter(|node| !self.is_maintained(part, *node) && !self[*node].is_unclean && next > Role::Stopped)
+        {
             due = self.monitors_of(part, next);
             let start = self.steps.add(part, Task::Start, Some(node), false);
             for interval in &due {
@@ -91,9 +95,10 @@ impl Round<'_> {
         // What has left the configuration and may not be stopped is left as it is.
         let is_left_alone = self[part].is_surplus && !self[part].is_managed;
         for (node, interval) in watched.into_iter().filter(|_| !restarts && !is_left_alone) {
-            let is_known = self[part].is_maintained || self.repeats(part, interval);
+            let is_known = self.repeats(part, interval) && !self.is_maintained(part, node);
             let stays = self[part].node() == Some(node)
                 && self[part].running_on.contains(&node)
+                && !self[node].is_unclean
                 && self[node].is_online
                 && next > Role::Stopped;
             if is_known && stays && !due.contains(&interval) {
@@ -107,15 +112,54 @@ impl Round<'_> {
         }
     }
 
-    /// What the configuration has no more is ended wherever the service runs, even if it leaves that node.
+    /// Monitors of the role Stopped run wherever the service is not meant to. Instances that are all the same have none.
+    fn draft_absence(&mut self, part: PartIndex) {
+        if self[part].is_maintained || self.culprit(part) != part {
+            return;
+        }
+        let watches =
+            |said: &&Operation| said.is_enabled && said.role == Some(Role::Stopped) && !said.interval.is_zero();
+        let intervals: Vec<Duration> =
+            self[part].operations().iter().filter(watches).map(|said| said.interval).collect();
+        for interval in intervals {
+            for node in self.nodes() {
+                self.watch_absence(part, node, interval);
+            }
+        }
+    }
+
+    fn watch_absence(&mut self, part: PartIndex, node: NodeIndex, interval: Duration) {
+        let is_watched = self[part].watched.contains(&(node, interval));
+        if self[part].node() == Some(node) {
+            let cancel = self.steps.add(part, Task::Cancel(interval), Some(node), is_watched);
+            for start in self.steps.of(part, Task::Start) {
+                self.steps.bind(cancel, start, Force::LOOSE);
+            }
+        } else if self[node].is_online && !self[node].is_unclean {
+            let monitor = self.steps.add(part, Task::Monitor(interval), Some(node), !is_watched);
+            for (task, force) in [(Task::Probe, Force::LOOSE), (Task::Stop, Force::NEEDS)] {
+                if self.steps.has(part, task, node) {
+                    let first = self.steps.add(part, task, Some(node), false);
+                    self.steps.bind(first, monitor, force);
+                }
+            }
+        }
+    }
+
+    /// Whether a service is not even watched there.
+    pub(super) fn is_maintained(&self, part: PartIndex, node: NodeIndex) -> bool {
+        self[part].is_maintained || self[node].is_maintained
+    }
+
+    /// What the configuration has no more, or not for now, is ended wherever the service runs, even if it leaves that node.
     fn end_dropped_monitors(&mut self, part: PartIndex) {
         // What gets no node is not asked for anything any more.
-        if self[part].is_surplus || self[part].is_maintained || self[part].node().is_none() {
+        if self[part].is_surplus || self[part].node().is_none() {
             return;
         }
         for (node, interval) in self[part].watched.clone() {
             let is_there = self[part].running_on.contains(&node) && self[node].is_compared();
-            if is_there && !self.repeats(part, interval) {
+            if is_there && (self.is_maintained(part, node) || !self.repeats(part, interval)) {
                 let cancel = self.steps.add(part, Task::Cancel(interval), Some(node), true);
                 for stop in self.steps.of(part, Task::Stop) {
                     self.steps.bind(stop, cancel, Force::LOOSE);

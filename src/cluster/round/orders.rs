@@ -1,11 +1,12 @@
 //! Which step comes before which, and what follows if one of them cannot be done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Round;
 use super::links::Link;
 use super::part::{Kind, PartIndex};
 use super::steps::{Force, Milestone, Needs, StepIndex};
+use super::ties::Tie;
 use crate::cluster::configuration::Role;
 use crate::cluster::plan::Task;
 use crate::cluster::score::Score;
@@ -55,7 +56,8 @@ impl Round<'_> {
     /// Each member after the one before it, and down in the opposite order.
     fn bind_members(&mut self, group: PartIndex) {
         let members = self[group].children.clone();
-        for pair in members.windows(2) {
+        let is_ordered = self[group].meta.is_ordered.unwrap_or(true);
+        for pair in members.windows(2).filter(|_| is_ordered) {
             self.connect(pair[0], Task::Start, pair[1], Task::Start, Force::NEEDS);
             self.connect(pair[1], Task::Stop, pair[0], Task::Stop, Force::UNSTACKS);
             if self.can_be_promoted(group) {
@@ -113,6 +115,10 @@ impl Round<'_> {
             self.connect_by_node(first, begin, then, end, force);
             force = Force::LOOSE;
         }
+        if are_clones && (begin, end) == (Task::Start, Task::Start) {
+            // Even if no start comes of it, the stops before it count.
+            self.connect(first, Task::Stop, then, end, Force::LOOSE);
+        }
         // A clone is still there when one of its instances goes. Nobody moves on it while it runs if one of them starts anew.
         let is_whole = self[then].kind == Kind::Clone && !self[then].children.iter().any(|one| self.is_reborn(*one));
         let force = if force.grounds && is_whole { Force::LOOSE } else { force };
@@ -126,16 +132,8 @@ impl Round<'_> {
             // It cannot be done anywhere; whoever needs it shall know.
             self.steps.add(first, begin, None, false);
         }
-        let mut whole = force;
-        if force.drags && self[first].kind == Kind::Clone && self[then].kind != Kind::Clone {
-            // Instances elsewhere come and go without disturbing anybody.
-            whole.drags = false;
-            for instance in self[first].children.clone() {
-                if !self.leaves(instance).iter().any(|leaf| Some(self[*leaf].role) > self[*leaf].next_role) {
-                    self.bind_on_same_node(instance, begin, then, end, Force::DRAGS);
-                }
-            }
-        }
+        let is_told = force.drags && self[first].kind == Kind::Clone && self.drag_by_instances(first, begin, then, end);
+        let whole = Force { drags: force.drags && !is_told, ..force };
         for one in self.reached(first, begin) {
             for leaf in self.leaves(then) {
                 for other in self.steps.of(leaf, end) {
@@ -160,15 +158,41 @@ impl Round<'_> {
         }
     }
 
+    /// Ties `then` to those instances that it notices; `false` if that is all of them, and nothing was done.
+    fn drag_by_instances(&mut self, clone: PartIndex, begin: Task, then: PartIndex, end: Task) -> bool {
+        let mut noticed = self[clone].children.clone();
+        noticed.retain(|instance| self.is_noticed(*instance, begin));
+        // Who is on one node lets instances elsewhere come and go.
+        let nodes: BTreeSet<_> = self.leaves(then).into_iter().filter_map(|leaf| self[leaf].node()).collect();
+        let is_local = self[then].kind != Kind::Clone && nodes.len() < 2;
+        if !is_local && noticed == self[clone].children {
+            return false;
+        }
+        for instance in noticed {
+            if is_local {
+                self.bind_on_same_node(instance, begin, then, end, Force::DRAGS);
+            } else {
+                self.connect(instance, begin, then, end, Force::DRAGS);
+            }
+        }
+        true
+    }
+
+    /// An instance that goes down a role is started for its stop, which others notice only beside other starts.
+    fn is_noticed(&self, instance: PartIndex, task: Task) -> bool {
+        let sinks =
+            |leaf: &PartIndex| Some(self[*leaf].role) > self[*leaf].next_role && !self.steps.of(*leaf, task).is_empty();
+        !self.leaves(instance).iter().any(sinks) || self.is_underway(self.root(instance), task)
+    }
+
     /// Whether an instance is stopped and started.
     fn is_reborn(&self, instance: PartIndex) -> bool {
-        let does = |task: Task| {
-            self.leaves(instance)
-                .iter()
-                .flat_map(|leaf| self.steps.of(*leaf, task))
-                .any(|step| self.steps.is_done(step))
-        };
-        does(Task::Stop) && does(Task::Start)
+        self.is_underway(instance, Task::Stop) && self.is_underway(instance, Task::Start)
+    }
+
+    /// Whether anything in it does that for a reason of its own.
+    fn is_underway(&self, part: PartIndex, task: Task) -> bool {
+        self.leaves(part).iter().flat_map(|leaf| self.steps.of(*leaf, task)).any(|step| self.steps.is_done(step))
     }
 
     fn connect_by_node(&mut self, first: PartIndex, begin: Task, then: PartIndex, end: Task, force: Force) {
@@ -179,7 +203,9 @@ impl Round<'_> {
         let mut pairs: Vec<(PartIndex, Option<PartIndex>)> = Vec::new();
         for other in &self[then].children {
             let Some(node) = place(*other, end) else { continue };
-            let partner = self[first].children.iter().find(|one| place(**one, begin) == Some(node));
+            let is_there = |one: &&PartIndex| place(**one, begin) == Some(node) && !self.is_stuck(**one);
+            // Of several on a node it is the one with the lowest number.
+            let partner = self[first].children.iter().filter(is_there).min();
             pairs.push((*other, partner.copied()));
         }
         for (other, partner) in pairs {
@@ -323,7 +349,7 @@ impl Round<'_> {
                 // Who goes by a group was told its node, and does not ask whether all of it can start.
                 let is_asked = self[self.root(tie.primary)].kind != Kind::Group;
                 if tie.score == Score::ALWAYS && !tie.is_internal && is_asked {
-                    has_changed |= self.block_dependent(tie.primary, tie.dependent, tie.dependent_role);
+                    has_changed |= self.block_dependent(tie);
                 }
             }
             if !has_changed {
@@ -332,10 +358,14 @@ impl Round<'_> {
         }
     }
 
-    fn block_dependent(&mut self, primary: PartIndex, dependent: PartIndex, role: Option<Role>) -> bool {
-        let starts: Vec<StepIndex> =
-            self.leaves(primary).into_iter().flat_map(|leaf| self.steps.of(leaf, Task::Start)).collect();
-        if starts.is_empty() || starts.iter().any(|start| self.steps.all[start.0].is_possible) {
+    fn block_dependent(&mut self, tie: Tie) -> bool {
+        let Tie { primary, dependent, dependent_role: role, .. } = tie;
+        let steps =
+            |task| self.leaves(primary).into_iter().flat_map(|leaf| self.steps.of(leaf, task)).collect::<Vec<_>>();
+        let cannot = |task| !steps(task).iter().any(|step| self.steps.all[step.0].is_possible);
+        let cannot_start = cannot(Task::Start) && (self[primary].kind == Kind::Clone || !steps(Task::Start).is_empty());
+        let needs_promoted = tie.primary_role == Some(Role::Promoted) && self.can_be_promoted(primary);
+        if !(cannot_start || (needs_promoted && cannot(Task::Promote))) {
             return false;
         }
         let task = if role == Some(Role::Promoted) { Task::Promote } else { Task::Start };

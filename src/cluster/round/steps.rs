@@ -100,6 +100,8 @@ pub(super) struct Force {
     pub(super) blocks: bool,
     /// If `first` cannot be done, `then` cannot, unless it was done long ago.
     pub(super) holds_up: bool,
+    /// It does not hold if `first` is the stop of something that moves while it runs.
+    pub(super) yields: bool,
 }
 
 impl Force {
@@ -112,7 +114,10 @@ impl Force {
         gives_up: false,
         blocks: false,
         holds_up: false,
+        yields: false,
     };
+    /// An order that is no more than a wish.
+    pub(super) const OPTIONAL: Self = Self { yields: true, ..Self::LOOSE };
     /// `then` waits for `first`, and then has nothing to do with it any more.
     pub(super) const HOLDS_UP: Self = Self { holds_up: true, ..Self::LOOSE };
     /// `then` has no sense without `first`, and is done again with it.
@@ -136,8 +141,6 @@ impl Force {
 pub(super) struct Steps {
     pub(super) all: Vec<Step>,
     pub(super) bonds: Vec<Bond>,
-    /// The same bonds, to find one.
-    known: BTreeSet<Bond>,
     /// By part, task and node.
     index: BTreeMap<(Option<PartIndex>, Task, Option<NodeIndex>), StepIndex>,
     milestones: BTreeMap<(PartIndex, Task), StepIndex>,
@@ -241,10 +244,22 @@ impl Steps {
 
     /// Ties two steps together; a step is never tied to itself.
     pub(super) fn bind(&mut self, first: StepIndex, then: StepIndex, force: Force) {
-        let bond = Bond { first, then, force };
-        if first != then && self.known.insert(bond) {
-            self.bonds.push(bond);
+        if first != then {
+            self.bonds.push(Bond { first, then, force });
         }
+    }
+
+    /// Every step that is bound to come after this one, over however many others.
+    pub(super) fn after(&self, step: StepIndex) -> BTreeSet<StepIndex> {
+        let mut next = vec![Vec::new(); self.all.len()];
+        for bond in &self.bonds {
+            self.parts_of(bond.first).into_iter().for_each(|first| next[first.0].push(bond.then));
+        }
+        let (mut found, mut left) = (BTreeSet::new(), vec![step]);
+        while let Some(first) = left.pop() {
+            left.extend(next[first.0].iter().filter(|then| found.insert(**then)));
+        }
+        found
     }
 
     /// Carries wishes and obstacles along the bonds until nothing changes. What no change has reached is not looked at again.
@@ -259,7 +274,9 @@ impl Steps {
                 work.insert(Work::Milestone(index));
             }
         }
-        for (index, bond) in self.bonds.iter().enumerate() {
+        // Most bonds are those of probes, which carry nothing.
+        let carries = |bond: &Bond| self.all[bond.first.0].task != Task::Probe;
+        for (index, bond) in self.bonds.iter().enumerate().filter(|(_, bond)| carries(bond)) {
             touching[bond.first.0].push(Work::Bond(index));
             touching[bond.then.0].push(Work::Bond(index));
             work.insert(Work::Bond(index));
@@ -307,10 +324,12 @@ impl Steps {
         let holds = force.drags || force.demands || force.grounds || force.blocks;
         let stops_then = !one.is_possible
             && (force.gates
-                || (force.blocks && one.is_wanted)
+                || (force.blocks && (one.is_wanted || (one.is_fixed && other.is_wanted)))
                 || (force.holds_up && other.is_wanted)
                 || (holds && one.is_stuck));
         let wants_first = force.demands && other.is_wanted && !other.is_live;
+        // In a group even a journey is noticed by the members above.
+        let makes_way = force.blocks && other.is_wanted;
         let gives_up = force.gives_up && !other.is_possible && one.is_possible;
         // A service moves while it runs only if nothing that it needs goes down, and if it can do all of it.
         let is_own = force.gives_up;
@@ -325,7 +344,7 @@ impl Steps {
         self.all[then].is_live &= !ends_then;
         self.all[first].is_live &= !ends_first;
         self.all[then].is_wanted |= wants_then && !self.all[then].is_fixed;
-        self.all[first].is_wanted |= (wants_first || gives_up) && !self.all[first].is_fixed;
+        self.all[first].is_wanted |= (wants_first || gives_up || makes_way) && !self.all[first].is_fixed;
         let after = (self.all[first].state(), self.all[then].state());
         [(before.0 != after.0).then_some(first), (before.1 != after.1).then_some(then)]
     }
