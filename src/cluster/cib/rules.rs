@@ -122,7 +122,8 @@ fn read_date(element: &Element) -> Result<Rule, CibError> {
 pub(in crate::cluster) fn after(start: Moment, duration: &Element) -> Result<Moment, CibError> {
     let mut date = Date::from(start);
     for (name, text) in duration.attributes.iter().filter(|(name, _)| *name != "id") {
-        let number: i64 = text.parse().map_err(|_| duration.refuses_attribute(name))?;
+        // Even so many years, in seconds, are far from what overflows.
+        let number = i64::from(text.parse::<i32>().map_err(|_| duration.refuses_attribute(name))?);
         match (name.as_str(), LENGTHS.iter().find(|(known, _)| known == name)) {
             ("years", _) => date.year += number,
             ("months", _) => date.month += number,
