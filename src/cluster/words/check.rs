@@ -62,6 +62,9 @@ pub enum Fault {
         /// Which parameter.
         name: String,
     },
+    /// The scheduler can plan numbered instances, and nobody could carry that out.
+    #[error("globally-unique=true: agents are called for one instance on a node; create a resource for each instance")]
+    Numbered,
     /// Too many services.
     #[error("there are {0} resources, and at most {SERVICES_MAX} are possible")]
     Services(usize),
@@ -79,6 +82,10 @@ pub fn check(configuration: &Configuration) -> Result<(), Fault> {
     unique(names(configuration).into_iter())?;
     unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
     services.iter().try_for_each(|service| check_service(service))?;
+    let metas = services.iter().map(|service| &service.meta).chain([&configuration.defaults]);
+    if metas.chain(configuration.meta_rules.iter().map(|rule| &rule.meta)).any(|meta| meta.is_unique == Some(true)) {
+        return Err(Fault::Numbered);
+    }
     references(configuration)?;
     circles(configuration)
 }

@@ -92,7 +92,7 @@ pub const META: &[OptionRow<Meta>] = meta! {
     notifies "notify" [] "false" "Whether instances of a clone are told what happens to the others.";
     clone_min "clone-min" [] "0" "Instances that must run before what is ordered after the clone may start; 0 is all that are going to.";
     is_ordered "ordered" [] "false" "Whether instances start one after the other.";
-    is_unique "globally-unique" [] "false" "Whether instances differ, and have numbers.";
+    is_unique "globally-unique" [] "false" "Whether instances differ, and have numbers. Only false is taken, except in a CIB that is simulated.";
     clone_node_max "clone-node-max" [] "1" "How many such instances may be on one node.";
     multiple_active "multiple-active" [] "stop_start" "What happens when it is found on several nodes.";
     requires "requires" [] "fencing" "What must be sure before it may start. Where nothing fences, it waits until a lost node must have stopped it; with quorum it may run twice.";

@@ -113,6 +113,10 @@ fn a_resource_is_made_with_what_it_needs() {
             "+ constraint order web then site",
         ],
     );
+    refused(
+        "resource defaults globally-unique=true",
+        "globally-unique=true: agents are called for one instance on a node; create a resource for each instance",
+    );
     refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
 }
 

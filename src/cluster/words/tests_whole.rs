@@ -115,7 +115,7 @@ impl Choices {
                 assert!(value.is_some(), "{} takes none of these", row.name);
             }
         }
-        meta
+        Meta { is_unique: meta.is_unique.and(Some(false)), ..meta }
     }
 
     fn operation(&mut self, name: &str, seconds: u64) -> Operation {
