@@ -42,10 +42,6 @@ pub fn diskless(resource: &str) -> String {
 pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = domain::compile(&written(state));
     configuration.services.iter_mut().for_each(keep_copies);
-    // Agents are called for one instance on a node, and without a number.
-    let metas = configuration.services.iter_mut().map(|service| &mut service.meta);
-    let metas = metas.chain(configuration.meta_rules.iter_mut().map(|rule| &mut rule.meta));
-    metas.chain([&mut configuration.defaults]).for_each(|meta| meta.is_unique = None);
     // A device that does not work keeps nobody else's from its work.
     configuration.options.fences_at_once = true;
     configuration

@@ -36,6 +36,14 @@ pub enum ImportError {
         /// Why it is not followed.
         source: Box<WordError>,
     },
+    /// The CIB says what only the scheduler understands: it would be lost on the way.
+    #[error("{id} has `{option}`, which a cluster cannot be told; take it out of the file")]
+    Unspeakable {
+        /// Who has it.
+        id: String,
+        /// Its name in the CIB.
+        option: &'static str,
+    },
     /// What comes out makes no sense.
     #[error(transparent)]
     Fault(#[from] Fault),
@@ -102,6 +110,7 @@ fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
     let mut unfenced = said.clone();
     unfenced.children.push(Element::parse(UNFENCED)?);
     let configuration = Configuration { options: Options::default(), ..cib::read_configuration(&unfenced)? };
+    ensure_words(&configuration)?;
     let lines = text::commands(&render(&configuration).join("\n"))?;
     let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, words)| words).collect();
     // The scheduler has no use for limits and alerts, and cannot tell a default from what was said.
@@ -114,6 +123,19 @@ fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
         commands.extend(commands_of_alert(alert)?);
     }
     Ok(commands)
+}
+
+fn ensure_words(configuration: &Configuration) -> Result<(), ImportError> {
+    let colocations = configuration.colocations.iter().flat_map(|it| {
+        let id = it.id.as_str();
+        [it.attribute.as_ref().map(|_| (id, "node-attribute")), it.has_say.map(|_| (id, "influence"))]
+    });
+    let metas = all(&configuration.services).into_iter().map(|it| (it.id.as_str(), &it.meta));
+    let metas = metas.chain(configuration.meta_rules.iter().map(|it| ("a rule", &it.meta)));
+    let metas = metas.chain([("rsc_defaults", &configuration.defaults)]);
+    let loose = metas.filter(|(_, meta)| meta.is_together == Some(false)).map(|(id, _)| (id, "collocated"));
+    let first = colocations.flatten().chain(loose).next();
+    first.map_or(Ok(()), |(id, option)| Err(ImportError::Unspeakable { id: id.to_owned(), option }))
 }
 
 fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
@@ -174,6 +196,24 @@ mod tests {
             <primitive id="web" template="t"/></resources></configuration>"#;
         let added = difference(&cluster(), &import(&cluster(), text, false).unwrap().configuration);
         assert!(matches!(&added[..], [line] if line.contains("create web ocf:heartbeat:nginx")), "{added:?}");
+    }
+
+    #[test]
+    fn what_no_command_can_say_is_not_lost_in_silence() {
+        let loose = "<meta_attributes id='m'><nvpair id='n' name='collocated' value='false'/></meta_attributes>";
+        for (meta, tie, why) in [
+            (loose, "", "g has `collocated`"),
+            ("", "node-attribute='rack'", "t has `node-attribute`"),
+            ("", "influence='false'", "t has `influence`"),
+        ] {
+            let agent = "class='ocf' provider='heartbeat' type='Dummy'";
+            let text = format!(
+                "<configuration><resources><group id='g'>{meta}<primitive id='x' {agent}/></group><primitive id='y' {agent}/>\
+                 </resources><constraints><rsc_colocation id='t' rsc='y' with-rsc='g' score='1' {tie}/></constraints></configuration>"
+            );
+            let error = import(&cluster(), &text, false).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
     }
 
     #[test]
