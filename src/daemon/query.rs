@@ -41,8 +41,9 @@ pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<
         let Some(running) = node.find(&name) else { continue };
         match running.status().await {
             Ok(status) => statuses.push(only(status, request.volume)),
-            // It went down in between, unless it is still among what is up.
             Err(problem) if request.resource.is_some() => return Err(problem),
+            // It went down in between. A thread that has ended unasked is told of as long as it is among what is up.
+            Err(Problem::NotUp { .. }) => {}
             Err(problem) => problems.extend(node.find(&name).map(|_| (name, problem))),
         }
     }

@@ -451,6 +451,15 @@ async fn an_unknown_resource_is_told_from_one_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_resource_that_is_just_going_down_does_not_fail_the_status_of_all() {
+    let world = World::new();
+    world.ok(Verb::Up, "data").await;
+    world.node.find("data").unwrap().stop_gracefully().await.unwrap();
+    assert_eq!(world.node.names(), ["data"], "it is not forgotten yet");
+    assert!(world.ok(Verb::Status, "all").await.status().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_the_configuration_does_not_name_hears_so() {
     let world = World::of("zulu", &[]);
     for verb in [Verb::Up, Verb::Adjust, Verb::Why, Verb::Primary, Verb::Role, Verb::Down, Verb::ShowGi] {
