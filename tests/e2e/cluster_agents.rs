@@ -26,7 +26,7 @@ case "$1" in
         grep -q '^promoted' "$state" && exit 8
         exit 0 ;;
     notify) exit 0 ;;
-    meta-data) echo '<resource-agent name="stateful"><parameters/></resource-agent>' ;;
+    meta-data) echo '<resource-agent name="stateful"><parameters><parameter name="score"/></parameters></resource-agent>' ;;
     *) exit 3 ;;
 esac
 "#;
