@@ -227,8 +227,11 @@ impl Resource {
 
     /// Answers an application. Nothing is answered with success while the lease is not live, and nothing after the tenure.
     pub(super) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
-        let result = if self.door.is_over() { result.and(Err(RequestError::NotPrimary)) } else { result };
-        if result.is_ok() && self.door.is_lapsed(self.now) {
+        let is_lapsed = self.door.is_lapsed(self.now);
+        // Nobody renews the lease of a Secondary: what was still on its disk when it stepped down would wait for ever.
+        let is_over = self.door.is_over() || (is_lapsed && self.role != Role::Primary);
+        let result = if is_over { result.and(Err(RequestError::NotPrimary)) } else { result };
+        if result.is_ok() && is_lapsed {
             return self.held_replies.push((id, result));
         }
         self.actions.push(Action::Reply { id, result });

@@ -72,6 +72,18 @@ fn a_read_that_ends_after_the_lease_waits_too() {
     assert_eq!(replied(&scene, read), Some(true));
 }
 
+/// Its client would stay for ever, and the resource could not go down.
+#[test]
+fn a_read_that_ends_after_the_tenure_fails() {
+    let mut scene = primary();
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
+    let read = scene.read(3, 1);
+    scene.command(Command::Abdicate);
+    assert_eq!((scene.state().role, replied(&scene, read)), (Role::Secondary, None));
+    scene.let_go();
+    assert_eq!(replied(&scene, read), Some(false));
+}
+
 /// The peer may follow without that write.
 #[test]
 fn a_read_that_may_have_seen_a_write_is_answered_after_it() {
