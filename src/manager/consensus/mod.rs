@@ -577,7 +577,7 @@ impl Part {
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // Nobody is listened to before this. Until the log tells who is a member, those count who were there at the joining.
         let known = state.borrow().members.clone();
-        let known = if known.is_empty() { head.members } else { known };
+        let known = if has_reached(&known, head.number) { known } else { head.members };
         transport.follow(&known);
         members.send_replace(known);
         let inner = Arc::new(Inner {
@@ -699,10 +699,11 @@ impl Inner {
     /// Tells the connections who is a member.
     async fn follow_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
         let mut state = self.state.clone();
+        let mut has_caught_up = false;
         loop {
             let latest = Arc::clone(&state.borrow_and_update());
-            // A member that has joined just now has an empty state.
-            if !latest.members.is_empty() && *members.borrow() != latest.members {
+            has_caught_up |= has_reached(&latest.members, self.number);
+            if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
                 members.send_replace(latest.members.clone());
                 self.transport.follow(&latest.members);
             }
@@ -739,4 +740,10 @@ fn leader_id(term: u64, member: u64) -> LeaderId {
 /// What is short goes where nothing long is in its way.
 fn lane_for(body: &[u8]) -> Lane {
     if body.len() <= URGENT_MAX { Lane::Urgent } else { Lane::Bulk }
+}
+
+/// Whether a log with these members has come as far as the joining of member `number`; numbers only grow. Who has joined is sent the log
+/// from its beginning, and by a list from before its time it would turn away the leader that has the rest.
+fn has_reached(members: &BTreeMap<String, Member>, number: u64) -> bool {
+    members.values().any(|member| member.number >= number)
 }
