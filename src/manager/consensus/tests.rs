@@ -456,7 +456,9 @@ fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
     nodes[leader].have_written(&Entry::Votes { node: "c".into(), votes: 2 });
     late.start();
     late.wait_to_hear("early");
-    late.wait("has both its votes by one state", |consensus| consensus.members()["c"].votes == 2);
+    late.wait("has both its votes by one state", |consensus| {
+        consensus.members().get("c").is_some_and(|it| it.votes == 2)
+    });
     wait_for_voters(&late, 3);
     nodes[leader].kill();
     nodes[leader].start();
