@@ -128,7 +128,7 @@ pub(crate) const FULL: &[Step] = &[
         heading: "the manager's plans beside Pacemaker's, many clusters (SHIMAI_SCHEDULER_CASES)",
         work: Work::Target {
             target: "scheduler",
-            release: false,
+            release: true,
             environment: &[("SHIMAI_SCHEDULER_CASES", "5000"), ("RUST_TEST_NOCAPTURE", "1")],
         },
     },

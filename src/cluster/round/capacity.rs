@@ -90,6 +90,10 @@ impl Round<'_> {
             for tie in self.ties_of(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
                 left.extend(self.has_roles(next, tie.primary, tie).then_some(tie.primary));
             }
+            // Those who go by a group that is spread over nodes need not meet.
+            if self[next].kind == Kind::Group && !self[next].keeps_together() && self[next].is_done() {
+                continue;
+            }
             for tie in self.ties_on(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
                 // Who goes by a clone may choose another instance.
                 let is_sure = self[next].kind != Kind::Clone || self[tie.dependent].kind == Kind::Clone;

@@ -121,7 +121,8 @@ impl Round<'_> {
         let mut pulls = BTreeMap::new();
         for instance in self[clone].children.clone() {
             let Some(node) = self[instance].running_on.first().copied() else { continue };
-            let mut scores = BTreeMap::from([(node, Score::ZERO)]);
+            let is_going = self[node].is_leaving || !self[node].is_online;
+            let mut scores = BTreeMap::from([(node, if is_going { Score::NEVER } else { Score::ZERO })]);
             for tie in self.ties_of(clone) {
                 let hearing = Hearing { may_be_dropped: false, ..Hearing::of(tie) };
                 scores = self.heard(tie.primary, scores, hearing);

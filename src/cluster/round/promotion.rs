@@ -180,6 +180,8 @@ impl Round<'_> {
             scores = self.heard(tie.dependent, scores, hearing);
         }
         self[clone].is_asked = false;
+        // Who goes by this clone hears from now on where it is best promoted.
+        self[clone].scores.clone_from(&scores);
         let pulls = self.pulls(clone);
         let rank = |part: PartIndex| {
             let wish = self[part].promotion;
