@@ -48,6 +48,26 @@ const OPTIONS_OF_TIME: &[&str] = &[
     "transition-delay",
 ];
 
+/// How the names of all options of a cluster begin that have a say in Pacemaker's plans, or had one before version 2.
+const OPTIONS_WITH_A_SAY: &str = "concurrent-fencing default- enable-startup-probes have-watchdog is-managed-default maintenance-mode \
+    no-quorum-policy node-health- node-pending-timeout placement-strategy priority-fencing-delay remove-after-stop shutdown-lock \
+    start-failure-is-fatal startup-fencing stonith- stop- symmetric-cluster";
+
+/// The same of `meta_attributes`.
+const METAS_WITH_A_SAY: &str = "allow- clone- collocated container critical failure-timeout globally-unique interleave is-managed \
+    isolation maintenance master- migration-threshold multiple-active notify ordered priority promot provides remote- requires \
+    resource- restart-type target-role";
+
+/// Whether a scheduler may look at this option of the cluster: it has to be understood or refused.
+pub(super) fn is_known_option(name: &str) -> bool {
+    OPTIONS_WITH_A_SAY.split(' ').any(|known| name.replace('_', "-").starts_with(known))
+}
+
+/// The same of an option of a service.
+pub(super) fn is_known_meta(name: &str) -> bool {
+    METAS_WITH_A_SAY.split(' ').any(|known| name.starts_with(known))
+}
+
 /// The options of a set, and when they count.
 type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
 
@@ -284,7 +304,7 @@ fn read_node(element: &Element) -> Result<Node, CibError> {
         return Err(element.refused());
     }
     element.has_only(&["id", "uname", "type", "description"])?;
-    if element.attribute("type").is_some_and(|kind| kind != "member") {
+    if element.attribute("type").is_some_and(|kind| !matches!(kind, "member" | "normal")) {
         return Err(element.refuses_attribute("type"));
     }
     let (mut attributes, mut capacity) = (BTreeMap::new(), BTreeMap::new());

@@ -8,7 +8,9 @@
 mod configuration;
 mod constraints;
 mod references;
+mod residue;
 pub(super) mod rules;
+mod shorthands;
 mod status;
 mod templates;
 pub(super) mod values;
@@ -125,7 +127,7 @@ pub enum CibError {
 
 /// Reads `<configuration>` alone, for a cluster that has a status of its own.
 pub(super) fn read_configuration(element: &Element) -> Result<Configuration, CibError> {
-    configuration::read(element)
+    configuration::read(&shorthands::write_out(element.clone())?)
 }
 
 impl Cib {
@@ -138,11 +140,13 @@ impl Cib {
         if root.name != "cib" {
             return Err(CibError::NoRoot);
         }
-        let configuration = match root.child("configuration") {
-            Some(element) => configuration::read(&references::resolve(element)?)?,
-            None => Configuration::default(),
-        };
-        let mut status = status::read(root.child("status").ok_or(CibError::NoStatus)?, &configuration)?;
+        let mut written = root.child("configuration").map(references::resolve).transpose()?;
+        let mut history = root.child("status").cloned();
+        if let Some((written, history)) = written.as_mut().zip(history.as_mut()) {
+            residue::remove(written, history);
+        }
+        let configuration = written.as_ref().map(read_configuration).transpose()?.unwrap_or_default();
+        let mut status = status::read(&history.ok_or(CibError::NoStatus)?, &configuration)?;
         status.has_quorum = match root.attribute("have-quorum") {
             Some(text) => values::boolean(text).ok_or_else(|| root.refuses_attribute("have-quorum"))?,
             None => true,
