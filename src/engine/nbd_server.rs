@@ -135,7 +135,9 @@ impl NbdServer {
                 }
                 self.adopt(socket.into(), now);
             }
-            Ok(Outcome::Accepted(_)) => tracing::warn!(clients = self.clients.len(), "a client was turned away"),
+            Ok(Outcome::Accepted(_)) if self.is_accepting => {
+                tracing::warn!(clients = self.clients.len(), "a client was turned away")
+            }
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "a client's connection was not accepted"),
         }
