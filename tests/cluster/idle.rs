@@ -3,7 +3,10 @@
 
 use crate::lab::Lab;
 use crate::pause;
-use std::time::Duration;
+use nix::time::{ClockId, clock_gettime};
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 
@@ -11,6 +14,25 @@ const MEMORY_BYTES_MAX: u64 = 64 << 20;
 fn processor_time(process: u32) -> Duration {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(process.cast_signed()));
     clock.and_then(nix::time::clock_gettime).expect("the daemon is there").into()
+}
+
+/// The limit: the processor time of a thread that does nothing for so long but to ask two others for a byte at each heartbeat.
+fn bare_heartbeats(length: Duration) -> Duration {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a loopback");
+    let mut peers = [(); 2].map(|()| {
+        let ours = listener.local_addr().and_then(TcpStream::connect).expect("it listens");
+        let (theirs, _) = listener.accept().expect("it was called");
+        std::thread::spawn(move || std::io::copy(&mut &theirs, &mut &theirs));
+        ours
+    });
+    let own_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("threads have clocks"));
+    let (begun, before) = (Instant::now(), own_time());
+    while begun.elapsed() < length {
+        pause(shimai::manager::consensus::Timing::default().heartbeat);
+        peers.iter_mut().for_each(|peer| peer.write_all(&[0]).expect("it reads"));
+        peers.iter_mut().for_each(|peer| peer.read_exact(&mut [0]).expect("it answers"));
+    }
+    own_time() - before
 }
 
 #[test]
@@ -21,10 +43,16 @@ fn an_idle_cluster_is_small() {
     lab.wait_to_read(0, "status address", "Started alpha");
     let times = |lab: &Lab| lab.nodes.each_ref().map(|node| processor_time(node.process()));
     let before = times(&lab);
-    pause(Duration::from_secs(seconds));
+    let limit = bare_heartbeats(Duration::from_secs(seconds)).as_secs_f64() * 100.0 / seconds as f64;
+    println!("bare heartbeats take {limit:.2} % of a processor");
     for ((node, before), after) in lab.nodes.iter().zip(before).zip(times(&lab)) {
         let (percent, bytes) = ((after - before).as_secs_f64() * 100.0 / seconds as f64, node.resident_bytes());
-        println!("{:8} {percent:5.2} % of a processor, {:3} MiB", node.name, bytes >> 20);
+        println!(
+            "{:8} {percent:5.2} % of a processor, {:.1} times that, {:3} MiB",
+            node.name,
+            percent / limit,
+            bytes >> 20
+        );
         assert!(bytes < MEMORY_BYTES_MAX || cfg!(debug_assertions));
     }
     lab.check_copies();

@@ -533,7 +533,7 @@ fn impossible_times_are_refused_by_name() {
 fn weigh(nodes: &[Node], node: &str, votes: usize) {
     nodes[0].have_written(&Entry::Votes { node: node.into(), votes });
     for other in nodes.iter().filter(|other| other.running.is_some()) {
-        other.wait("counts them", |consensus| consensus.members()[node].votes == votes);
+        other.wait("counts them", |consensus| consensus.members().get(node).is_some_and(|it| it.votes == votes));
         wait_for_voters(other, nodes.len());
     }
 }

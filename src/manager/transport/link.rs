@@ -34,6 +34,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The same where long things are said, and how often a word is asked for there.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
+/// How old the round trip may be that the status shows.
+const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
+
 /// Questions without an answer are looked through when there are so many.
 const PENDING_SWEPT_AT: usize = 256;
 
@@ -260,6 +263,16 @@ impl Link {
             let is_calm = *has_leader.borrow_and_update();
             let pause = if is_calm { interval.max(SILENCE_MAX / 2) } else { interval };
             let _ = timeout(pause, has_leader.changed()).await;
+            while let Some(rest) = self.rest(asked, pause).filter(|_| *has_leader.borrow_and_update()) {
+                let _ = timeout(rest, has_leader.changed()).await;
+            }
         }
+    }
+
+    /// How much longer nothing has to be asked since `asked`: answers to other questions are words, too.
+    fn rest(&self, asked: Instant, pause: Duration) -> Option<Duration> {
+        let view = held(&self.view);
+        let due = (view.heard? + pause).min(asked + ROUND_TRIP_AGE_MAX);
+        Some(due.since(clock::now())).filter(|rest| view.has_leader && !rest.is_zero())
     }
 }
