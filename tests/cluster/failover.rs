@@ -13,8 +13,10 @@ use crate::writer::{Writer, local};
 use shimai::model::state::Role;
 use std::time::{Duration, Instant};
 
-/// Corosync's `token`, in milliseconds. It gives a node up after 2.2 times that: a little later than a lease of ours is followed.
+/// Corosync's `token`, in milliseconds: the silence after which our leader gives a node up, two thirds of a lease. Corosync waits 1.2
+/// times as long again for agreement, as we wait for the lease.
 const TOKEN: u32 = 1000;
+const TOKEN_TIGHT: u32 = 333;
 
 /// As a guide for Pacemaker has it.
 const GUIDE: &str = "pcs resource create Data ocf:shimai:volume drbd_resource=data op monitor interval=30s op monitor interval=5s \
@@ -49,12 +51,12 @@ fn ours(mut lab: Lab, runs: usize) -> Vec<Duration> {
     gaps
 }
 
-fn pacemakers(runs: usize) -> Vec<Duration> {
+fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
     let mut cluster = Cluster::ready(Options { disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() });
     for node in cluster.nodes() {
         node.ok(&["down", RESOURCE]);
     }
-    let mut managers = cluster.nodes().map(|node| Some(Manager::start_with(node, TOKEN)));
+    let mut managers = cluster.nodes().map(|node| Some(Manager::start_with(node, token)));
     let both = "Online: [ alpha bravo ]";
     managers.iter().flatten().for_each(|manager| manager.wait_for(&[both]));
     managers[0].as_ref().expect("it has just begun").types(GUIDE);
@@ -80,7 +82,7 @@ fn pacemakers(runs: usize) -> Vec<Duration> {
             managers[primary] = None;
         }));
         node.start();
-        managers[primary] = Some(Manager::start_with(node, TOKEN));
+        managers[primary] = Some(Manager::start_with(node, token));
     }
     writer.stop();
     gaps
@@ -89,14 +91,17 @@ fn pacemakers(runs: usize) -> Vec<Duration> {
 #[test]
 fn a_lost_node_is_followed() {
     let runs = std::env::var("SHIMAI_FAILOVER_RUNS").map_or(1, |text| text.parse().expect("a number of runs"));
-    let contestants: [(&str, Race); 3] = [
+    let contestants: [(&str, Race); 4] = [
         ("shimai", |runs| ours(Lab::new(), runs)),
         ("shimai, --tight", |runs| ours(Lab::tight(), runs)),
-        ("Pacemaker, token 1 s", pacemakers),
+        ("Pacemaker, token 1 s", |runs| pacemakers(TOKEN, runs)),
+        ("Pacemaker, token 0.33 s", |runs| pacemakers(TOKEN_TIGHT, runs)),
     ];
     let times = std::thread::scope(|scope| {
-        let races = contestants.map(|(name, race)| (name, scope.spawn(move || race(runs))));
-        races.map(|(name, race)| (name, race.join().expect("everybody is followed")))
+        // A single run is made beside other stories, on a machine that is too busy for a token so short.
+        let running = contestants.into_iter().take(if runs > 1 { 4 } else { 3 });
+        let races: Vec<_> = running.map(|(name, race)| (name, scope.spawn(move || race(runs)))).collect();
+        races.into_iter().map(|(name, race)| (name, race.join().expect("everybody is followed"))).collect::<Vec<_>>()
     });
     println!("{:24} {:>6} {:>9} {:>9} {:>9}", "until writes go on", "runs", "median", "9 of 10", "worst");
     for (name, mut gaps) in times {
