@@ -39,5 +39,6 @@ mod tenure;
 mod tests;
 mod verbs;
 
+pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};
 pub use arguments::Arguments;
 pub use start::run;

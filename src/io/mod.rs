@@ -13,6 +13,7 @@
 pub mod block_file;
 pub mod buffer;
 pub mod bulk;
+pub mod cgroup;
 pub mod clock;
 pub mod connections;
 pub mod date;

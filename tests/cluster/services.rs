@@ -2,6 +2,7 @@
 
 use crate::harness::wait::until;
 use crate::lab::{CLONE, Lab, PATIENCE};
+use shimai::io::cgroup::Cgroup;
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -109,4 +110,39 @@ fn a_service_follows_its_volume_and_an_isolated_node_stops_it_by_itself() {
     lab.recover(&writer);
     assert!(diary.runs(0) && !diary.runs(1), "it runs once: {:?}", diary.entries());
     lab.end(writer, witnesses);
+}
+
+/// A server that holds a lock, out of its agent's process group and environment; its stop hangs as long as it lives. `$2`: its name.
+const STUBBORN: &str = r#"cd "${0%/*}" || exit 1
+note=$2-$(stat -L -c %i /proc/self/ns/net)
+case $1 in
+    start) flock -n "$2" true || : >twice
+        setsid env -i flock "$2" flock "$note" sh -c 'while [ -e stubborn ]; do sleep 1; done' >/dev/null 2>&1 & ;;
+    stop) flock "$note" true ;;
+    monitor) ! flock -n "$note" true || exit 7 ;;
+esac
+"#;
+
+#[test]
+fn what_does_not_stop_on_an_isolated_node_is_killed_before_it_starts_elsewhere() {
+    assert!(Cgroup::named("").is_some(), "this machine has no cgroups of version 2 in /sys/fs/cgroup");
+    let lab = Lab::new();
+    let script = lab.scratch().join("stubborn");
+    fs::write(&script, STUBBORN).expect("the folder is ours");
+    let create = |name: &str| {
+        let lines = ["start", "stop", "monitor"].map(|it| format!("{it}=sh {} {it} {name}", script.display()));
+        let [start, stop, monitor] = lines.each_ref().map(String::as_str);
+        lab.nodes[0].ok(&["resource", "create", name, "exec", start, stop, monitor, "--group", "servers"]);
+        lab.wait_to_read(0, &format!("status {name}"), "Started alpha");
+    };
+    lab.types(0, "node standby bravo");
+    // The stop of the first one is never begun.
+    create("first");
+    create("second");
+    lab.types(0, "resource defaults resource-stickiness=100");
+    lab.types(0, "node unstandby bravo");
+    lab.wait_in_sync();
+    lab.network.unplug(0);
+    lab.wait_to_read(1, "status second", "Started bravo");
+    assert!(!lab.scratch().join("twice").exists(), "{}", lab.nodes[0].log_tail());
 }

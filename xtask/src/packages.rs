@@ -27,6 +27,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("cpio", &["/usr/bin/cpio", "/bin/cpio"]),
     ("dmsetup", &["/usr/sbin/dmsetup", "/sbin/dmsetup"]),
     ("nbd-client", &["/usr/sbin/nbd-client", "/sbin/nbd-client"]),
+    ("dbus-daemon", &["/usr/bin/dbus-daemon"]),
     ("corosync", &["/usr/sbin/corosync"]),
     ("pacemaker", &["/usr/sbin/pacemakerd"]),
     ("pacemaker-cli-utils", &["/usr/sbin/crm_simulate"]),

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::leftovers::MARK;
-use super::script::{answer, heard, plain_environment};
+use super::script::{heard, plain_environment, program};
 use super::{Host, http};
 use crate::cluster::agent::{Answer, Call, Class, Name, Native};
 use crate::cluster::status::code;
@@ -134,7 +134,7 @@ impl Check<'_> {
         environment.insert("SERVICE".into(), self.call.service.clone());
         // Without a program: it is found as a trace of the service, and not ended as an agent.
         environment.insert(MARK.into(), self.host.mark(Path::new("")));
-        answer(Path::new("/bin/sh"), &["-c", line], environment, self.left()).await
+        self.host.run_agent(self.call, program(Path::new("/bin/sh"), &["-c", line], environment), self.left()).await
     }
 
     async fn look(&self) -> Found {

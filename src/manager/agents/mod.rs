@@ -19,6 +19,7 @@ mod disk;
 mod http;
 mod leftovers;
 mod mount;
+mod processes;
 mod script;
 mod systemd;
 mod traces;
@@ -36,6 +37,7 @@ use crate::cluster::agent::name::NameError;
 use crate::cluster::agent::tools::Tool;
 use crate::cluster::agent::{Answer, Call, Class, Metadata, Name, Native, native};
 use crate::cluster::status::code;
+pub use processes::{IN_CGROUP, run_in_cgroup};
 
 /// How long an agent may take to describe itself.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,7 +149,7 @@ impl Host {
     /// The folder cannot be written.
     pub fn provide_tools(&self, program: &Path) -> io::Result<()> {
         std::fs::create_dir_all(&self.tools)?;
-        for name in Tool::names() {
+        for name in Tool::names().chain([IN_CGROUP]) {
             let link = self.tools.join(name);
             match std::fs::remove_file(&link) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -160,6 +162,7 @@ impl Host {
     /// Calls an agent.
     pub async fn run(&self, call: &Call) -> Answer {
         let answer = self.dispatch(call).await;
+        self.tidy_cgroup(call);
         let Call { service, operation, .. } = call;
         tracing::debug!(service, operation, code = answer.code, reason = answer.reason, "agent");
         answer

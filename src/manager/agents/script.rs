@@ -25,7 +25,12 @@ impl Host {
         };
         let mut environment = self.ocf_environment(call.environment());
         environment.insert(MARK.into(), self.mark(&path));
-        answer(&path, &[&call.operation], environment, call.timeout).await
+        self.run_agent(call, program(&path, &[&call.operation], environment), call.timeout).await
+    }
+
+    /// Runs a program for a call; what it leaves running belongs to the service.
+    pub(super) async fn run_agent(&self, call: &Call, program: Program, limit: Duration) -> Answer {
+        hear(self.enclosed(call, program), limit).await.0
     }
 
     /// What the agent prints about itself. It must do that without parameters, and where its service is not installed.
@@ -76,7 +81,8 @@ impl Host {
         };
         let mut environment = plain_environment();
         environment.insert(MARK.into(), self.mark(&path));
-        let mut answer = answer(&path, &[argument], environment, call.timeout).await;
+        environment.insert("OCF_RESOURCE_INSTANCE".into(), call.service.clone());
+        let mut answer = self.run_agent(call, program(&path, &[argument], environment), call.timeout).await;
         if argument == "status" {
             answer.code = answer.code.map(|found| match found {
                 0 => code::OK,
@@ -94,7 +100,7 @@ pub(super) fn plain_environment() -> BTreeMap<String, String> {
     BTreeMap::from([("PATH".into(), PATH.into())])
 }
 
-fn program(path: &Path, arguments: &[&str], environment: BTreeMap<String, String>) -> Program {
+pub(super) fn program(path: &Path, arguments: &[&str], environment: BTreeMap<String, String>) -> Program {
     Program {
         path: path.into(),
         arguments: arguments.iter().map(OsString::from).collect(),
@@ -120,7 +126,12 @@ pub(super) async fn heard(
     environment: BTreeMap<String, String>,
     limit: Duration,
 ) -> (Answer, String) {
-    match program::run(program(path, arguments, environment), limit).await {
+    hear(program(path, arguments, environment), limit).await
+}
+
+async fn hear(program: Program, limit: Duration) -> (Answer, String) {
+    let path = program.path.clone();
+    match program::run(program, limit).await {
         Ok(answer) => (judge(&answer, limit), String::from_utf8_lossy(&answer.output).into_owned()),
         Err(error) => (Answer::because(code::NOT_INSTALLED, format!("{}: {error}", path.display())), String::new()),
     }

@@ -42,8 +42,7 @@ impl Host {
     }
 
     pub(super) async fn run_unit(&self, unit: &str, call: &Call) -> Answer {
-        let is_whole = unit.rsplit_once('.').is_some_and(|(_, suffix)| SUFFIXES.contains(&suffix));
-        let unit = if is_whole { unit.to_owned() } else { format!("{unit}.service") };
+        let unit = whole_name(unit);
         let work = async {
             let connection = self.connect().await?;
             let systemd = Systemd { host: self, connection, unit: &unit };
@@ -59,6 +58,16 @@ impl Host {
             Ok(Err(error)) => refused(&unit, &error),
             Err(_) => Answer::none(format!("systemd has not ended the {} of {unit} in time", call.operation)),
         }
+    }
+
+    /// Has all processes of a unit killed.
+    pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), String> {
+        let unit = whole_name(unit);
+        let work = async {
+            let systemd = Systemd { host: self, connection: self.connect().await?, unit: &unit };
+            systemd.manager("KillUnit", &(unit.as_str(), "all", libc::SIGKILL)).await
+        };
+        work.await.map_err(|error| refused(&unit, &error).reason)
     }
 
     async fn connect(&self) -> zbus::Result<Connection> {
@@ -168,6 +177,11 @@ impl Systemd<'_> {
         }
         Ok(())
     }
+}
+
+fn whole_name(unit: &str) -> String {
+    let is_whole = unit.rsplit_once('.').is_some_and(|(_, suffix)| SUFFIXES.contains(&suffix));
+    if is_whole { unit.to_owned() } else { format!("{unit}.service") }
 }
 
 fn is_missing(error: &zbus::Error) -> bool {

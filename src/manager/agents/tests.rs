@@ -294,3 +294,21 @@ fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(number), nix::sys::signal::Signal::SIGKILL).unwrap();
     assert!(matches!(&found[..], [line] if line.starts_with(&format!("process {number} "))), "{found:?}");
 }
+
+#[test]
+fn without_a_cgroup_a_service_is_killed_by_its_environment_and_no_other_with_it() {
+    let bench = Bench::new();
+    let parameters = [("start", "setsid sleep 60 >/dev/null 2>&1 &"), ("monitor", "true")];
+    let [one, other] = ["one", "other"].map(|name| Call {
+        service: name.into(),
+        ..call("shimai:exec", "start", &parameters, Duration::from_secs(20))
+    });
+    wait(async {
+        for start in [&one, &other] {
+            assert_eq!(bench.host.run(start).await, Answer::of(0));
+        }
+        assert_eq!(bench.host.kill(&one).await, Ok(()));
+        assert_eq!(["one", "other"].map(|name| bench.host.processes(name).len()), [0, 1]);
+        assert_eq!(bench.host.kill(&other).await, Ok(()));
+    });
+}

@@ -20,8 +20,7 @@ struct Bus {
 }
 
 impl Bus {
-    /// `None` where there is no such program.
-    fn begin(bench: &Bench) -> Option<Self> {
+    fn begin(bench: &Bench) -> Self {
         let path = bench.folder.path().join("bus.conf");
         let socket = bench.folder.path().join("bus").display().to_string();
         let text = format!(
@@ -31,10 +30,10 @@ impl Bus {
         std::fs::write(&path, text).unwrap();
         let mut command = Command::new("dbus-daemon");
         command.arg(format!("--config-file={}", path.display())).args(["--nofork", "--print-address"]);
-        let mut process = command.stdout(Stdio::piped()).spawn().ok()?;
+        let mut process = command.stdout(Stdio::piped()).spawn().expect("the package dbus-daemon is installed");
         let mut address = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut address).unwrap();
-        Some(Self { process, address: address.trim().into() })
+        Self { process, address: address.trim().into() }
     }
 }
 
@@ -91,6 +90,12 @@ impl Systemd {
                 self.jobs.insert(number, 2);
                 connection.reply(&header, &path(format!("/org/freedesktop/systemd1/job/{number}"))?).await
             }
+            "KillUnit" => {
+                let (unit, whom, signal): (&str, &str, i32) = body.deserialize()?;
+                assert_eq!((whom, signal), ("all", 9));
+                self.units.insert(unit.replace('.', "_"), "failed");
+                connection.reply(&header, &()).await
+            }
             "GetJob" => {
                 let number: u32 = body.deserialize()?;
                 match self.jobs.get_mut(&number).filter(|left| **left > 0) {
@@ -114,10 +119,7 @@ impl Systemd {
 #[test]
 fn units_are_started_watched_and_stopped() {
     let mut bench = Bench::new();
-    let Some(bus) = Bus::begin(&bench) else {
-        eprintln!("there is no dbus-daemon here");
-        return;
-    };
+    let bus = Bus::begin(&bench);
     bench.host.bus = Some(bus.address.clone());
     std::fs::create_dir_all(&bench.host.systemd).unwrap();
     wait(async {
@@ -133,6 +135,8 @@ fn units_are_started_watched_and_stopped() {
         assert_eq!(ask("service:web.service", "monitor").await, Answer::of(0));
         let order = bench.host.systemd.join("web.service.d/50-shimai.conf");
         assert!(std::fs::read_to_string(&order).unwrap().contains("Before=shimaid.service"));
+        assert_eq!(bench.host.kill(&call("systemd:web", "stop", &[], Duration::ZERO)).await, Ok(()));
+        assert_eq!(ask("systemd:web", "monitor").await.code, Some(1));
         assert_eq!(ask("systemd:web", "stop").await, Answer::of(0));
         assert!(!order.exists());
         assert_eq!(ask("systemd:bad", "start").await, Answer::because(1, "bad.service is failed after its start"));

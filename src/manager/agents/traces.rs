@@ -6,7 +6,6 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::leftovers::MARK;
 use super::mount::mounts;
 use super::users::users;
 use super::{Host, Performer, performer};
@@ -29,9 +28,9 @@ impl Host {
                 other => found.push(format!("its agent says: {}", other.map_or("nothing", answer::words))),
             }
         }
-        let mark = format!("{MARK}={}:", self.run.display());
+        let host = self.clone();
         let seen = tokio::task::spawn_blocking(move || {
-            [mounted(&look), addresses(&look), processes(&mark, &look.service)].concat()
+            [mounted(&look), addresses(&look), processes(&host, &look.service)].concat()
         });
         match tokio::time::timeout(PATIENCE, seen).await {
             Ok(Ok(seen)) => found.extend(seen),
@@ -61,17 +60,10 @@ fn addresses(look: &Call) -> Vec<String> {
     }
 }
 
-/// What an agent starts inherits the names of the daemon and of the service.
-fn processes(mark: &str, service: &str) -> Vec<String> {
-    let names = [format!("OCF_RESOURCE_INSTANCE={service}"), format!("SERVICE={service}")];
-    let line = |entry: fs::DirEntry| {
-        let number: u32 = entry.file_name().to_str()?.parse().ok()?;
-        let bytes = fs::read(entry.path().join("environ")).ok()?;
-        let environment = String::from_utf8_lossy(&bytes);
-        let is_ours = environment.split('\0').any(|it| it.starts_with(mark));
-        let is_its = environment.split('\0').any(|it| names.iter().any(|name| name == it));
-        let name = fs::read_to_string(entry.path().join("comm")).ok()?;
-        (is_ours && is_its).then(|| format!("process {number} ({}) runs", name.trim()))
+fn processes(host: &Host, service: &str) -> Vec<String> {
+    let line = |process| {
+        let name = fs::read_to_string(format!("/proc/{process}/comm")).ok()?;
+        Some(format!("process {process} ({}) runs", name.trim()))
     };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(line).collect()
+    host.processes(service).into_iter().filter_map(line).collect()
 }

@@ -1,12 +1,14 @@
 //! A node that hears no majority stops what it runs: somebody else may start it.
 //!
 //! ```text
-//! no majority ─▶ leases end: replies wait, addresses go ─▶ as long again ─▶ the scheduler says what runs without quorum ─▶ stops
+//! no majority ─▶ leases end: replies wait, addresses go ─▶ as long again ─▶ the scheduler says what runs without quorum ─▶ stops ─▶ kills
 //! ```
 //!
 //! The plan is made and carried out here, without a log: it is only about this node. What comes of it the others learn when they are
 //! heard again, since everything is looked at anew then.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Member;
@@ -16,12 +18,14 @@ use crate::cluster::effective;
 use crate::cluster::execution::round::{self, Limits};
 use crate::cluster::execution::{Executor, Round, node};
 use crate::cluster::fencing::device::Device;
+use crate::cluster::grants::SELF_STOP;
 use crate::cluster::history::Report;
 use crate::cluster::plan::Task;
 use crate::cluster::schedule;
 use crate::cluster::state::{Entry, LeaderId};
 use crate::cluster::status::Join;
 use crate::io::clock;
+use crate::manager::agents::{Performer, performer};
 use crate::manager::outlook;
 use crate::model::time::Instant;
 
@@ -53,12 +57,27 @@ pub(super) struct Alone {
     keeps_some: bool,
     /// When a step of it has failed.
     failed: Option<Instant>,
+    /// Services that others may start or promote, each with the operation that has to work before.
+    owed: BTreeMap<String, &'static str>,
+    /// Whether their time is up. They are killed once, or the stop that is tried afterwards would be, too.
+    has_killed: bool,
     /// Whether something was stopped.
     has_acted: bool,
     /// Since when a majority is heard again.
     back: Option<Instant>,
     /// Whether the others know that this node was away.
     is_missed: bool,
+}
+
+impl Alone {
+    fn note(&mut self, now: Instant, report: &Report) {
+        let Report::Operation { service, record, .. } = report else { return };
+        if !(record.is_answered && is_expected(record.code, record.expected)) {
+            self.failed = Some(now);
+        } else if self.owed.get(service) == Some(&record.operation.as_str()) {
+            self.owed.remove(service);
+        }
+    }
 }
 
 impl Member {
@@ -103,11 +122,30 @@ impl Member {
             self.alone.work = Some(work);
         }
         self.tell_alone(node::Event::Tick);
+        // Others count from the end of the lease, which leaves the killing that long.
+        if now.since(since) >= SELF_STOP && !std::mem::replace(&mut self.alone.has_killed, true) {
+            self.kill_owed();
+        }
+    }
+
+    fn kill_owed(&self) {
+        let configuration = effective::configuration(&self.state);
+        let calls =
+            self.alone.owed.keys().filter_map(|it| effective::call_by_hand(&configuration, it, "stop", &self.node));
+        for call in calls.filter(|call| performer(call) == Performer::Agents) {
+            let host = Arc::clone(&self.host);
+            tokio::spawn(async move {
+                tracing::error!("{} has not stopped within {SELF_STOP:?}, and is killed", call.service);
+                if let Err(why) = host.kill(&call).await {
+                    tracing::error!("{} may run twice: {why}", call.service);
+                }
+            });
+        }
     }
 
     /// What was begun comes to its end. The others may never have missed this node, and think that all runs here that was stopped.
     fn come_back(&mut self, now: Instant) {
-        self.alone.since = None;
+        (self.alone.since, self.alone.has_killed) = (None, false);
         let Some((_, round)) = &self.alone.work else { return self.alone = Alone::default() };
         if round.end().is_none() {
             self.alone.back = Some(now);
@@ -158,6 +196,10 @@ impl Member {
             fate.after.nodes.contains(&self.node) && !is_copy && devices.iter().all(|it| it.name != fate.service)
         });
         plan.actions.iter().for_each(|action| tracing::warn!("no majority is heard: {action}"));
+        let ending = |task, name| {
+            plan.actions.iter().filter(move |it| it.task == task).map(move |it| (it.service.clone(), name))
+        };
+        self.alone.owed = ending(Task::Demote, "demote").chain(ending(Task::Stop, "stop")).collect();
         self.alone.has_acted |= !plan.actions.is_empty();
         state.status = status;
         let leader = LeaderId { term: u64::MAX, member: 0 };
@@ -179,11 +221,7 @@ impl Member {
                     node::Action::Run { number, call } => self.call_agent(number + CALLS, call),
                     node::Action::Report(report) => {
                         self.tell_of_result(&report);
-                        if let Report::Operation { record, .. } = &report
-                            && !(record.is_answered && is_expected(record.code, record.expected))
-                        {
-                            self.alone.failed = Some(now);
-                        }
+                        self.alone.note(now, &report);
                         round.handle(now, round::Event::Report(&report), &mut wanted);
                         executor.handle(now, date, node::Event::Recorded(&report), &mut done);
                     }
