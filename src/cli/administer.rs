@@ -28,6 +28,8 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     }
     let only_looks = request.verb.only_looks();
     let deadline = arguments.common.deadline(request.verb.waits() && !request.options.now);
+    let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
+    let deadline = deadline.map(|limit| limit.saturating_add(trial));
     let everything = if request.verb == Verb::Cluster { "shimai" } else { "all" };
     let subject = request.resource.clone().unwrap_or_else(|| everything.into());
     let socket = arguments.common.socket();

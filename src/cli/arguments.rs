@@ -532,8 +532,11 @@ pub struct Adjust {
     #[arg(default_value = "all")]
     pub target: Target,
     /// Only print what would be done
-    #[arg(long, short = 'd')]
+    #[arg(long, short = 'd', visible_alias = "plan")]
     pub dry_run: bool,
+    /// In a cluster: on all nodes of the resource or on none, each with its daemon's own file; always on trial
+    #[arg(long)]
+    pub all_nodes: bool,
     /// Run what ran before, if the peers are not back within so many seconds
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3600), conflicts_with = "dry_run")]
     pub trial: Option<u32>,
@@ -624,7 +627,7 @@ impl Command {
             Self::NetOptions(changes) => set(&mut options, changes),
             Self::ResourceOptions(changes) => set(&mut options, changes),
             Self::PeerDeviceOptions(changes) => set(&mut options, changes),
-            Self::Adjust(adjust) => options.trial_seconds = adjust.trial,
+            Self::Adjust(adjust) => (options.trial_seconds, options.all_nodes) = (adjust.trial, adjust.all_nodes),
             Self::Connect(connect) => {
                 (options.discard_my_data, options.no_undo) = (connect.discard_my_data, connect.no_undo);
             }

@@ -266,6 +266,9 @@ pub struct Options {
     /// `adjust`: run what ran before, if the peers are not back after so many seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial_seconds: Option<u32>,
+    /// `adjust`, `adjust-plan`: on all nodes of the resource, each with its daemon's own file, or on none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub all_nodes: bool,
     /// `disk-options` and its like: options by name, with values as in a file.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<String, String>,

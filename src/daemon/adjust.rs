@@ -1,8 +1,8 @@
 //! `adjust`: what lies between what runs and what the configuration says, as commands; then those commands.
 //!
 //! The plan is made before anything is done, from values alone, so that `--dry-run` shows exactly what would happen. What
-//! can change while the resource runs is changed, with the peer there (`replica::adjust`); addresses, disks and the set of volumes need the resource to go down
-//! and up, which is refused while it is Primary. What an attach begins with is told to the resource, and listed until the
+//! can change while the resource runs is changed, with the peer there (`replica::adjust`); addresses need a new connection; disks and the set of volumes need the resource to go down
+//! and up, which is refused while it is Primary or the cluster's. What an attach begins with is told to the resource, and listed until the
 //! disk has been attached again. Resources that the configuration no longer has are left alone, as DRBD does.
 
 use std::fmt;
@@ -13,12 +13,13 @@ use super::node::Node;
 use super::problem::Problem;
 use super::running::{Running, volumes};
 use super::server::Out;
-use super::settings::{settings, stream_options};
-use super::{identifiers, operate};
-use crate::config::{Config, Resource, Volume};
+use super::settings::{connections, settings, stream_options};
+use super::trial::Trial;
+use super::{identifiers, operate, tenure};
+use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
-use crate::control::{Request, Response, Verb};
+use crate::control::{Request, Response};
 use crate::io::tcp::StreamOptions;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::event::Command;
@@ -28,9 +29,6 @@ use crate::replica::settings::Settings;
 /// How long a disk has to show its metadata before what runs is taken down for it.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often is looked whether peers are back.
-const LOOK: Duration = Duration::from_millis(200);
-
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
@@ -38,6 +36,8 @@ enum Step {
     Up,
     /// What changed cannot change while it runs.
     Restart(&'static str),
+    /// The connection ends, and is made between other addresses.
+    Move,
     /// What can change while it runs.
     Options(Vec<&'static str>),
     /// What counts from the next attach of the volume on; its index, and what.
@@ -59,6 +59,7 @@ impl fmt::Display for Shown<'_> {
         match step {
             Step::Up => write!(f, "up {name}"),
             Step::Restart(what) => write!(f, "down {name} && up {name}    # {what}"),
+            Step::Move => write!(f, "disconnect {name} && connect {name}    # addresses"),
             Step::Options(what) => write!(f, "adjust {name}    # {}", what.join(", ")),
             Step::Later(index, what) => {
                 let number = number(*index);
@@ -76,7 +77,7 @@ fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec
     if let Some(what) = needs_restart(now, wanted) {
         return vec![Step::Restart(what)];
     }
-    let mut steps = Vec::new();
+    let mut steps = Vec::from_iter(has_moved(now, wanted).then_some(Step::Move));
     let attached = attached(status, wanted);
     let changed = changed_options(now, wanted, &attached);
     if !changed.is_empty() {
@@ -90,7 +91,7 @@ fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec
             _ => {}
         }
     }
-    if status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
+    if !has_moved(now, wanted) && status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
         steps.push(Step::Connect);
     }
     steps
@@ -135,17 +136,20 @@ pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'stati
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
         (*number, *minor, device_name.clone(), disk.clone(), meta.clone())
     };
-    let ends = |resource: &Resource| -> Vec<_> {
-        let peers = resource.peers.iter();
-        peers.map(|peer| (peer.name.clone(), peer.node_id, peer.my_address.clone(), peer.address.clone())).collect()
-    };
+    let who = |peer: &Peer| (peer.name.clone(), peer.node_id);
     let rows = [
         (now.me.node_id != wanted.me.node_id, "the node id"),
         (now.volumes.len() != wanted.volumes.len(), "the set of volumes"),
         (!now.volumes.iter().map(place).eq(wanted.volumes.iter().map(place)), "a volume's device, disk or metadata"),
-        (ends(now) != ends(wanted), "peers or addresses"),
+        (!now.peers.iter().map(who).eq(wanted.peers.iter().map(who)), "the set of peers"),
     ];
     rows.into_iter().find(|(is_changed, _)| *is_changed).map(|(_, what)| what)
+}
+
+/// Whether a connection is wanted between other addresses.
+pub(super) fn has_moved(now: &Resource, wanted: &Resource) -> bool {
+    let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
+    !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends))
 }
 
 /// Sections with changes that are made while the resource runs. Options that nobody acts on are none, `lint` names them; nor is
@@ -184,8 +188,8 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
         let config = Arc::clone(&config);
         async move {
             let difference = difference(&node, &config, &name, volume, &out).await?;
-            match trial {
-                Some(patience) => try_out(&node, &config, &difference, patience, &out).await,
+            match trial.and_then(|patience| Trial::of(&node, &config, &difference, patience)) {
+                Some(trial) => trial.run_alone(&out).await,
                 None => carry_out(&node, &config, &difference, &out).await,
             }
         }
@@ -207,7 +211,7 @@ pub(super) async fn dry_run(node: &Node, request: &Request, out: &Out) -> Result
     Problem::of_several(problems)
 }
 
-fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, Problem> {
+pub(super) fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, Problem> {
     match &request.resource {
         Some(name) => Ok(vec![name.clone()]),
         None => node.configured(config),
@@ -215,15 +219,44 @@ fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>,
 }
 
 /// What runs, what is wanted, and the way from one to the other.
-struct Difference {
-    wanted: Resource,
+pub(super) struct Difference {
+    pub(super) wanted: Resource,
     target: Settings,
-    running: Option<(Arc<Running>, ResourceStatus)>,
+    pub(super) running: Option<(Arc<Running>, ResourceStatus)>,
     steps: Vec<Step>,
 }
 
+impl Difference {
+    /// The way, in the words of the command line.
+    pub(super) fn lines(&self) -> Vec<String> {
+        self.steps.iter().map(|step| Shown(step, &self.wanted).to_string()).collect()
+    }
+
+    /// Refuses what is known not to work before anything is touched.
+    pub(super) async fn judge(&self, node: &Node) -> Result<(), Problem> {
+        let name = &self.wanted.name;
+        connections(&self.wanted)?;
+        let of_cluster = |what: &str, next: String| {
+            let sentence = format!("{name} belongs to the cluster, {what}");
+            Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
+        };
+        match (self.steps.first(), tenure::has_grants(node, name).await.is_some()) {
+            (Some(Step::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
+            (Some(Step::Restart(what)), true) => of_cluster(
+                &format!("and {what} can only change while it is down"),
+                format!("node standby {}", node.name()),
+            ),
+            (Some(Step::Restart(what)), false) => {
+                refuse_primary(name, what, self.running.as_ref().map(|(_, status)| status))?;
+                refuse_useless_disks(&self.wanted).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// Finds the difference, and says it.
-async fn difference(
+pub(super) async fn difference(
     node: &Node,
     config: &Config,
     name: &str,
@@ -235,13 +268,13 @@ async fn difference(
     // Refused before anything is touched.
     node.refuse_circle(config, &wanted)?;
     let difference = compare(node, wanted).await?;
-    for step in &difference.steps {
-        out.say(Response::Text(Shown(step, &difference.wanted).to_string())).await;
+    for line in difference.lines() {
+        out.say(Response::Text(line)).await;
     }
     Ok(difference)
 }
 
-async fn compare(node: &Node, wanted: Resource) -> Result<Difference, Problem> {
+pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<Difference, Problem> {
     let target = settings(&wanted, [0; 32])?;
     let running = match node.find(&wanted.name).filter(|running| !running.is_finished()) {
         Some(running) => {
@@ -260,16 +293,15 @@ async fn compare(node: &Node, wanted: Resource) -> Result<Difference, Problem> {
 }
 
 /// Several steps, and between two of them the resource is in nobody's intended state: to be done to the end.
-async fn carry_out(node: &Node, config: &Config, difference: &Difference, out: &Out) -> Result<(), Problem> {
+pub(super) async fn carry_out(node: &Node, config: &Config, difference: &Difference, out: &Out) -> Result<(), Problem> {
     let Difference { wanted, target, running, steps } = difference;
     let name = &wanted.name;
+    difference.judge(node).await?;
     for step in steps {
         out.waits_for(Shown(step, wanted).to_string());
         match (step, running) {
             (Step::Up, _) => operate::bring_up_as(node, config, wanted, out).await?,
-            (Step::Restart(what), running) => {
-                refuse_primary(name, what, running.as_ref().map(|(_, status)| status))?;
-                refuse_useless_disks(wanted).await?;
+            (Step::Restart(_), _) => {
                 operate::bring_down(node, name, out).await?;
                 operate::bring_up_as(node, config, wanted, out).await?;
             }
@@ -283,52 +315,6 @@ async fn carry_out(node: &Node, config: &Config, difference: &Difference, out: &
         running.keep_typed(Vec::new());
     }
     Ok(())
-}
-
-/// `adjust --trial`: whoever was connected is connected again in time, or what ran before runs again. The peers' nodes may have to be
-/// adjusted meanwhile, too.
-async fn try_out(
-    node: &Node,
-    config: &Config,
-    difference: &Difference,
-    patience: Duration,
-    out: &Out,
-) -> Result<(), Problem> {
-    let Some((running, before)) = &difference.running else {
-        return carry_out(node, config, difference, out).await;
-    };
-    let (name, former) = (&difference.wanted.name, running.resource());
-    let goal = connected(before).min(difference.wanted.peers.len());
-    let mut outcome = carry_out(node, config, difference, out).await;
-    if outcome.is_ok() && !difference.steps.is_empty() {
-        outcome = wait_for_peers(node, name, goal, patience, out).await;
-    }
-    let Err(problem) = outcome else { return Ok(()) };
-    tracing::warn!(resource = name, "what ran before is to run again: {problem}");
-    carry_out(node, config, &compare(node, former).await?, out).await?;
-    let sentence = format!("{problem}; what ran before runs again, and the configuration says something else");
-    Err(Problem::Refused(Refusal {
-        code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
-        sentence,
-        next: Some(format!("adjust --dry-run {name}")),
-    }))
-}
-
-fn connected(status: &ResourceStatus) -> usize {
-    status.peers.iter().filter(|peer| peer.connection >= ConnectionState::Connected).count()
-}
-
-async fn wait_for_peers(node: &Node, name: &str, goal: usize, patience: Duration, out: &Out) -> Result<(), Problem> {
-    let waited_for = format!("{goal} of the peers of {name} to be connected again");
-    out.waits_for(waited_for.clone());
-    let are_back = async {
-        while connected(&node.need(name)?.status().await?) < goal {
-            tokio::time::sleep(LOOK).await;
-        }
-        Ok(())
-    };
-    let late = Problem::Deadline { seconds: patience.as_secs_f64(), waited_for, verb: Verb::Adjust };
-    tokio::time::timeout(patience, are_back).await.unwrap_or(Err(late))
 }
 
 /// To take a Primary down is more than `adjust` was asked for.
@@ -373,10 +359,17 @@ async fn apply(
     target: &Settings,
     attached: &[usize],
 ) -> Result<(), Problem> {
+    let connect = Command::Connect { discard_my_data: false, without_undo: false };
     match step {
+        Step::Move => {
+            running.command(Command::Disconnect { force: false }).await?;
+            let told = tell(running, wanted, target, attached).await;
+            // Between the old addresses, if the new ones cannot be had.
+            told.and(running.command(connect).await)
+        }
         Step::Options(_) | Step::Later(..) => tell(running, wanted, target, attached).await,
         Step::Attach(volume) => running.attach(*volume).await,
-        Step::Connect => running.command(Command::Connect { discard_my_data: false, without_undo: false }).await,
+        Step::Connect => running.command(connect).await,
         Step::Up | Step::Restart(_) => Ok(()),
     }
 }
@@ -389,8 +382,11 @@ pub(super) async fn tell(
     attached: &[usize],
 ) -> Result<(), Problem> {
     let Settings { peers, volumes, handlers, suspend_without_data, .. } = target.clone();
-    running.command(Command::Adjust { peers, volumes, handlers, suspend_without_data }).await?;
-    running.tune(streams(wanted))?;
+    running.tune(connections(wanted)?).await?;
+    if let Err(problem) = running.command(Command::Adjust { peers, volumes, handlers, suspend_without_data }).await {
+        running.tune(connections(&running.resource())?).await?;
+        return Err(problem);
+    }
     running.was_told(wanted.clone(), attached);
     Ok(())
 }
@@ -503,9 +499,17 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_change_while_it_runs_needs_a_restart() {
-        let steps = ["down data && up data    # peers or addresses"];
+    fn other_addresses_need_another_connection() {
+        let steps = ["disconnect data && connect data    # addresses"];
         case(&resource("", "", 7799), "Connected", DiskState::UpToDate, &steps);
+        case(&resource("", "", 7799), "StandAlone", DiskState::UpToDate, &steps);
+    }
+
+    #[test]
+    fn what_cannot_change_while_it_runs_needs_a_restart() {
+        let mut wanted = resource("", "", 7788);
+        wanted.peers[0].name = "charlie".into();
+        case(&wanted, "Connected", DiskState::UpToDate, &["down data && up data    # the set of peers"]);
         assert_eq!(plan(None, &resource("", "", 1)), [Step::Up]);
         let primary = ResourceStatus { role: Role::Primary, ..status("Connected", DiskState::UpToDate) };
         assert!(refuse_primary("data", "the node id", Some(&primary)).is_err());

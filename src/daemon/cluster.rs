@@ -124,7 +124,7 @@ pub(super) async fn force(node: &Node, resource: &str) -> Result<(), Problem> {
     manager(node).await?.force(resource).await.map_err(|error| told(&error, &[]))
 }
 
-async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
+pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
     let manager = node.manager.read().await.clone();
     manager.ok_or_else(|| match member::is_one(node) {
         true => failed(absence(node)),

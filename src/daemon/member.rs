@@ -22,7 +22,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use super::node::{Ending, Node};
 use super::problem::Problem;
 use super::server::Out;
-use super::{operate, tenure};
+use super::{operate, rollout, tenure};
 use crate::cluster::grants::Timing;
 use crate::cluster::words::Hazard;
 use crate::io::{files, stack};
@@ -108,6 +108,7 @@ async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
     }
     let (errands, orders) = unbounded_channel();
     let (heard, words) = unbounded_channel();
+    let (rollouts, asked) = unbounded_channel();
     // Agents run in other folders than we do.
     let run_dir = std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
     let host = Host {
@@ -131,7 +132,7 @@ async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
         false => (consensus::Timing::default(), Timing::ORDINARY),
     };
     let settings = Settings { folder, listen, patience, timing, host };
-    let manager = match Manager::start(settings, errands, words).await {
+    let manager = match Manager::start(settings, errands, words, rollouts).await {
         Err(StartError::Store(error @ (StoreError::Damaged { .. } | StoreError::Copied { .. }))) => {
             tracing::error!("{error}");
             return Ok(None);
@@ -139,6 +140,7 @@ async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
         started => started.map_err(|error| failed(error.to_string()))?,
     };
     tokio::spawn(tenure::follow(Arc::clone(node), orders, heard));
+    tokio::spawn(rollout::follow(Arc::downgrade(node), asked));
     let manager = Arc::new(manager);
     *place = Some(Arc::clone(&manager));
     Ok(Some(manager))

@@ -29,6 +29,7 @@ mod options;
 mod problem;
 mod query;
 mod resync_circle;
+mod rollout;
 mod running;
 mod server;
 pub mod settings;
@@ -37,6 +38,7 @@ mod start;
 mod tenure;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod verbs;
 
 pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};

@@ -117,7 +117,8 @@ fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
 
 /// What needs more than a word to the running resource is for `adjust`, which has the files of both nodes behind it.
 fn refuse(now: &Resource, wanted: &Resource) -> Result<(), Problem> {
-    let Some(what) = adjust::needs_restart(now, wanted) else { return Ok(()) };
+    let moved = adjust::has_moved(now, wanted).then_some("an address");
+    let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };
     let name = &now.name;
     Err(Problem::Refused(Refusal {
         code: Code::Configuration(ConfigurationRefusal::InvalidRequest),

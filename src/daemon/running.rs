@@ -11,8 +11,7 @@ use crate::config::{Resource, Typed};
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
-use crate::engine::{Answer, EngineError, ResourceHandle, ResourceSpec};
-use crate::io::tcp::StreamOptions;
+use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::CommandId;
 use crate::replica::event::Command;
@@ -168,9 +167,11 @@ impl Running {
         self.handle.acquaint(expected).map_err(|error| self.unreachable(error))
     }
 
-    /// How connections are tuned from the next one on.
-    pub(super) fn tune(&self, streams: Vec<StreamOptions>) -> Result<(), Problem> {
-        self.handle.tune(streams).map_err(|error| self.unreachable(error))
+    /// Between which addresses connections are made, and how, from the next one on.
+    pub(super) async fn tune(&self, peers: Vec<PeerAddresses>) -> Result<(), Problem> {
+        let (answer, outcome) = channel();
+        self.handle.tune(peers, answer).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
     }
 
     /// Opens, locks and attaches a volume's backing store.

@@ -194,13 +194,6 @@ impl Charge {
 /// # Errors
 /// The resource needs something that is not served.
 pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<ResourceSpec, SettingsError> {
-    let addresses = |peer: &Peer| {
-        Ok(PeerAddresses {
-            mine: socket_address(resource, &peer.my_address)?,
-            peer: peer_address(resource, peer)?,
-            stream: stream_options(&peer.net),
-        })
-    };
     let tool_environment = [
         ("SHIMAI_CONFIG", surroundings.configuration.display().to_string()),
         ("SHIMAI_NODE", surroundings.node),
@@ -211,7 +204,7 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
     surroundings.manager.iter().try_for_each(|charge| charge.judge(&settings))?;
     Ok(ResourceSpec {
         settings,
-        peers: resource.peers.iter().map(addresses).collect::<Result<_, _>>()?,
+        peers: connections(resource)?,
         backing: resource.volumes.iter().map(backing_paths).collect(),
         nbd: surroundings.nbd,
         configuration: surroundings.configuration,
@@ -496,6 +489,18 @@ fn unknown_algorithm(
         name: name.to_owned(),
         known: known.collect::<Vec<_>>().join(", "),
     }
+}
+
+/// The ends of the connection to each peer.
+pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, SettingsError> {
+    let addresses = |peer: &Peer| {
+        Ok(PeerAddresses {
+            mine: socket_address(resource, &peer.my_address)?,
+            peer: peer_address(resource, peer)?,
+            stream: stream_options(&peer.net),
+        })
+    };
+    resource.peers.iter().map(addresses).collect()
 }
 
 /// Where the peer is. An interface in its address is one of its own; seen from here, it is behind ours.

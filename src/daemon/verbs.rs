@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
-use super::{adjust, cluster, events, identifiers, operate, options, query, split_brain};
+use super::{adjust, cluster, events, identifiers, operate, options, query, rollout, split_brain};
 use crate::control::{Options, Request, Response, Verb};
 
 /// Carries out a request; the line that ends its answer.
@@ -38,6 +38,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         Verb::Role | Verb::CState | Verb::DState => query::states(node, request, out).await?,
         Verb::Why => query::why(node, request, out).await?,
         Verb::ShowGi | Verb::GetGi => identifiers::show(node, request, out).await?,
+        Verb::Adjust | Verb::AdjustPlan if request.options.all_nodes => rollout::adjust(node, request, out).await?,
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
         Verb::Cluster => cluster::perform(node, request, out).await?,
@@ -72,7 +73,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
 fn foreign_option(request: &Request) -> Option<&'static str> {
     use Verb as V;
     let Options { force, discard_my_data, clear_bitmap, assume_clean, .. } = &request.options;
-    let Options { assume_peer_has_space, size_sectors, .. } = &request.options;
+    let Options { assume_peer_has_space, size_sectors, trial_seconds, all_nodes, .. } = &request.options;
     let Options { start_sector, stop_sector, now, statistics, timestamps, full, config, .. } = &request.options;
     let Options { all, json, stop, keep, no_undo, set, defaults, diff, wait_after_sb, words, with_cluster, .. } =
         &request.options;
@@ -100,6 +101,8 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
         (*stop, "stop", is_one_of(&[V::SplitBrainUndo])),
         (keep.is_some(), "keep", is_one_of(&[V::SplitBrainResolve])),
         (!set.is_empty(), "set", is_one_of(&settable)),
+        (trial_seconds.is_some(), "trial_seconds", is_one_of(&[V::Adjust])),
+        (*all_nodes, "all_nodes", is_one_of(&[V::Adjust, V::AdjustPlan])),
         (*defaults, "defaults", is_one_of(&settable)),
         (config.is_some(), "config", is_one_of(&reads_file)),
         (!words.is_empty(), "words", is_one_of(&[V::Cluster, V::AgentTool])),

@@ -12,12 +12,12 @@ use std::time::Duration;
 use super::backing::Opened;
 use super::resource::ResourceLoop;
 use super::snapshot_store::Stored;
-use super::specification::ResourceSpec;
+use super::specification::{PeerAddresses, ResourceSpec};
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::io::clock;
 use crate::io::ring::RingError;
-use crate::io::tcp::{SocketError, StreamOptions};
+use crate::io::tcp::SocketError;
 use crate::io::wake::Mailbox;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CommandId, HandlerId, Ticket};
@@ -100,8 +100,8 @@ pub(super) enum Control {
     SplitBrain { ranges_max: usize, answer: SplitBrainAnswer },
     /// Show, or do not show any more, the image that a volume's snapshot keeps.
     Undo { volume: usize, show: bool, answer: Answer },
-    /// Buffer sizes of connections, one for each peer, from the next one on.
-    Tune(Vec<StreamOptions>),
+    /// Addresses and buffer sizes of connections, one for each peer, from the next one on.
+    Tune { peers: Vec<PeerAddresses>, answer: Answer },
     /// Who gave this command waits no more.
     GiveUp(CommandId),
     /// How does it look?
@@ -250,12 +250,12 @@ impl ResourceHandle {
         Ok(id)
     }
 
-    /// How connections are tuned from the next one on, one for each peer.
+    /// Between which addresses connections are made, and how, from the next one on; refused if an own address cannot be had.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn tune(&self, streams: Vec<StreamOptions>) -> Result<(), EngineError> {
-        self.post.post(Control::Tune(streams))
+    pub fn tune(&self, peers: Vec<PeerAddresses>, answer: Answer) -> Result<(), EngineError> {
+        self.post.post(Control::Tune { peers, answer })
     }
 
     /// Nobody waits for that command's answer any more.

@@ -16,13 +16,13 @@ use bytes::Bytes;
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::peer_listener::PeerListener;
-use super::specification::PeerAddresses;
+use super::specification::{LOCK_PATIENCE, PeerAddresses};
 use super::stream::Stream;
 use super::tag::Tag;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Ring};
-use crate::io::tcp::{self, SocketError, StreamOptions};
+use crate::io::tcp::{self, SocketError};
 use crate::model::ids::SocketId;
 use crate::model::time::Instant;
 use crate::replica::action::Closing;
@@ -37,7 +37,7 @@ pub(super) struct PeerLinks {
     peers: Vec<PeerAddresses>,
     /// How long a dial may take, per peer.
     dial_patience: Vec<Duration>,
-    listeners: Vec<PeerListener>,
+    listeners: BTreeMap<u64, PeerListener>,
     next_socket: u64,
     dials: BTreeMap<u64, Dial>,
     sockets: BTreeMap<u64, Socket>,
@@ -61,34 +61,47 @@ struct Socket {
 impl PeerLinks {
     /// Takes the own addresses; nobody can connect yet.
     pub(super) fn new(
-        peers: Vec<PeerAddresses>,
+        peers: &[PeerAddresses],
         dial_patience: Vec<Duration>,
         pool: BufferPool,
     ) -> Result<Self, SocketError> {
-        let mut listeners: Vec<PeerListener> = Vec::new();
-        for peer in &peers {
-            if listeners.iter().all(|listener| listener.address != peer.mine) {
-                listeners.push(PeerListener::new(peer, listeners.len() as u64)?);
-            }
-        }
-        let (dials, sockets) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { pool, peers, dial_patience, listeners, next_socket: 0, dials, sockets })
+        let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut links = Self { pool, peers: Vec::new(), dial_patience, listeners, next_socket: 0, dials, sockets };
+        // The ring of a daemon that was killed holds its ports until its last operation is done.
+        links.take_addresses(peers, LOCK_PATIENCE)?;
+        Ok(links)
     }
 
-    /// How connections are tuned from the next one on.
-    pub(super) fn tune(&mut self, streams: &[StreamOptions]) {
-        for (peer, stream) in self.peers.iter_mut().zip(streams) {
-            peer.stream = *stream;
-            for listener in self.listeners.iter().filter(|listener| listener.address == peer.mine) {
-                listener.tune(stream);
+    /// Between which addresses connections are made, and how, from the next one on. If one cannot be had, nothing changes.
+    pub(super) fn tune(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
+        self.take_addresses(peers, Duration::ZERO)
+    }
+
+    fn take_addresses(&mut self, peers: &[PeerAddresses], patience: Duration) -> Result<(), SocketError> {
+        let mut new: BTreeMap<u64, PeerListener> = BTreeMap::new();
+        for peer in peers {
+            if self.listeners.values().chain(new.values()).all(|listener| listener.address != peer.mine) {
+                let number = self.take_id();
+                new.insert(number, PeerListener::new(peer, number, patience)?);
             }
         }
+        self.listeners.retain(|_, listener| {
+            let user = peers.iter().find(|peer| peer.mine == listener.address);
+            match user {
+                Some(peer) => listener.tune(&peer.stream),
+                None => listener.close(),
+            }
+            user.is_some()
+        });
+        self.listeners.extend(new);
+        self.peers = peers.to_vec();
+        Ok(())
     }
 
     /// Lets peers connect to the addresses on which one is expected, and to no others.
     pub(super) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
         let Self { listeners, peers, .. } = self;
-        for listener in listeners {
+        for listener in listeners.values_mut() {
             let mut users = peers.iter().enumerate().filter(|(_, peer)| peer.mine == listener.address);
             listener.set(users.any(|(peer, _)| is_expected(peer)), now, ring);
         }
@@ -101,7 +114,7 @@ impl PeerLinks {
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
-        let listener = usize::try_from(number).ok().and_then(|number| self.listeners.get_mut(number));
+        let listener = self.listeners.get_mut(&number);
         if let Some(connection) = listener.and_then(|listener| listener.on_accepted(completion, ring)) {
             self.adopt(connection, events);
         }
@@ -257,7 +270,7 @@ impl PeerLinks {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let sockets = self.sockets.values().filter_map(|socket| socket.stream.deadline());
-        sockets.chain(self.listeners.iter().filter_map(PeerListener::deadline)).min()
+        sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
     }
 
     /// Whether no socket is left.

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use super::specification::{LOCK_PATIENCE, PeerAddresses};
+use super::specification::PeerAddresses;
 use super::stream;
 use super::tag::Tag;
 use crate::io::clock;
@@ -23,10 +23,7 @@ use crate::io::ring::{Completion, Outcome, Ring};
 use crate::io::tcp::{self, SocketError, StreamOptions};
 use crate::model::time::Instant;
 
-/// How long a port that is in use is waited for: the ring of a daemon that was killed holds it until its last operation
-/// is done.
-const LISTEN_PATIENCE: Duration = LOCK_PATIENCE;
-/// How often such a port is tried again.
+/// How often a port that is waited for is tried again.
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a port is tried again that somebody took while we did not listen.
 const TAKEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,9 +41,9 @@ pub(super) struct PeerListener {
 }
 
 impl PeerListener {
-    /// Takes the peer's own address, and does not listen yet.
-    pub(super) fn new(peer: &PeerAddresses, number: u64) -> Result<Self, SocketError> {
-        let socket = listen(peer)?;
+    /// Takes the peer's own address, and does not listen yet. A port that is in use holds the thread up for `patience`.
+    pub(super) fn new(peer: &PeerAddresses, number: u64, patience: Duration) -> Result<Self, SocketError> {
+        let socket = listen(peer, patience)?;
         tcp::stop_listening(&socket)?;
         Ok(Self {
             address: peer.mine,
@@ -94,8 +91,11 @@ impl PeerListener {
         }
     }
 
-    fn close(&mut self) {
-        if let Err(error) = tcp::stop_listening(&self.socket) {
+    /// An accept that is in flight ends with it.
+    pub(super) fn close(&mut self) {
+        if self.is_open
+            && let Err(error) = tcp::stop_listening(&self.socket)
+        {
             tracing::warn!(%error, address = %self.address, "peers can still connect");
         }
         self.is_open = false;
@@ -131,8 +131,8 @@ impl PeerListener {
 
 /// Listens on the peer's own address, waiting for a port that is in use.
 #[expect(clippy::disallowed_methods, reason = "a port cannot be waited for: it is tried again, before the loop begins")]
-fn listen(peer: &PeerAddresses) -> Result<OwnedFd, SocketError> {
-    let deadline = clock::now() + LISTEN_PATIENCE;
+fn listen(peer: &PeerAddresses, patience: Duration) -> Result<OwnedFd, SocketError> {
+    let deadline = clock::now() + patience;
     loop {
         match tcp::listener(peer.mine, &peer.stream) {
             Err(error) if error.is_in_use() && clock::now() < deadline => std::thread::sleep(LISTEN_RETRY_INTERVAL),

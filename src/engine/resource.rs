@@ -30,7 +30,7 @@ use super::nbd_server::NbdServer;
 use super::peer_link::PeerLinks;
 use super::remembered;
 use super::snapshot_store::SnapshotStore;
-use super::specification::ResourceSpec;
+use super::specification::{PeerAddresses, ResourceSpec};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
@@ -112,7 +112,7 @@ impl ResourceLoop {
     pub(super) fn new(spec: ResourceSpec, post: Post) -> Result<Self, EngineError> {
         let pool = BufferPool::new();
         let patience = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
-        let links = PeerLinks::new(spec.peers.clone(), patience, pool.clone()).map_err(EngineError::Listen)?;
+        let links = PeerLinks::new(&spec.peers, patience, pool.clone()).map_err(EngineError::Listen)?;
         let nbd = NbdServer::new(&spec.nbd, pool.clone())?;
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);
@@ -354,6 +354,13 @@ impl ResourceLoop {
         }
     }
 
+    fn tune(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
+        let refuse = |error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, format!("{error}"));
+        self.links.tune(&peers).map_err(refuse)?;
+        self.spec.peers = peers;
+        Ok(())
+    }
+
     fn on_control(&mut self, message: Control) {
         match message {
             Control::Command { id, command, answer } => self.on_command(id, command, answer),
@@ -377,7 +384,7 @@ impl ResourceLoop {
                 self.handle_events();
                 self.show_undo(volume, show, answer);
             }
-            Control::Tune(streams) => self.links.tune(&streams),
+            Control::Tune { peers, answer } => answer(self.tune(peers)),
             Control::GiveUp(id) => {
                 self.answers.remove(&id);
                 self.reasons.give_up(id);

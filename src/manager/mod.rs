@@ -1,7 +1,7 @@
 //! The shell around `cluster`: members that agree, agents that are run, addresses that are held.
 //!
 //! ```text
-//! let manager = Manager::start(settings, errands, words).await?;      // once the node belongs to a cluster (`joining`)
+//! let manager = Manager::start(settings, errands, words, …).await?;   // once the node belongs to a cluster (`joining`)
 //! manager.perform(&["resource", "create", …], "root", &tell).await?;  // what people type
 //! ```
 //!
@@ -43,6 +43,7 @@ use consensus::{Consensus, StartError};
 pub use desk::{DeskError, Tell};
 use fencing::agents::Agents;
 use fencing::service::Service;
+pub use member::message::ROLLOUT;
 use member::{Ask, Member, Surroundings};
 use volumes::{Errand, Word};
 
@@ -80,7 +81,7 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// Starts it. `errands` go to whoever runs the replicated volumes, and `words` come from there.
+    /// Starts it. `errands` and calls of the kind [`ROLLOUT`] go to whoever runs the replicated volumes, and `words` come from there.
     ///
     /// # Errors
     /// The folder or the addresses cannot be used.
@@ -88,6 +89,7 @@ impl Manager {
         settings: Settings,
         errands: mpsc::UnboundedSender<Errand>,
         words: mpsc::UnboundedReceiver<Word>,
+        rollouts: mpsc::UnboundedSender<consensus::Call>,
     ) -> Result<Self, StartError> {
         let Settings { folder, listen, patience, timing, host } = settings;
         let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
@@ -102,6 +104,7 @@ impl Manager {
             timing,
             host: host.clone(),
             errands,
+            rollouts,
             fencing: (fencing.clone(), reports),
             asks: asked,
             readiness: told,

@@ -33,6 +33,7 @@ mod pairs;
 mod pauses;
 mod random;
 mod recipes;
+mod rollouts;
 mod services;
 mod site;
 mod tenures;

@@ -174,7 +174,7 @@ fn an_adjustment_on_trial_is_taken_back_unless_the_peer_is_there_again() {
     let answer = cluster.a.shimai(&["adjust", "--trial", "2", RESOURCE]);
     assert!(answer.exit != Some(0) && answer.err.contains("what ran before runs again"), "{answer:?}");
     cluster.wait_both("connected as before", is_connected);
-    assert!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]).contains("peers or addresses"));
+    assert!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]).contains("# addresses"));
 
     cluster.b.edit_config(&before, &after);
     std::thread::scope(|scope| {

@@ -29,6 +29,9 @@ pub(in crate::manager) const FENCED: &str = "fenced";
 /// Somebody wants to know what is on this machine; see `manager::survey`.
 pub(in crate::manager) const SURVEY: &str = "survey";
 
+/// The kind of calls by which daemons adjust a resource together; the manager only carries them.
+pub const ROLLOUT: &str = "rollout";
+
 /// See [`DECLINE`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Declined {

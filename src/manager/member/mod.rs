@@ -113,6 +113,8 @@ pub(super) struct Surroundings {
     pub(super) host: Host,
     /// To whoever runs the replicas.
     pub(super) errands: mpsc::UnboundedSender<Errand>,
+    /// To the same, what other daemons ask of it.
+    pub(super) rollouts: mpsc::UnboundedSender<Call>,
     /// What makes sure that a node does nothing any more, and what becomes of that.
     pub(super) fencing: (Service, mpsc::UnboundedReceiver<fencing::Report>),
     /// What operators want.
@@ -128,6 +130,7 @@ pub(super) struct Member {
     state: Arc<ClusterState>,
     events: mpsc::UnboundedSender<Event>,
     errands: mpsc::UnboundedSender<Errand>,
+    rollouts: mpsc::UnboundedSender<Call>,
     host: Arc<Host>,
     executor: Executor,
     /// Calls of agents that have not ended, and do more than look.
@@ -177,7 +180,8 @@ impl Member {
         mut words: mpsc::UnboundedReceiver<Word>,
         surroundings: Surroundings,
     ) {
-        let Surroundings { timing, host, errands, fencing: (fencing, mut reports), mut asks, readiness } = surroundings;
+        let Surroundings { timing, host, errands, rollouts, fencing: (fencing, mut reports), mut asks, readiness } =
+            surroundings;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
@@ -193,6 +197,7 @@ impl Member {
             node,
             events,
             errands,
+            rollouts,
             host: Arc::new(host),
             changing: BTreeSet::new(),
             facts: BTreeMap::new(),
@@ -348,6 +353,7 @@ impl Member {
             message::FORCE => self.on_force(call),
             message::FENCED => self.tell_fenced(call),
             message::SURVEY => super::survey::answer(call, &self.host, self.fencing.agents()),
+            message::ROLLOUT => drop(self.rollouts.send(call)),
             message::WORK => call.answer(message::encode(&self.work())),
             kind => {
                 let why = format!("{kind:?} is nothing that this version knows");

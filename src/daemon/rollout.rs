@@ -1,0 +1,276 @@
+//! `adjust --all-nodes`: the nodes of a resource change together, or none of them does.
+//!
+//! ```text
+//!  Prepare: each reads its own file ──▶ one refuses, or two disagree ──▶ Abort: nothing was touched
+//!     │
+//!  Apply: each changes, and waits for its peers ──▶ one fails ─────────▶ Abort: each runs what ran before
+//!     │
+//!  Commit
+//! ```
+//!
+//! The node on which it was typed asks, over the manager's connections: the change may break those of the resource. A node that hears no
+//! decision keeps the change only if its peers are there, so the link is never left broken for want of a message.
+//!
+//! Invariant: nobody has the resource's turn while waiting for others; the manager can stop it at any time.
+//!
+//! Not here: files. They are the operator's, and are neither copied nor put back.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::member::failed;
+use super::node::Node;
+use super::problem::Problem;
+use super::server::Out;
+use super::trial::Trial;
+use super::{adjust, cluster, operate};
+use crate::config::Peer;
+use crate::control::{Request, Response, Verb};
+use crate::manager::ROLLOUT;
+use crate::manager::consensus::{Call, Consensus};
+
+/// How long peers have to find each other, if nobody says it: more than twice DRBD's `connect-int`.
+const TRIAL_DEFAULT: Duration = Duration::from_secs(30);
+
+/// How long a node may take for what waits for no peer; its disks have ten seconds to answer.
+const PHASE_MAX: Duration = Duration::from_secs(15);
+
+/// An abort may come while the phase before it has not been taken up.
+const PHASES_WAITING_MAX: usize = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Phase {
+    Prepare,
+    Apply,
+    Commit,
+    Abort,
+}
+
+/// What a node is asked.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Question {
+    /// Tells this rollout from others that the same node asks for.
+    id: u64,
+    resource: String,
+    patience: Duration,
+    phase: Phase,
+}
+
+/// A node's answer to [`Phase::Prepare`].
+#[derive(Debug, Serialize, Deserialize)]
+struct Prepared {
+    steps: Vec<String>,
+    /// By peer: options that both must have alike.
+    terms: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+/// `adjust --all-nodes`, also with `--dry-run`.
+pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+    let consensus = cluster::manager(node).await?.consensus().clone();
+    let config = node.config(None)?;
+    let patience = request.options.trial_seconds.map_or(TRIAL_DEFAULT, |seconds| Duration::from_secs(seconds.into()));
+    for resource in adjust::names(node, &config, request)? {
+        let wanted = node.resolve(&config, &resource)?;
+        let nodes = wanted.peers.into_iter().map(|peer| peer.name).chain([wanted.me.name]).collect();
+        let question = Question { id: crate::io::clock::now().as_nanos(), resource, patience, phase: Phase::Prepare };
+        let rollout = Rollout { consensus: consensus.clone(), nodes, question, out: Arc::clone(out) };
+        // The operator's own connection may be what the change breaks.
+        operate::to_its_end(rollout.run(request.verb == Verb::AdjustPlan)).await?;
+    }
+    Ok(())
+}
+
+/// The side that asks.
+struct Rollout {
+    consensus: Consensus,
+    nodes: Vec<String>,
+    question: Question,
+    out: Arc<Out>,
+}
+
+impl Rollout {
+    async fn run(self, only_looks: bool) -> Result<(), Problem> {
+        let next = Some(format!("adjust --all-nodes --dry-run {}", self.question.resource)).filter(|_| !only_looks);
+        let refuse = |sentence| Problem::Cluster { sentence, is_usage: false, next };
+        let prepared = self.prepare().await;
+        if prepared.is_err() || only_looks {
+            // Who does not hear it forgets by itself.
+            let _ = self.ask_all(Phase::Abort).await;
+            return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
+        }
+        let undecided = "a node that has heard no decision keeps the change only if its peers are there";
+        let Err(why) = self.ask_all(Phase::Apply).await else {
+            return self.ask_all(Phase::Commit).await.map(drop).map_err(|why| refuse(format!("{why}; {undecided}")));
+        };
+        Err(refuse(match self.ask_all(Phase::Abort).await {
+            Ok(_) => format!("{why}; what ran before runs again on all nodes, and their files say something else"),
+            Err(more) => format!("{why}; while it was taken back: {more}; {undecided}"),
+        }))
+    }
+
+    /// Shows what each would do, and that it goes together.
+    async fn prepare(&self) -> Result<(), String> {
+        let mut all = BTreeMap::new();
+        for (node, answer) in self.ask_all(Phase::Prepare).await? {
+            let prepared: Prepared = serde_json::from_slice(&answer).map_err(|error| format!("{node}: {error}"))?;
+            for step in &prepared.steps {
+                self.out.say(Response::Text(format!("{node}: {step}"))).await;
+            }
+            all.insert(node, prepared);
+        }
+        disagreement(&all).map_or(Ok(()), Err)
+    }
+
+    /// All at once, since each may wait for the others. The answers by node, or what went wrong on any of them.
+    async fn ask_all(&self, phase: Phase) -> Result<BTreeMap<String, Vec<u8>>, String> {
+        self.out.waits_for(format!("{} to end the phase {phase:?}", self.nodes.join(" and ")));
+        let body = serde_json::to_vec(&Question { phase, ..self.question.clone() }).expect("it has no maps");
+        let limit = if phase == Phase::Apply { self.question.patience + PHASE_MAX } else { PHASE_MAX };
+        let ask = |node: &String| {
+            let (consensus, node, body) = (self.consensus.clone(), node.clone(), body.clone());
+            async move { consensus.call(&node, ROLLOUT, body, limit).await.map(|answer| (node, answer)) }
+        };
+        let answers = self.nodes.iter().map(ask).collect::<JoinSet<_>>().join_all().await;
+        let faults: Vec<String> = answers.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
+        if faults.is_empty() { Ok(answers.into_iter().flatten().collect()) } else { Err(faults.join("; ")) }
+    }
+}
+
+/// What two nodes compare when they meet. A connection that stands survives a difference, so no trial would show it.
+fn terms(own: &str, peer: &Peer) -> BTreeMap<String, String> {
+    let net = &peer.net;
+    // One node's `discard-local` is the other one's `discard-remote`.
+    let without_primary = match net.after_sb_0pri.as_str() {
+        "discard-local" => own,
+        "discard-remote" => &peer.name,
+        other => other,
+    };
+    let rows: [(&str, &dyn std::fmt::Debug); 7] = [
+        ("protocol", &net.protocol),
+        ("allow-two-primaries", &net.allow_two_primaries),
+        ("cram-hmac-alg", &net.cram_hmac_alg),
+        ("shared-secret", &net.shared_secret),
+        ("data-integrity-alg", &net.data_integrity_alg),
+        ("verify-alg and csums-alg", &(&net.verify_alg, &net.csums_alg)),
+        ("after-sb policies", &(without_primary, net.after_sb_1pri, net.after_sb_2pri)),
+    ];
+    rows.into_iter().map(|(name, value)| (name.to_owned(), format!("{value:?}"))).collect()
+}
+
+/// Names the option and not its values: it may be a secret.
+fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<String> {
+    let mut ends = all.iter().flat_map(|(node, prepared)| prepared.terms.iter().map(move |end| (node, end)));
+    ends.find_map(|(node, (peer, ours))| {
+        let theirs = all.get(peer)?.terms.get(node)?;
+        let (name, _) = ours.iter().find(|(name, value)| theirs.get(*name) != Some(value))?;
+        Some(format!("the files of {node} and {peer} disagree about {name}"))
+    })
+}
+
+/// A rollout that this node takes part in.
+struct Part {
+    /// Who asks, and its number for it.
+    id: (String, u64),
+    phases: mpsc::Sender<(Phase, Call)>,
+}
+
+/// Answers those who ask, until the manager ends. A resource is in one rollout at a time.
+pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<Call>) {
+    let mut parts: BTreeMap<String, Part> = BTreeMap::new();
+    while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
+        let Ok(question) = serde_json::from_slice::<Question>(&call.body) else {
+            call.refuse("this version does not understand it");
+            continue;
+        };
+        let id = (call.from.clone(), question.id);
+        parts.retain(|_, part| !part.phases.is_closed());
+        match (parts.get(&question.resource), question.phase) {
+            (Some(part), phase) if part.id == id => drop(part.phases.try_send((phase, call))),
+            (Some(part), _) => call.refuse(format!("{} is being adjusted from {}", question.resource, part.id.0)),
+            (None, Phase::Prepare) => {
+                let (sender, phases) = mpsc::channel(PHASES_WAITING_MAX);
+                parts.insert(question.resource.clone(), Part { id, phases: sender });
+                tokio::spawn(Participant { node, question, phases, asked: Some(call) }.run());
+            }
+            (None, _) => call.refuse("it has started again, or decided by itself meanwhile"),
+        }
+    }
+}
+
+/// The side that is asked.
+struct Participant {
+    node: Arc<Node>,
+    question: Question,
+    phases: mpsc::Receiver<(Phase, Call)>,
+    /// Who waits for the end of this phase.
+    asked: Option<Call>,
+}
+
+impl Participant {
+    async fn run(mut self) {
+        let outcome = self.take_part().await;
+        // Who has heard the last answer may begin the next rollout.
+        self.phases.close();
+        self.answer(outcome.map(|()| Vec::new()));
+    }
+
+    async fn take_part(&mut self) -> Result<(), Problem> {
+        let (node, out) = (Arc::clone(&self.node), Out::unread());
+        let Question { resource: name, patience, .. } = self.question.clone();
+        let config = node.config(None)?;
+        let difference = adjust::difference(&node, &config, &name, None, &out).await?;
+        let trial = Trial::of(&node, &config, &difference, patience).ok_or(Problem::NotUp { name: name.clone() })?;
+        difference.judge(&node).await?;
+        let terms = difference.wanted.peers.iter().map(|peer| (peer.name.clone(), terms(node.name(), peer))).collect();
+        let prepared = serde_json::to_vec(&Prepared { steps: difference.lines(), terms });
+        self.answer(prepared.map_err(|error| failed(error.to_string())));
+        if self.next_phase(2 * PHASE_MAX).await != Some(Phase::Apply) {
+            return Ok(());
+        }
+        let turn = node.lives.turn(&name, Verb::Adjust, &out).await;
+        let mut outcome = trial.apply(&out).await;
+        drop(turn);
+        if outcome.is_ok() {
+            outcome = trial.wait_for_peers(&out).await;
+        }
+        let is_good = outcome.is_ok();
+        self.answer(outcome.map(|()| Vec::new()));
+        // Who has failed knows the decision; the others may hear it only when the slowest one has answered.
+        let limit = if is_good { patience + 2 * PHASE_MAX } else { Duration::ZERO };
+        let stays = match self.next_phase(limit).await {
+            Some(phase) => phase == Phase::Commit,
+            None => is_good && trial.wait_for_peers(&out).await.is_ok(),
+        };
+        if stays {
+            return Ok(());
+        }
+        let turn = node.lives.turn(&name, Verb::Adjust, &out).await;
+        let outcome = trial.take_back(&out).await;
+        drop(turn);
+        if self.asked.is_none() {
+            self.next_phase(patience + 2 * PHASE_MAX).await;
+        }
+        outcome
+    }
+
+    async fn next_phase(&mut self, limit: Duration) -> Option<Phase> {
+        let (phase, call) = timeout(limit, self.phases.recv()).await.ok()??;
+        self.asked = Some(call);
+        Some(phase)
+    }
+
+    fn answer(&mut self, outcome: Result<Vec<u8>, Problem>) {
+        match (self.asked.take(), outcome) {
+            (Some(call), Ok(body)) => call.answer(body),
+            (Some(call), Err(problem)) => call.refuse(problem.to_string()),
+            (None, Ok(_)) => {}
+            (None, Err(problem)) => tracing::error!(resource = self.question.resource, "adjust: {problem}"),
+        }
+    }
+}

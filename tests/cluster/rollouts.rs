@@ -1,0 +1,59 @@
+//! `adjust --all-nodes`, while applications write.
+
+use crate::harness::configuration::PORT;
+use crate::harness::wait::until;
+use crate::lab::{Lab, PATIENCE, telling};
+use shimai::model::state::ConnectionState;
+
+#[track_caller]
+fn assert_refused(lab: &Lab, line: &str, expected: &str) {
+    let answer = lab.nodes[0].shimai(&line.split(' ').collect::<Vec<_>>());
+    assert!(answer.exit != Some(0) && answer.err.contains(expected), "{answer:?}");
+}
+
+fn port(offset: u16) -> String {
+    format!(":{}", PORT + offset)
+}
+
+#[test]
+fn nodes_are_adjusted_together_or_not_at_all() {
+    let lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(90), lab.witnesses());
+    let [alpha, bravo, _] = &lab.nodes;
+    alpha.edit_config("protocol C", "protocol B");
+    assert_refused(&lab, "adjust --all-nodes data", "disagree about protocol; nothing was changed");
+    assert_refused(&lab, "adjust --trial 5 data", "adjust --all-nodes data");
+    alpha.edit_config("protocol B", "protocol C");
+    bravo.edit_config("disk.img", "other.img");
+    assert_refused(&lab, "adjust --all-nodes data", "bravo answers: data belongs to the cluster");
+    bravo.edit_config("other.img", "disk.img");
+    assert_eq!(lab.types(1, "adjust --all-nodes --plan data"), "");
+
+    alpha.edit_config(&port(0), &port(1));
+    bravo.edit_config(&port(0), &port(2));
+    assert_refused(&lab, "adjust --all-nodes --trial 2 data", "what ran before runs again on all nodes");
+    lab.wait_in_sync();
+    assert_eq!(lab.types(1, "adjust --all-nodes --plan data").matches("# addresses").count(), 2);
+
+    bravo.edit_config(&port(2), &port(1));
+    lab.types(1, "adjust --all-nodes data");
+    assert_eq!(lab.types(0, "adjust --all-nodes --plan data"), "");
+    assert!(lab.is_primary(0));
+    lab.end(writer, witnesses);
+}
+
+#[test]
+fn a_node_goes_back_by_itself_when_the_one_that_asks_is_lost() {
+    let mut lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(91), lab.witnesses());
+    lab.nodes[0].edit_config(&port(0), &port(1));
+    let mut asker = telling(&lab.nodes[1], &["adjust", "--all-nodes", "--trial", "4", "data"], "");
+    until("the change has broken the link", PATIENCE, || {
+        let connection = lab.nodes[0].status().peers[0].connection;
+        if connection < ConnectionState::Connected { Ok(()) } else { Err("it stands") }
+    });
+    lab.kill(1);
+    assert!(!asker.wait().expect("it is our child").success());
+    // Bravo comes back with the old addresses, and finds alpha there.
+    lab.end(writer, witnesses);
+}
