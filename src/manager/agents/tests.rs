@@ -98,6 +98,8 @@ fn an_agent_lives_through_its_roles_and_finds_our_tools() {
     bench.install("shimai", &format!("echo \"${{0##*/}} $OCF_RESOURCE_INSTANCE $*\" > {}", heard.display()));
     for _ in 0..2 {
         bench.host.provide_tools(&bench.folder.path().join("shimai")).unwrap();
+        // What stands in for our program cannot do this.
+        fs::remove_file(bench.host.tools.join(IN_CGROUP)).unwrap();
     }
     let codes = ["monitor", "start", "monitor", "promote", "monitor", "demote", "monitor", "stop", "monitor", "dance"]
         .map(|operation| bench.code("ocf:test:stateful", operation, &[("score", "7")]));
