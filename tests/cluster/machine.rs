@@ -1,9 +1,10 @@
 //! Machines on which people type: each sees its own files, devices and processes, and can lose its power.
 
 use crate::harness::network::inside;
-use crate::harness::node::{SHIMAI, SHIMAID, remove_cgroups};
+use crate::harness::node::{SHIMAI, SHIMAID};
 use crate::harness::tools::{find, kill, output, tool};
 use crate::harness::wait::{SHORT, until};
+use shimai::io::cgroup::Cgroup;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::symlink;
@@ -85,7 +86,7 @@ impl Drop for Machine {
             if !self.process.is_empty() && first.exists() { Err("they are not") } else { Ok(()) }
         });
         drop(view);
-        remove_cgroups(&self.folder.join("run"));
+        Cgroup::clear_all_of(&self.folder.join("run"));
         for disk in disks {
             let _ = output(std::process::Command::new(&losetup).arg("--detach").arg(disk));
         }

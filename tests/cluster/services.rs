@@ -125,7 +125,7 @@ esac
 
 #[test]
 fn what_does_not_stop_on_an_isolated_node_is_killed_before_it_starts_elsewhere() {
-    assert!(Cgroup::named("").is_some(), "this machine has no cgroups of version 2 in /sys/fs/cgroup");
+    assert!(Cgroup::of("/".as_ref(), "").is_some(), "this machine has no cgroups of version 2 in /sys/fs/cgroup");
     let lab = Lab::new();
     let script = lab.scratch().join("stubborn");
     fs::write(&script, STUBBORN).expect("the folder is ours");

@@ -11,7 +11,6 @@ use nix::unistd::Pid;
 use shimai::control::status::ResourceStatus;
 use shimai::control::{Request, Response, Verb, decode_response, encode};
 use shimai::io::cgroup::Cgroup;
-use shimai::manager::agents::Host;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -305,24 +304,10 @@ impl Drop for Node {
             kill(&mut daemon);
         }
         self.wait_until_buried();
-        remove_cgroups(&self.run_dir());
+        Cgroup::clear_all_of(&self.run_dir());
         if std::thread::panicking() {
             eprintln!("{}", self.log_tail());
         }
-    }
-}
-
-/// Ends what the services of the daemon with this run directory have left running, and removes their cgroups.
-pub(crate) fn remove_cgroups(run_dir: &Path) {
-    let prefix = Host { run: run_dir.join("agents"), ..Host::default() }.cgroup_name("");
-    let entries = Cgroup::named("").and_then(|own| fs::read_dir(own.path()).ok()).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    for group in names.filter(|name| name.starts_with(&prefix)).filter_map(|name| Cgroup::named(&name)) {
-        until("a service's processes are gone", SHORT, || {
-            group.processes().into_iter().for_each(|process| _ = nix::sys::signal::kill(process, Signal::SIGKILL));
-            group.remove_if_empty();
-            if group.path().exists() { Err("they are not") } else { Ok(()) }
-        });
     }
 }
 

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nix::sys::signal::{SigSet, Signal};
 
+use crate::io::cgroup::Cgroup;
+
 /// Interrupts that a person, a shell or an init system sends.
 const INTERRUPTS: [Signal; 3] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP];
 /// By what a shell tells that a signal ended a program.
@@ -24,6 +26,8 @@ pub(super) struct Remains(Arc<Mutex<Things>>);
 pub(super) struct Things {
     /// The daemons, as far as they run; a cluster has three.
     pub(super) processes: [Option<Child>; 3],
+    /// Of daemons that start services.
+    pub(super) run_dirs: Vec<PathBuf>,
     /// All files, unless they are to stay.
     folder: Option<PathBuf>,
 }
@@ -31,7 +35,7 @@ pub(super) struct Things {
 impl Remains {
     /// Of a demonstration whose files will be in that folder.
     pub(super) fn new(folder: PathBuf) -> Self {
-        Self(Arc::new(Mutex::new(Things { processes: Default::default(), folder: Some(folder) })))
+        Self(Arc::new(Mutex::new(Things { processes: Default::default(), run_dirs: Vec::new(), folder: Some(folder) })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Things> {
@@ -67,6 +71,7 @@ impl Things {
     /// Ends the daemons and removes the files; what became of them.
     pub(super) fn clear(&mut self) -> String {
         self.kill();
+        self.run_dirs.drain(..).for_each(|run_dir| Cgroup::clear_all_of(&run_dir));
         match self.folder.take() {
             None => "nothing of it was to be cleared up".into(),
             Some(folder) => match std::fs::remove_dir_all(&folder) {
@@ -81,6 +86,7 @@ impl Things {
     /// The files stay, and so do the daemons that still run.
     pub(super) fn leave(&mut self) {
         self.folder = None;
+        self.run_dirs.clear();
         // Dropping a child's handle leaves the child alone.
         self.processes = Default::default();
     }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io::Write;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
@@ -32,11 +31,13 @@ const LEAVING_PROCESSES: [&str; 6] = ["start", "promote", "demote", "migrate_fro
 const KILLS_MAX: usize = 20;
 const KILL_PAUSE: Duration = Duration::from_millis(50);
 
-/// `NAME PROGRAM ARGUMENT…`: becomes that program, in that cgroup if it can be entered.
+/// `RUN_DIR SERVICE PROGRAM ARGUMENT…`: becomes that program, in the service's cgroup if it can be entered.
 pub fn run_in_cgroup(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-    let (Some(name), Some(program)) = (words.next(), words.next()) else { return code::BAD_ARGUMENTS.into() };
+    let [Some(owner), Some(name), Some(program)] = [(); 3].map(|()| words.next()) else {
+        return code::BAD_ARGUMENTS.into();
+    };
     // A service does not stay down for this: it is known by its environment then.
-    let _ = Cgroup::named(&name.to_string_lossy()).map(|group| group.enter());
+    let _ = Cgroup::of(owner.as_ref(), &name.to_string_lossy()).map(|group| group.enter());
     let error = Command::new(&program).args(words).exec();
     let _ = writeln!(std::io::stderr(), "{}: {error}", program.to_string_lossy());
     code::NOT_INSTALLED.into()
@@ -48,7 +49,7 @@ impl Host {
         let door = self.tools.join(IN_CGROUP);
         if LEAVING_PROCESSES.contains(&call.operation.as_str()) && door.exists() {
             let path = std::mem::replace(&mut program.path, door);
-            program.arguments.splice(0..0, [self.cgroup_name(&call.service).into(), path.into()]);
+            program.arguments.splice(0..0, [self.daemon.clone().into(), call.service.clone().into(), path.into()]);
         }
         program
     }
@@ -73,8 +74,7 @@ impl Host {
         let mut left = BTreeSet::new();
         for _ in 0..KILLS_MAX {
             // First, since the environment of a process that waits for a dead disk may never be read.
-            let enclosed = self.cgroup(&call.service).map(|group| group.processes()).unwrap_or_default();
-            enclosed.into_iter().for_each(|process| _ = kill(process, Signal::SIGKILL));
+            self.cgroup(&call.service).inspect(Cgroup::kill);
             let (host, service) = (self.clone(), call.service.clone());
             left = tokio::task::spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
             if left.is_empty() {
@@ -104,13 +104,6 @@ impl Host {
     }
 
     fn cgroup(&self, service: &str) -> Option<Cgroup> {
-        Cgroup::named(&self.cgroup_name(service))
-    }
-
-    /// What a service's cgroup is called. Several daemons may run in one; each has a folder of its own.
-    #[must_use]
-    pub fn cgroup_name(&self, service: &str) -> String {
-        let folder = fs::canonicalize(&self.run).unwrap_or_else(|_| self.run.clone());
-        format!("shimai-{:08x}-{}", crc32c::crc32c(folder.as_os_str().as_bytes()), service.replace('/', "_"))
+        Cgroup::of(&self.daemon, service)
     }
 }

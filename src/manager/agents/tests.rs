@@ -31,6 +31,7 @@ impl Bench {
             own_agents: at("agents"),
             tools: at("tools"),
             run: at("run"),
+            daemon: at("run"),
             init_scripts: at("init.d"),
             plugins: at("plugins"),
             systemd: at("systemd"),

@@ -82,6 +82,7 @@ impl Trio {
             if place != ARBITER {
                 node.make_disk(DISK_BYTES)?;
                 node.create_metadata()?;
+                self.remains.lock().run_dirs.push(node.run_dir());
                 let (listen, life) = (node.run_dir().join(page::LISTEN), node.run_dir().join(page::LIFE));
                 fs::write(listen, self.page_address(place))?;
                 let life = Flock::lock(File::create(life)?, FlockArg::LockExclusive);
