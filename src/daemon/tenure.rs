@@ -22,7 +22,7 @@ use crate::manager::volumes::{Acquaintance, Errand, Facts, Order, Volume, Word};
 use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::event::Command;
-use crate::replica::{Expectation, Grant, TenureFacts, VolumeTenure};
+use crate::replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
 
 /// Follows the manager until it ends.
 pub(super) async fn follow(node: Arc<Node>, mut errands: UnboundedReceiver<Errand>, words: UnboundedSender<Word>) {
@@ -144,11 +144,15 @@ fn grant(permit: &Permit, running: &Running) -> Grant {
 
 /// The machine knows its peers by their places.
 fn expected(known: &Acquaintance, running: &Running) -> Vec<Expectation> {
-    let Acquaintance { own, starts, epoch, counted } = known;
+    let Acquaintance { own, starts, epoch, counted, holder } = known;
     let peer = |peer: crate::config::Peer| Expectation {
         own: own.clone(),
         latest: starts.get(&peer.name).copied(),
-        is_outdated: counted.contains(&own.node) && !counted.contains(&peer.name),
+        precedence: match (counted.contains(&own.node), counted.contains(&peer.name)) {
+            (true, false) => Precedence::Own,
+            (true, true) if holder.as_ref() != Some(&peer.name) => Precedence::NextHolder,
+            _ => Precedence::Generations,
+        },
         peer: peer.name,
         epoch: *epoch,
     };
@@ -179,6 +183,7 @@ fn known(facts: &TenureFacts, peer: Option<String>) -> Facts {
         let known = Volume {
             has_disk: volume.disk >= DiskState::Inconsistent,
             is_consistent: matches!(volume.disk, DiskState::Consistent | DiskState::UpToDate),
+            is_inconsistent: volume.disk == DiskState::Inconsistent,
             is_current: volume.disk == DiskState::UpToDate,
             is_mirrored: volume.is_connected && volume.peer_disk == DiskState::UpToDate,
             // A node without a disk has no copy, though it is there.

@@ -62,6 +62,8 @@ pub struct Acquaintance {
     pub epoch: u64,
     /// Whose copies count, as far as the log was followed.
     pub counted: BTreeSet<String>,
+    /// Who holds the grant, unless its daemon has started again since.
+    pub holder: Option<String>,
 }
 
 /// What is heard of a resource.
@@ -108,6 +110,8 @@ pub struct Volume {
     pub has_disk: bool,
     /// Whether our disk has all data of some moment: that of its generation.
     pub is_consistent: bool,
+    /// Whether it is known not to: it is blank, or the target of a resync.
+    pub is_inconsistent: bool,
     /// Whether our disk is current, as far as is known here.
     pub is_current: bool,
     /// Whether the peer is connected, and its disk has everything that we have.
@@ -162,6 +166,12 @@ impl Facts {
     #[must_use]
     pub fn lacks_disk(&self) -> bool {
         self.volumes.values().any(|volume| !volume.has_disk)
+    }
+
+    /// Whether a disk is missing, or has no data that could be served.
+    #[must_use]
+    pub fn lacks_data(&self) -> bool {
+        self.volumes.values().any(|volume| !volume.has_disk || volume.is_inconsistent)
     }
 
     /// Whether the peer has everything.

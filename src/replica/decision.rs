@@ -18,10 +18,6 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
-/// Why nobody syncs, if the two ways to know who has the data do not agree.
-const AGAINST_RECORD: &str = "by their generations the peer has the newer data, by the cluster's record only this node has all that was \
-                              acknowledged; `shimai primary --force` there keeps the peer's, `shimai invalidate` there this node's";
-
 /// A P_STATE that has been understood.
 #[derive(Clone, Copy, Debug)]
 struct Theirs {
@@ -60,8 +56,8 @@ enum NoWay {
     GiveUpFirst,
     /// Ours has decided that the peer is to lose: it has heard, and ends the connection.
     PeerFirst,
-    /// The generations would have the only copy overwritten that the manager's record counts.
-    AgainstRecord,
+    /// The generations would have a copy overwritten that the manager's record counts on; in words.
+    AgainstRecord(&'static str),
 }
 
 /// What a comparison that finds no difference says of a disk.
@@ -146,7 +142,7 @@ impl Resource {
                 Err(NoWay::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
                 Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
                 Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
-                Err(NoWay::AgainstRecord) => return self.turn_away(peer, AGAINST_RECORD),
+                Err(NoWay::AgainstRecord(why)) => return self.turn_away(peer, why),
                 Err(NoWay::PeerFirst) => return self.await_verdict(peer),
             }
             self.note_equal_generations(volume, peer);
@@ -267,8 +263,11 @@ impl Resource {
         }
         // A disk that is being attached is refused by itself; operators and the record decide between nodes that meet.
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
-        if meets && matches!(decision.outcome, Outcome::Target { .. }) && self.outranks(peer) {
-            return Err(NoWay::AgainstRecord);
+        if meets
+            && matches!(decision.outcome, Outcome::Target { .. })
+            && let Some(why) = self.objection_to_resync(volume, peer)
+        {
+            return Err(NoWay::AgainstRecord(why));
         }
         if let Outcome::Refuse(reason) = decision.outcome {
             if meets && reason == RefuseReason::SplitBrain {

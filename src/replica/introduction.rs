@@ -16,12 +16,19 @@ use super::Resource;
 use super::action::Action;
 use super::mutant;
 use crate::model::member::{Charter, Incarnation, Introduction};
-use crate::model::state::ConnectionState;
+use crate::model::state::{ConnectionState, Role};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
 /// A peer that was refused may say something else a while later: its manager begins, or reads the log.
 const AGAIN: Duration = Duration::from_secs(1);
+
+/// Why nobody syncs, if the two ways to know who has the data do not agree.
+const AGAINST_RECORD: &str = "by their generations the peer has the newer data, by the cluster's record only this node has all that was \
+                              acknowledged; `shimai primary --force` there keeps the peer's, `shimai invalidate` there this node's";
+
+/// Why nobody syncs yet.
+const BEFORE_GRANT: &str = "both copies count, and are made equal when the cluster has promoted one of them";
 
 /// What the listener knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +41,20 @@ pub struct Expectation {
     pub latest: Option<Incarnation>,
     /// The last grant, as far as the log was followed.
     pub epoch: u64,
-    /// Whether the record counts our copy and not the peer's: then nothing of the peer's may replace it.
-    pub is_outdated: bool,
+    /// Whether the peer's copy may replace ours.
+    pub precedence: Precedence,
+}
+
+/// What the manager's record says about whose copy may replace whose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precedence {
+    /// Ours does not count, or the peer holds the grant: their generations decide.
+    Generations,
+    /// Ours counts, and the peer's does not.
+    Own,
+    /// Both count, and the peer holds no grant. The next one may come here at any moment, and leave ours the only copy that counts: it must
+    /// be whole then. And a Primary that has crashed, which DRBD makes the source, may have lost what nobody had flushed.
+    NextHolder,
 }
 
 /// What follows.
@@ -186,9 +205,15 @@ impl Resource {
         false
     }
 
-    /// Whether the record forbids that this node becomes the peer's target, whatever their generations say.
-    pub(super) fn outranks(&self, peer: usize) -> bool {
-        self.expected.get(peer).is_some_and(|expected| expected.is_outdated)
+    /// Why the record forbids that this volume becomes the peer's target, whatever their generations say.
+    pub(super) fn objection_to_resync(&self, volume: usize, peer: usize) -> Option<&'static str> {
+        let is_candidate =
+            self.role == Role::Secondary && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
+        match self.expected.get(peer)?.precedence {
+            Precedence::Own => Some(AGAINST_RECORD),
+            Precedence::NextHolder if is_candidate => Some(BEFORE_GRANT),
+            Precedence::NextHolder | Precedence::Generations => None,
+        }
     }
 
     /// Ends a connection for what the log says now; it may say something else soon.
@@ -220,7 +245,7 @@ mod tests {
     /// We are `b`, have sealed ourselves for grant 7, and know of it.
     fn expectation() -> Expectation {
         let own = introduction("b", None, 7);
-        Expectation { own, peer: "a".into(), latest: Some(LATEST), epoch: 7, is_outdated: false }
+        Expectation { own, peer: "a".into(), latest: Some(LATEST), epoch: 7, precedence: Precedence::Generations }
     }
 
     fn check(found: &Introduction, expected: Verdict) {

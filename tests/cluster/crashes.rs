@@ -118,3 +118,20 @@ fn a_copy_is_promoted_however_many_generations_its_source_has_begun_by_itself() 
     lab.wait_served_by(1);
     lab.end(writer, witnesses);
 }
+
+/// By DRBD's rules it would be the source of a resync, in the midst of which its target could become the only copy that counts.
+#[test]
+fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
+    let mut lab = Lab::new();
+    let (writer, witnesses) = (lab.writer(10), lab.witnesses());
+    lab.types(1, "resource meta data-clone is-managed=false");
+    lab.kill(0);
+    lab.wait_to_read(1, "status", "OFFLINE");
+    lab.types(1, "resource meta data-clone is-managed=true target-role=Unpromoted");
+    lab.start(0);
+    lab.wait_to_read(1, "why data", "when the cluster has promoted one of them");
+    assert!(lab.types(1, "dstate data").starts_with("UpToDate"));
+    lab.types(1, "resource meta data-clone target-role=");
+    lab.wait_served_by(1);
+    lab.end(writer, witnesses);
+}

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shimai::cluster::grants::{HolderEvent, Permit, Step, mutant};
 use shimai::model::ids::Ticket;
 use shimai::model::member::Introduction;
-use shimai::replica::{Expectation, Objection, Verdict, judge};
+use shimai::replica::{Expectation, Objection, Precedence, Verdict, judge};
 
 use crate::clients::{Kind, Reply, Request, answer};
 use crate::process::Process;
@@ -516,7 +516,7 @@ impl Process {
             latest: self.state.members.get(&peer).and_then(|member| member.incarnation),
             peer,
             epoch: self.state.grants.record(RESOURCE).map_or(0, |record| record.epoch),
-            is_outdated: false,
+            precedence: Precedence::Generations,
         };
         match judge(&expected, Some(theirs)) {
             Verdict::Accept => {

@@ -29,6 +29,18 @@ const AGAIN: Duration = Duration::from_millis(200);
 /// the one that counts.
 const SETTLING: Duration = Duration::from_secs(1);
 
+/// A promotion is asked for when the leader has seen the grant; this is how much later it may be seen here. After that it has gone to
+/// somebody else, and a call that waited on would keep every leader from making plans.
+const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
+
+/// A call of the agent that waits for a resource to be served.
+#[derive(Debug)]
+struct Promotion {
+    number: i64,
+    asked: Instant,
+    patience: Duration,
+}
+
 /// What is known here about a resource of this node.
 #[derive(Debug, Default)]
 pub(super) struct Seat {
@@ -57,7 +69,7 @@ pub(super) struct Seat {
     /// The own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
     has_lost_disk: bool,
     /// Calls of the agent that wait for it to serve, or to serve no more.
-    promoting: Vec<(i64, Instant)>,
+    promoting: Vec<Promotion>,
     demoting: Vec<i64>,
 }
 
@@ -106,7 +118,7 @@ impl Member {
                 Some(Answer::because(code::FAILED, "its peer is a kernel: only `shimai primary` promotes it"))
             }
             "promote" => {
-                seat.promoting.push((number, clock::now() + patience));
+                seat.promoting.push(Promotion { number, asked: clock::now(), patience });
                 None
             }
             "demote" => {
@@ -324,7 +336,7 @@ impl Member {
     /// Calls that wait for one resource to be served, or for any, wait in vain.
     pub(super) fn fail_promotions(&mut self, resource: Option<&str>, why: &str) {
         let meant = self.seats.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
-        for (number, _) in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
+        for Promotion { number, .. } in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
             self.end_call(number, Answer::because(code::FAILED, why));
         }
     }
@@ -479,7 +491,10 @@ impl Member {
             floor: epoch,
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
-        Acquaintance { own, starts: starts.collect(), epoch, counted }
+        let holder = record.and_then(|record| record.holder.as_ref());
+        let holder =
+            holder.filter(|it| self.state.start_of(&it.node) == Some(it.incarnation)).map(|it| it.node.clone());
+        Acquaintance { own, starts: starts.collect(), epoch, counted, holder }
     }
 
     /// What agents wait for may have come true.
@@ -500,15 +515,15 @@ impl Member {
             // A tenure does not outlive the disk of the last copy; the next one begins when that is back.
             seat.has_lost_disk &= is_held;
             let is_last = record.is_some_and(|record| record.counted.keys().eq([&self.node]));
-            let lacks_disk = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_disk);
+            let lacks_data = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_data);
             let is_diskless =
-                if is_held { is_last && seat.has_lost_disk } else { lacks_disk && seat.standing == Some(true) };
+                if is_held { is_last && seat.has_lost_disk } else { lacks_data && seat.standing == Some(true) };
             attributes.push((diskless(resource), is_diskless.then(|| "true".to_owned())));
             if seat.is_serving {
-                answers.extend(seat.promoting.drain(..).map(|(number, _)| (number, Answer::of(code::OK))));
+                answers.extend(seat.promoting.drain(..).map(|call| (call.number, Answer::of(code::OK))));
             }
-            seat.promoting.retain(|(number, until)| {
-                if *until > now {
+            seat.promoting.retain(|Promotion { number, asked, patience }| {
+                if now.since(*asked) < if may_serve { *patience } else { GRANT_LAG_MAX.min(*patience) } {
                     return true;
                 }
                 answers.push((*number, Answer::none("it was not granted, or does not serve yet")));

@@ -33,7 +33,7 @@ use super::Resource;
 use super::action::{Action, Area, DiskOperation};
 use super::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Request, RequestKind};
 use super::handler::Handler;
-use super::introduction::Expectation;
+use super::introduction::{Expectation, Precedence};
 use super::refusal::Refusal;
 use super::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 use super::snapshot::StoreOperation;
@@ -75,7 +75,7 @@ fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
 /// What a manager knows that has followed the log up to our grant.
 fn acquaintance(epoch: Option<u64>, floor: u64) -> Expectation {
     let own = introduction("alice", epoch, floor);
-    Expectation { own, peer: "bob".into(), latest: None, epoch: floor, is_outdated: false }
+    Expectation { own, peer: "bob".into(), latest: None, epoch: floor, precedence: Precedence::Generations }
 }
 
 fn settings() -> Settings {

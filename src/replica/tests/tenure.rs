@@ -314,13 +314,13 @@ fn no_operator_lets_replies_leave_that_a_counted_copy_lacks() {
 }
 
 #[test]
-fn the_only_copy_that_counts_is_not_overwritten_by_a_newer_generation() {
-    for is_outdated in [false, true] {
+fn a_copy_that_counts_is_overwritten_by_nobody_but_the_holder() {
+    for precedence in [Precedence::Generations, Precedence::Own, Precedence::NextHolder] {
         let mut scene = Scene::begin_with(managed());
         scene.greet(&NEWER);
-        scene.event(Event::Acquainted(vec![Expectation { is_outdated, ..acquaintance(Some(1), 1) }]));
+        scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(Some(1), 1) }]));
         scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
-        assert_eq!(scene.state().conn == ConnectionState::WfBitMapT, !is_outdated);
+        assert_eq!(scene.state().conn == ConnectionState::WfBitMapT, precedence == Precedence::Generations);
     }
 }
 
