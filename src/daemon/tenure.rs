@@ -144,14 +144,14 @@ fn grant(permit: &Permit, running: &Running) -> Grant {
 
 /// The machine knows its peers by their places.
 fn expected(known: &Acquaintance, running: &Running) -> Vec<Expectation> {
-    let Acquaintance { own, starts, epoch, counted, holder } = known;
+    let Acquaintance { own, starts, epoch, counted } = known;
     let peer = |peer: crate::config::Peer| Expectation {
         own: own.clone(),
         latest: starts.get(&peer.name).copied(),
         precedence: match (counted.contains(&own.node), counted.contains(&peer.name)) {
             (true, false) => Precedence::Own,
-            (true, true) if holder.as_ref() != Some(&peer.name) => Precedence::NextHolder,
-            _ => Precedence::Generations,
+            (true, true) => Precedence::NextHolder,
+            (false, _) => Precedence::Generations,
         },
         peer: peer.name,
         epoch: *epoch,

@@ -62,8 +62,6 @@ pub struct Acquaintance {
     pub epoch: u64,
     /// Whose copies count, as far as the log was followed.
     pub counted: BTreeSet<String>,
-    /// Who holds the grant, unless its daemon has started again since.
-    pub holder: Option<String>,
 }
 
 /// What is heard of a resource.

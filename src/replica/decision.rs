@@ -265,7 +265,7 @@ impl Resource {
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
         if meets
             && matches!(decision.outcome, Outcome::Target { .. })
-            && let Some(why) = self.objection_to_resync(volume, peer)
+            && let Some(why) = self.objection_to_resync(volume, peer, theirs.role)
         {
             return Err(NoWay::AgainstRecord(why));
         }

@@ -48,11 +48,11 @@ pub struct Expectation {
 /// What the manager's record says about whose copy may replace whose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precedence {
-    /// Ours does not count, or the peer holds the grant: their generations decide.
+    /// Ours does not count: their generations decide.
     Generations,
     /// Ours counts, and the peer's does not.
     Own,
-    /// Both count, and the peer holds no grant. The next one may come here at any moment, and leave ours the only copy that counts: it must
+    /// Both count. The next grant may come here at any moment, and leave ours the only copy that counts: it must
     /// be whole then. And a Primary that has crashed, which DRBD makes the source, may have lost what nobody had flushed.
     NextHolder,
 }
@@ -206,9 +206,10 @@ impl Resource {
     }
 
     /// Why the record forbids that this volume becomes the peer's target, whatever their generations say.
-    pub(super) fn objection_to_resync(&self, volume: usize, peer: usize) -> Option<&'static str> {
-        let is_candidate =
-            self.role == Role::Secondary && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
+    pub(super) fn objection_to_resync(&self, volume: usize, peer: usize, peer_role: Role) -> Option<&'static str> {
+        // A Primary meets nobody before the record has dropped the copy that it lacks, though our log may not say so yet.
+        let nobody_serves = self.role != Role::Primary && peer_role != Role::Primary;
+        let is_candidate = nobody_serves && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
         match self.expected.get(peer)?.precedence {
             Precedence::Own => Some(AGAINST_RECORD),
             Precedence::NextHolder if is_candidate => Some(BEFORE_GRANT),

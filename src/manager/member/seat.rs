@@ -491,10 +491,7 @@ impl Member {
             floor: epoch,
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
-        let holder = record.and_then(|record| record.holder.as_ref());
-        let holder =
-            holder.filter(|it| self.state.start_of(&it.node) == Some(it.incarnation)).map(|it| it.node.clone());
-        Acquaintance { own, starts: starts.collect(), epoch, counted, holder }
+        Acquaintance { own, starts: starts.collect(), epoch, counted }
     }
 
     /// What agents wait for may have come true.

@@ -314,7 +314,7 @@ fn no_operator_lets_replies_leave_that_a_counted_copy_lacks() {
 }
 
 #[test]
-fn a_copy_that_counts_is_overwritten_by_nobody_but_the_holder() {
+fn a_copy_that_counts_is_not_overwritten_by_a_secondary() {
     for precedence in [Precedence::Generations, Precedence::Own, Precedence::NextHolder] {
         let mut scene = Scene::begin_with(managed());
         scene.greet(&NEWER);
