@@ -1,6 +1,6 @@
 //! Nodes die, and come back.
 
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{LEASE, Lab, PATIENCE};
 
 #[test]
 fn the_other_node_is_promoted_when_the_primarys_daemon_is_killed() {
@@ -134,4 +134,21 @@ fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
     lab.types(1, "resource meta data-clone target-role=");
     lab.wait_served_by(1);
     lab.end(writer, witnesses);
+}
+
+/// It may have lost what nobody had flushed, whatever the leader once wished for it.
+#[test]
+fn a_primary_that_starts_again_is_not_granted_the_volume_without_a_plan() {
+    let mut lab = Lab::new();
+    lab.types(0, "resource move data bravo --promoted");
+    lab.wait_to_read(0, "status", " Promoted: [ bravo ]");
+    lab.wait_in_sync();
+    lab.types(0, "resource meta data-clone is-managed=false");
+    lab.kill(1);
+    lab.start(1);
+    crate::pause(2 * LEASE);
+    let status = lab.types(0, "status");
+    assert!(status.contains("up to date on [ alpha bravo ]"), "{status}");
+    lab.types(0, "resource meta data-clone is-managed=true");
+    lab.wait_in_sync();
 }

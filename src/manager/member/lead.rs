@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Event, Member, message};
+use super::{Event, LOOK, Member, message};
 use crate::cluster::execution::inquiry::InFlight;
 use crate::cluster::execution::round::{self, End, Limits};
 use crate::cluster::execution::{Demand, Inquiry, Round, Wish};
@@ -23,7 +23,7 @@ use crate::cluster::state::{ClusterState, Entry, MemberKind, Revision};
 use crate::cluster::words::Change;
 use crate::cluster::{domain, doubt, effective};
 use crate::io::clock;
-use crate::manager::consensus::{Call, Consensus, Reign};
+use crate::manager::consensus::{Call, CallError, Consensus, Reign};
 use crate::manager::outlook;
 use crate::model::time::Instant;
 
@@ -35,6 +35,9 @@ const LINES_MAX: usize = 40;
 
 /// How long a grant is waited for: a lease that somebody else may have, and a few elections.
 const GRANT_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How often a demand is offered to a node to which there is no path: one is made within a second of its daemon's start.
+const DEMAND_TRIES: usize = 15;
 
 /// A time as leader.
 pub(super) struct Lead {
@@ -59,8 +62,10 @@ pub(super) struct Lead {
     judging: BTreeSet<String>,
 }
 
-/// A promotion that waits for its grant.
+/// A promotion that waits for its grant. The grant is wanted that long and no longer: a wish that outlived its plan would be fulfilled for the
+/// next start of that daemon, which may have lost what the other copy has.
 struct Turn {
+    service: String,
     resource: String,
     node: String,
     /// What the node is told then.
@@ -212,6 +217,7 @@ impl Member {
         self.ask_what_is_under_way();
         self.take_turns();
         self.tell_round(round::Event::Tick);
+        self.end_round();
         self.make_plan();
     }
 
@@ -281,14 +287,19 @@ impl Member {
         }
     }
 
+    fn end_round(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(end) = lead.round.as_ref().and_then(Round::end) else { return };
+        lead.round = None;
+        lead.is_stale |= end == End::Again;
+        for Turn { resource, .. } in std::mem::take(&mut lead.turns) {
+            self.tell_grants(LeaderEvent::Want { resource, node: None });
+        }
+    }
+
     fn make_plan(&mut self) {
         let (now, is_vetoed) = (clock::now(), self.is_vetoed());
         let Some(lead) = &mut self.lead else { return };
-        if let Some(end) = lead.round.as_ref().and_then(Round::end) {
-            lead.round = None;
-            lead.is_stale |= end == End::Again;
-            lead.turns.clear();
-        }
         lead.is_stale |= lead.is_vetoed && !is_vetoed;
         lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
@@ -353,8 +364,12 @@ impl Member {
     fn demand(&self, node: String, demand: &Demand) {
         let (consensus, body) = (self.consensus.clone(), message::encode(demand));
         tokio::spawn(async move {
-            if let Err(error) = consensus.call(&node, message::DEMAND, body, message::PROMPT).await {
-                tracing::warn!("{node} has not heard what it is to do: {error}");
+            for tries in 1.. {
+                match consensus.call(&node, message::DEMAND, body.clone(), message::PROMPT).await {
+                    Ok(_) => return,
+                    Err(CallError::Unreachable { .. }) if tries < DEMAND_TRIES => tokio::time::sleep(LOOK).await,
+                    Err(error) => return tracing::warn!("{node} has not heard what it is to do: {error}"),
+                }
             }
         });
     }
@@ -377,7 +392,7 @@ impl Member {
                 Some(earlier) => earlier.until,
                 None => clock::now() + GRANT_PATIENCE,
             };
-            lead.turns.push(Turn { resource, node, demand, until });
+            lead.turns.push(Turn { service: call.service.clone(), resource, node, demand, until });
         }
     }
 
@@ -385,23 +400,32 @@ impl Member {
     fn take_turns(&mut self) {
         let Some(lead) = &mut self.lead else { return };
         let holds = |resource: &str, node: &str| {
-            let holder = self.state.grants.record(resource).and_then(|record| record.holder.as_ref());
-            holder.is_some_and(|holder| holder.node == *node)
+            let record = self.state.grants.record(resource).zip(self.state.start_of(node));
+            record.is_some_and(|(record, start)| record.is_held_by(node, start))
         };
         let now = clock::now();
         let (due, left): (Vec<_>, Vec<_>) =
             std::mem::take(&mut lead.turns).into_iter().partition(|turn| holds(&turn.resource, &turn.node));
-        let (late, left) = left.into_iter().partition(|turn| turn.until <= now);
+        let (late, left): (Vec<_>, _) = left.into_iter().partition(|turn| turn.until <= now);
         lead.turns = left;
-        for Turn { node, demand, .. } in due {
+        for Turn { resource, node, demand, .. } in due {
+            self.tell_grants(LeaderEvent::Want { resource, node: None });
             self.demand(node, &demand);
         }
-        let late: Vec<_> = late;
-        for Turn { resource, node, demand, .. } in late {
-            let reason = format!("{resource} was not granted to {node}");
-            tracing::warn!("{reason}; another plan is made");
-            self.tell_round(round::Event::Declined { ticket: demand.ticket, reason });
+        late.into_iter().for_each(|turn| self.give_up_turn(turn));
+    }
+
+    fn give_up_turn(&mut self, Turn { service, resource, node, demand, .. }: Turn) {
+        let reason = format!("{resource} was not granted to {node}");
+        tracing::warn!("{reason}; another plan is made");
+        // Who was granted it for a plan that has ended early serves, and no plan would demote it. A probe tells them.
+        let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
+        let is_there = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
+        if let Some(holder) = holder.map(|it| it.node.clone()).filter(is_there) {
+            self.insist(Entry::Report(Report::Cleanup { service: Some(service), node: Some(holder) }), || None);
         }
+        self.tell_grants(LeaderEvent::Want { resource, node: None });
+        self.tell_round(round::Event::Declined { ticket: demand.ticket, reason });
     }
 
     pub(super) fn on_declined(&mut self, call: Call) {
