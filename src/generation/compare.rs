@@ -13,6 +13,7 @@
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
+use crate::model::mutants::mutant;
 use crate::model::state::Role;
 
 /// Rules about lost packets at the two ends of a resync exist from this version on.
@@ -114,6 +115,9 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
         }
         (_, Some(Descent::Finished)) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
         (_, Some(Descent::History)) => plain(Strategy::SourceFull, Rule::HistorySelf),
+        (None, None) if mutant(20) => {
+            plain(if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::NothingInCommon)
+        }
         (None, None) => compare_unordered(own, peer),
     }
 }

@@ -19,6 +19,7 @@
 use super::tuple::Tuple;
 use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::ids::NodeId;
+use crate::model::mutants::mutant;
 
 /// How a metadata format keeps identifiers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +52,7 @@ pub fn tuple_of(set: &GenerationSet, peer: usize) -> Tuple {
 /// for it), no Primary flags, and neither "just created" nor the current generation. Unlike DRBD 9 itself an id is kept
 /// even if the entry of another node holds it: a peer that speaks this protocol is not shown those entries.
 pub fn push(set: &mut GenerationSet, id: GenerationId, rules: HistoryRules) {
-    if id.is_none() {
+    if id.is_none() || mutant(30) {
         return;
     }
     match rules {
@@ -80,6 +81,9 @@ pub(super) fn push_unchecked(history: &mut [GenerationId], id: GenerationId) {
 /// thereby forgets what its bitmap means.)
 pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
     let ended = set.current;
+    if mutant(32) && ended.is_just_created() {
+        return;
+    }
     let parent = match rules {
         _ if !ended.is_just_created() && !ended.is_none() => ended,
         HistoryRules::V08 => GenerationId::JUST_CREATED,

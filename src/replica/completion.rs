@@ -175,7 +175,7 @@ impl Resource {
         self.dismiss_contenders(write);
         for (peer, epoch) in epochs.into_iter().enumerate().take(self.peers.len()) {
             // Whoever sees this reply writes into a later epoch.
-            if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open()) {
+            if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open()) && !mutant(15) {
                 self.close_epoch(peer);
             }
         }
@@ -225,6 +225,9 @@ impl Resource {
         for write in writes {
             self.leave_epoch(write, peer);
             let state = &mut self.writes[write];
+            if mutant(25) && state.local == Local::Running {
+                state.pin = None;
+            }
             if matches!(state.net[peer], Net::Sent | Net::Accepted) {
                 self.on_net(write, peer, Net::Written);
             }

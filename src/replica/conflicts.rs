@@ -31,6 +31,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::mutants::mutant;
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 
@@ -46,10 +47,12 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    const fn waits_for(self, other: Self) -> bool {
+    fn waits_for(self, other: Self) -> bool {
         use Kind::{LocalWrite, PeerRead, PeerWrite, ResyncPending, ResyncRead, ResyncWrite};
         match self {
+            LocalWrite if mutant(26) && other == PeerWrite => false,
             LocalWrite => !matches!(other, PeerRead),
+            PeerWrite if mutant(15) && other == PeerWrite => false,
             PeerWrite => !matches!(other, ResyncPending | PeerRead),
             PeerRead => matches!(other, PeerWrite | ResyncWrite),
             ResyncWrite | ResyncRead => matches!(other, LocalWrite | PeerWrite | ResyncWrite),

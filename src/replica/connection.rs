@@ -12,6 +12,7 @@ use super::promotion::Promotion;
 use super::receive_epochs::ReceiveEpochs;
 use super::volume::Pending;
 use crate::model::ids::{SocketId, VolumeNumber};
+use crate::model::mutants::mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::BLOCK_BYTES;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, Stream};
@@ -157,7 +158,7 @@ impl Resource {
     pub(super) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
         for peer in 0..self.peers.len() {
             match &mut self.peers[peer].connection {
-                Connection::Linked(link) if link.data == socket => {
+                Connection::Linked(link) if link.data == socket || mutant(19) && link.meta != socket => {
                     link.last_received = self.now;
                     link.data_reader.push(bytes);
                     return self.read_packets(peer, Stream::Data);

@@ -88,7 +88,7 @@ impl Resource {
             // How this node went down the last time matters until it has its peer again.
             self.peers[peer].volumes[volume].parting = Parting::Ordinary;
         }
-        if lost_a_target(old, new) {
+        if lost_a_target(old, new) && !mutant(27) {
             // It may have come to the end without our knowing, whatever our own bits say (some may be set since). Our current generation may be the target's too, so it must not be ours alone.
             self.peers[peer].volumes[volume].target_may_be_done = true;
             if new.role == Role::Primary {

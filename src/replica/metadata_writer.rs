@@ -282,7 +282,8 @@ impl Resource {
     ) {
         let ticket = self.ticket(pending);
         self.volumes[volume].in_flight += 1;
-        let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush: stable, fua: stable };
+        let preflush = stable && !mutant(24);
+        let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush, fua: stable };
         self.actions.push(Action::Disk { volume, ticket, operation });
     }
 

@@ -14,6 +14,7 @@ use super::state::{Origin, View, transition};
 use crate::control::refusal::StateRefusal;
 use crate::generation;
 use crate::model::ids::CommandId;
+use crate::model::mutants::mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// Whether the handler `fence-peer` has been asked about an absent peer.
@@ -112,7 +113,7 @@ impl Resource {
     fn judge_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         let handshakes = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer));
-        let ends = |peer: usize| self.is_drained(peer) || self.may_write_beside(peer);
+        let ends = |peer: usize| self.is_drained(peer) || self.may_write_beside(peer) || mutant(26);
         if handshakes || !(0..self.peers.len()).all(ends) {
             // The dead Primary's last writes must be on the disk before ours; and what a handshake compares must not move.
             promotion.waiting_for_drain = true;

@@ -90,7 +90,9 @@ impl Resource {
             generation::follow_source_start(&mut source, generations.current, id);
             (uuids.bitmap, uuids.history) = (source.bitmap, source.history);
         }
-        generation::resync_started_target(generations, index, id, rules);
+        if !mutant(29) {
+            generation::resync_started_target(generations, index, id, rules);
+        }
         // The pages are out: the bits speak for themselves.
         disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
         self.peers[peer].volumes[volume].resync =
@@ -261,7 +263,8 @@ impl Resource {
     fn granule(&self, volume: usize, peer: usize) -> Option<u64> {
         let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
         let bytes = self.volumes[volume].settings.discard_granularity.min(most);
-        let granule = bytes / SECTOR_BYTES / BLOCK_SECTORS * BLOCK_SECTORS;
+        let granule =
+            if mutant(31) { bytes / SECTOR_BYTES } else { bytes / SECTOR_BYTES / BLOCK_SECTORS * BLOCK_SECTORS };
         let is_thin = self.has_feature(peer, Features::THIN_RESYNC) && !self.compares_checksums(volume, peer);
         (is_thin && granule > 0).then_some(granule)
     }
@@ -571,7 +574,10 @@ impl Resource {
             return;
         }
         target.flushing = std::mem::take(&mut target.written);
-        let operation = DiskOperation::Flush { area: Area::Data };
+        let operation = match mutant(16) {
+            true => DiskOperation::Read { area: Area::Data, offset: 0, bytes: 4096 },
+            false => DiskOperation::Flush { area: Area::Data },
+        };
         let number = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.number);
         self.disk_operation(volume, Pending::TargetFlush(volume, peer, number), operation);
     }
@@ -694,7 +700,7 @@ impl Resource {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
         }
-        if self.view(volume, peer).conn == ConnectionState::Connected {
+        if self.view(volume, peer).conn == ConnectionState::Connected && !mutant(33) {
             self.send_state(volume, peer);
         }
     }

@@ -187,7 +187,7 @@ impl volume::Volume {
             held.push((ticket, operation));
             return None;
         }
-        let Some(live) = self.snapshots.live.as_mut().filter(|_| !mutant(21)) else { return Some(operation) };
+        let Some(live) = self.snapshots.live.as_mut().filter(|_| !mutant(34)) else { return Some(operation) };
         if live.copies.has_all(first, end) {
             return Some(operation);
         }
@@ -229,7 +229,7 @@ impl Resource {
                     let payload = payload.slice(bytes(from)..bytes(to));
                     let pending = StorePending::Save { volume, number, first: from, end: to };
                     self.store(volume, number, pending, StoreOperation::Save { first: BlockIndex(from), payload });
-                    if mutant(22) {
+                    if mutant(35) {
                         // As if handing it over were enough.
                         self.on_saved(volume, number, from, to);
                     }

@@ -5,7 +5,7 @@ use shimai::metadata::activity_record::initialised_block;
 use shimai::metadata::layout::{Format, Layout, Placement, superblock_offset};
 use shimai::metadata::superblock::{DeviceFlags, Superblock};
 use shimai::model::generation_id::GenerationId;
-use shimai::model::ids::{NodeId, Ticket};
+use shimai::model::ids::{NodeId, SocketId, Ticket};
 use shimai::model::time::Instant;
 use shimai::replica::Resource;
 use shimai::replica::action::{Area, DiskOperation};
@@ -27,6 +27,8 @@ pub(crate) struct Process {
     pub(crate) connecting: bool,
     /// The machine has given up connecting by itself.
     pub(crate) refused: bool,
+    /// What it will still hear of sockets that it has closed.
+    pub(crate) late: Vec<(SocketId, Bytes)>,
 }
 
 /// A host.

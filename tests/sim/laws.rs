@@ -183,7 +183,9 @@ impl World {
         if alone && everywhere[node] && !everywhere[other] && !self.watch.void {
             self.check_new_generation(node, volume, id);
         }
-        if facts.is_lonely() {
+        // This reply may have let the next write begin, and that one the node go Ahead.
+        let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
+        if facts.is_lonely() && !went_ahead {
             self.oracle.keep_owed(volume, node);
         }
     }

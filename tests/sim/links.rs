@@ -75,12 +75,30 @@ impl World {
     /// The machine closes a socket.
     pub(crate) fn close(&mut self, socket: SocketId, how: Closing) {
         let Some((link, side)) = self.network.find(socket) else { return };
+        self.keep_late_bytes(link, side);
         if how == Closing::Lingering {
             self.network.leave(link, side);
             return self.after(SECOND, Happening::Lingered { link, side });
         }
         self.network.close(link, side, how == Closing::Drained);
         self.tell_end(link, side);
+    }
+
+    /// A receive that was under way may end after its socket was closed, even after the next connection was made.
+    fn keep_late_bytes(&mut self, number: u64, side: usize) {
+        let Some(link) = self.network.links.get(&number) else { return };
+        let (node, socket) = (link.ends[side].node, link.ends[side].socket);
+        if let Some(((_, bytes), process)) = link.ends[1 - side].wire.front().zip(self.nodes[node].process.as_mut()) {
+            process.late.push((socket, bytes.clone()));
+            self.after(mix(self.profile.seed ^ number) % (3 * SECOND), Happening::LateBytes { node });
+        }
+    }
+
+    pub(crate) fn on_late_bytes(&mut self, node: usize) {
+        if let Some((socket, bytes)) = self.nodes[node].process.as_mut().and_then(|process| process.late.pop()) {
+            self.count("bytes of closed sockets");
+            self.deliver(node, Event::Received { socket, bytes });
+        }
     }
 
     pub(crate) fn on_lingered(&mut self, link: u64, side: usize) {

@@ -4,6 +4,7 @@
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ scripted worlds
 //! world, host, links ─ the queue and the engine's part: client, operator, faults act; disk, network, contents are what they act on; tap changes packets
 //! oracle ─ what was promised     laws, states ─ what must hold     fork ─ what a disk would say after a power loss
+//! protocol ─ apart from all that: every order of steps in a small model of the generations
 //! ```
 //!
 //! Not here: processes, sockets and files (`tests/e2e`).
@@ -24,6 +25,7 @@ mod open;
 mod operator;
 mod oracle;
 mod profile;
+mod protocol;
 mod rng;
 mod runner;
 mod states;

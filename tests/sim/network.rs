@@ -26,7 +26,7 @@ pub(crate) struct End {
     /// Bytes taken since the socket was opened.
     pub(crate) taken: u64,
     /// Under way to the other end, with the time of arrival.
-    wire: VecDeque<(u64, Bytes)>,
+    pub(crate) wire: VecDeque<(u64, Bytes)>,
     wire_bytes: u64,
     last_arrival: u64,
     pub(crate) throttled: bool,

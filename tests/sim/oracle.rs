@@ -210,8 +210,11 @@ impl Oracle {
             });
             for node in 0..2 {
                 everywhere[node] &= holds[node];
-                // Where zeroes were before, an older write may still come.
-                if holds[node] && !(zeroes && self.had_zeroes(volume, node, sector, id)) {
+                // Where zeroes were before, an older write may still come: they need not be this write's, nor a later one's.
+                let is_blank = views[node].is_some_and(|view| look(sector, view.sector(sector)) == Seen::Zeroes);
+                if holds[node]
+                    && !((zeroes || is_blank && sender == Some(1 - node)) && self.had_zeroes(volume, node, sector, id))
+                {
                     self.settle(volume, node, sector, id);
                 }
             }

@@ -271,7 +271,7 @@ impl Profile {
             self.volume.read_balancing = *rng.pick(&policies);
         }
         if rng.chance(300) {
-            self.volume.discard_granularity = *rng.pick(&[8192, 64 << 10, 1 << 20]);
+            self.volume.discard_granularity = *rng.pick(&[8192, 10 << 10, 64 << 10, 1 << 20]);
         }
         self.peer.csums_after_crash_only = rng.coin();
     }

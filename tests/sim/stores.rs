@@ -150,6 +150,10 @@ impl World {
             return;
         }
         let Some(job) = self.nodes[node].stores.jobs.remove(place) else { return };
+        if matches!(job.operation, StoreOperation::Save { .. }) && number.is_power_of_two() {
+            // The last moment at which the disk must still have it. A look at each would be most of a world's time.
+            self.check_snapshots();
+        }
         self.finish_store(node, job);
     }
 

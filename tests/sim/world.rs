@@ -47,6 +47,9 @@ pub(crate) enum Happening {
         link: u64,
         side: usize,
     },
+    LateBytes {
+        node: usize,
+    },
     /// An end that lingered is closed.
     Lingered {
         link: u64,
@@ -352,6 +355,7 @@ impl World {
             Happening::DiskEnds { node, device, number } => self.on_disk_end(node, device, number),
             Happening::StoreEnds { node, number } => self.on_store_end(node, number),
             Happening::Arrival { link, side } => self.on_arrival(link, side),
+            Happening::LateBytes { node } => self.on_late_bytes(node),
             Happening::Lingered { link, side } => self.on_lingered(link, side),
             Happening::Taken { link, side } => self.on_taken(link, side),
             Happening::Opened { link, side } => self.on_opened(link, side),
@@ -393,6 +397,7 @@ impl World {
             holds: vec![false; volumes],
             connecting: false,
             refused: false,
+            late: Vec::new(),
         });
         self.watch.forget(node);
         self.operator.started(node);

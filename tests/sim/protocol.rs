@@ -1,0 +1,477 @@
+//! The rules of generations in every order of events, by `stateright`.
+//!
+//! Comparing, deciding and rotating are the product's own functions (`generation`). *When* they are called is told a second time here, in
+//! steps of which each is durable at once. A resource has one peer, so the third node is one that takes the second one's place and gives it
+//! back: blank at first, and old when it returns.
+//!
+//! Each write has a block of its own, so a disk's data is a set of writes, and so is its bitmap.
+//!
+//! Not here: caches, packets, disks that fail, the manager.
+
+use shimai::generation::{self, Context, Decision, HistoryRules, Outcome, Policies, RefuseReason, Tuple};
+use shimai::model::generation_id::{GenerationId, GenerationSet};
+use shimai::model::state::{DiskState, Role};
+use stateright::{Checker, HasDiscoveries, Model, Property};
+
+use crate::runner::setting;
+
+/// With the shorter history, which is all that a peer is shown of either format.
+const RULES: HistoryRules = HistoryRules::V08;
+
+/// A bit for each write: one for either side of a split brain.
+type Blocks = u8;
+const ALL: Blocks = 0b11;
+
+/// Current, bitmap, and the history.
+type Ids = [GenerationId; 4];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Node {
+    ids: Ids,
+    data: Blocks,
+    dirty: Blocks,
+    is_consistent: bool,
+    /// It has agreed to become a target.
+    is_outdated: bool,
+    has_crashed: bool,
+    is_primary: bool,
+    /// The peer may have our current generation, though our bitmap counts from another one.
+    target_may_be_done: bool,
+    /// For the laws only: it was Primary without a peer since it was last made equal to one.
+    was_alone: bool,
+}
+
+/// How far a resync is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Stage {
+    Decided,
+    /// The source has written its id.
+    Named,
+    /// So has the target.
+    Running,
+    TargetDone,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Resync {
+    source: usize,
+    stage: Stage,
+    /// The source's generations as the target knows them.
+    told: Ids,
+    /// Named between equal generations, and the target has asked for nothing yet.
+    is_unheard: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Link {
+    Apart,
+    Syncing(Resync),
+    Equal,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct State {
+    /// The last one is switched off.
+    nodes: [Node; 3],
+    link: Link,
+    written: Blocks,
+    /// Writes that nobody has given up.
+    acknowledged: Blocks,
+    faults: u64,
+    has_swapped: bool,
+    /// The last step was a handshake that was refused.
+    refusal: Option<Refusal>,
+    /// A law that a handshake has broken.
+    broken: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Refusal {
+    SplitBrain,
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Promote(usize),
+    Demote(usize),
+    Write(usize),
+    /// With a write under way that has reached this node's disk only.
+    Crash(usize, Option<usize>),
+    Cut,
+    /// With `--discard-my-data` on this node.
+    Connect(Option<usize>),
+    /// The resync does the next thing.
+    Sync,
+    /// The second node and the third one change places; whether `invalidate` is typed on the one that comes.
+    Swap {
+        invalidates: bool,
+    },
+}
+
+/// Ids in a state: those of three nodes, and what one has told.
+const NAMES_MAX: usize = 16;
+
+const fn name(place: usize) -> u64 {
+    (place as u64 + 1) << 8
+}
+
+fn tuple([current, bitmap, history @ ..]: Ids) -> Tuple {
+    Tuple { current, bitmap, history, ..Tuple::default() }
+}
+
+fn ids(tuple: &Tuple) -> Ids {
+    [tuple.current, tuple.bitmap, tuple.history[0], tuple.history[1]]
+}
+
+/// The lowest of these, if any.
+fn first(blocks: Blocks) -> Blocks {
+    blocks & blocks.wrapping_neg()
+}
+
+impl Node {
+    fn rotate<T>(&mut self, change: impl FnOnce(&mut GenerationSet) -> T) -> T {
+        let mut set = GenerationSet::default();
+        [set.current, set.bitmap[0], set.history[0], set.history[1]] = self.ids;
+        let result = change(&mut set);
+        self.ids = ids(&generation::tuple_of(&set, 0));
+        result
+    }
+
+    fn restart(&mut self) {
+        self.has_crashed |= std::mem::take(&mut self.is_primary);
+        self.target_may_be_done = self.rotate(|set| generation::resync_may_have_ended(set, 0));
+    }
+}
+
+impl State {
+    fn may(&self, step: Step) -> bool {
+        let (is_apart, nodes) = (self.link == Link::Apart, &self.nodes);
+        let can_write = |node: usize| {
+            let waits = matches!(self.link, Link::Syncing(resync) if resync.stage == Stage::Decided);
+            nodes[node].is_primary && self.written != ALL && !waits
+        };
+        match step {
+            Step::Promote(node) => {
+                let is_free = is_apart || self.link == Link::Equal && !nodes[1 - node].is_primary;
+                nodes[node].is_consistent && !nodes[node].is_outdated && !nodes[node].is_primary && is_free
+            }
+            Step::Demote(node) => nodes[node].is_primary,
+            Step::Write(node) => can_write(node),
+            Step::Crash(node, reached) => {
+                reached.is_none_or(|at| can_write(node) && (at == node || self.is_mirrored()))
+            }
+            Step::Cut => !is_apart,
+            Step::Connect(None) => is_apart,
+            Step::Connect(Some(loser)) => self.refusal == Some(Refusal::SplitBrain) && !nodes[loser].is_primary,
+            Step::Sync => matches!(self.link, Link::Syncing(_)),
+            Step::Swap { .. } => !nodes[1].is_primary,
+        }
+    }
+
+    fn after(mut self, step: Step) -> Self {
+        self.refusal = None;
+        self.faults += u64::from(matches!(step, Step::Crash(..) | Step::Cut | Step::Swap { .. }));
+        match step {
+            Step::Promote(node) => self.promote(node),
+            Step::Demote(node) => self.nodes[node].is_primary = false,
+            Step::Write(node) => self.write(node),
+            Step::Crash(node, reached) => self.crash(node, reached),
+            Step::Cut => self.part(&[0, 1]),
+            Step::Connect(loser) => self.connect(loser),
+            Step::Sync => self.sync(),
+            Step::Swap { invalidates } => self.swap(invalidates),
+        }
+        self.rename();
+        self
+    }
+
+    /// Ids are random, so states that differ in nothing else are one: they get names in the order in which they stand. What was added to
+    /// an id for a resync stays.
+    fn rename(&mut self) {
+        let told = if let Link::Syncing(resync) = &mut self.link { &mut resync.told[..] } else { &mut [] };
+        let mut seen = Vec::with_capacity(NAMES_MAX);
+        for id in self.nodes.iter_mut().flat_map(|node| &mut node.ids).chain(told).filter(|id| id.0 >= name(0)) {
+            let old = id.0 % GenerationId::SYNC_OFFSET;
+            let place = seen.iter().position(|other| *other == old).unwrap_or(seen.len());
+            seen.extend((place == seen.len()).then_some(old));
+            id.0 = id.0 - old + name(place);
+        }
+    }
+
+    fn is_mirrored(&self) -> bool {
+        self.link == Link::Equal || matches!(self.link, Link::Syncing(resync) if resync.stage >= Stage::Running)
+    }
+
+    fn promote(&mut self, node: usize) {
+        self.nodes[node].is_primary = true;
+        if self.link == Link::Apart {
+            self.go_on_alone(node);
+        }
+    }
+
+    fn go_on_alone(&mut self, node: usize) {
+        self.nodes[node].was_alone = true;
+        if std::mem::take(&mut self.nodes[node].target_may_be_done) || self.nodes[node].ids[1].is_none() {
+            let random = name(NAMES_MAX + node);
+            self.nodes[node].rotate(|set| generation::new_current(set, 0, random, false, RULES));
+        }
+    }
+
+    fn write(&mut self, node: usize) {
+        let block = first(!self.written);
+        self.written |= block;
+        self.acknowledged |= block;
+        self.nodes[node].data |= block;
+        match self.is_mirrored() {
+            true => self.nodes[1 - node].data |= block,
+            false => self.nodes[node].dirty |= block,
+        }
+    }
+
+    fn crash(&mut self, node: usize, reached: Option<usize>) {
+        if let Some(reached) = reached {
+            let block = first(!self.written);
+            self.written |= block;
+            self.nodes[reached].data |= block;
+            // By the activity log.
+            self.nodes[node].dirty |= block;
+        }
+        self.nodes[node].restart();
+        self.part(&[1 - node]);
+    }
+
+    /// These nodes notice that the connection is gone.
+    fn part(&mut self, survivors: &[usize]) {
+        let link = std::mem::replace(&mut self.link, Link::Apart);
+        for &node in survivors.iter().filter(|_| link != Link::Apart) {
+            if let Link::Syncing(Resync { source, stage, is_unheard, .. }) = link
+                && source == node
+            {
+                if is_unheard {
+                    self.nodes[node].rotate(|set| generation::resync_finished_source(set, 0, RULES));
+                }
+                self.nodes[node].target_may_be_done |= stage >= Stage::Named;
+            }
+            if self.nodes[node].is_primary {
+                self.go_on_alone(node);
+            }
+        }
+    }
+
+    fn swap(&mut self, invalidates: bool) {
+        self.crash(1, None);
+        self.nodes.swap(1, 2);
+        self.has_swapped = true;
+        if invalidates {
+            (self.nodes[1].is_consistent, self.nodes[1].dirty) = (false, ALL);
+        }
+    }
+
+    fn decision(&self, side: usize, loser: Option<usize>) -> Decision {
+        let [(own, own_disk, role), (peer, peer_disk, peer_role)] = [side, 1 - side].map(|side| {
+            let node = &self.nodes[side];
+            let said =
+                Tuple { crashed_primary: node.has_crashed, discard_my_data: loser == Some(side), ..tuple(node.ids) };
+            let disk = if node.is_consistent { DiskState::UpToDate } else { DiskState::Inconsistent };
+            (said, disk, if node.is_primary { Role::Primary } else { Role::Secondary })
+        });
+        let context = Context { version: 101, wsame: true, role, peer_role, resolve: side == 0 };
+        let verdict = generation::compare(&own, &peer, &context);
+        generation::decide(verdict, (&own, own_disk), (&peer, peer_disk), &context, &Policies::default())
+    }
+
+    fn connect(&mut self, loser: Option<usize>) {
+        let decisions = [0, 1].map(|side| self.decision(side, loser));
+        match decisions.map(|decision| decision.outcome) {
+            _ if !decisions[0].agrees_with(&decisions[1]) => self.broken = Some("G3"),
+            [Outcome::NoSync, _] => {
+                (self.link, self.nodes[0].is_outdated, self.nodes[1].is_outdated) = (Link::Equal, false, false)
+            }
+            [Outcome::Source { full }, Outcome::Target { .. }] => self.begin_resync(0, full, decisions, loser),
+            [Outcome::Target { .. }, Outcome::Source { full }] => self.begin_resync(1, full, decisions, loser),
+            [Outcome::Refuse(RefuseReason::SplitBrain), _] => self.refusal = Some(Refusal::SplitBrain),
+            _ => self.refusal = Some(Refusal::Other),
+        }
+    }
+
+    fn begin_resync(&mut self, source: usize, full: bool, decisions: [Decision; 2], loser: Option<usize>) {
+        let (before, target) = (self.nodes, 1 - source);
+        let lost = before[target].data & !before[source].data & self.acknowledged;
+        if lost != 0 && before[target].is_consistent && loser != Some(target) {
+            self.broken = Some("G4");
+        }
+        self.acknowledged &= !lost;
+        let mut heard = [1, 0].map(|peer: usize| tuple(before[peer].ids));
+        for (side, node) in self.nodes[..2].iter_mut().enumerate() {
+            if let Some(repair) = decisions[side].verdict.repair {
+                node.rotate(|set| repair.apply(set, 0, RULES, &mut heard[side]));
+            }
+            node.is_outdated = side == target;
+            node.dirty |= if full { ALL } else { before[1 - side].dirty };
+            node.target_may_be_done = node.ids[0].same_as(heard[side].current);
+        }
+        self.link =
+            Link::Syncing(Resync { source, stage: Stage::Decided, told: ids(&heard[target]), is_unheard: false });
+    }
+
+    fn sync(&mut self) {
+        let Link::Syncing(mut resync) = self.link else { return };
+        let Node { is_primary, target_may_be_done, .. } = self.nodes[resync.source];
+        if resync.stage == Stage::Decided && is_primary && target_may_be_done {
+            self.go_on_alone(resync.source);
+            resync.told = self.nodes[resync.source].ids;
+        }
+        let [source, target] = self.nodes.get_disjoint_mut([resync.source, 1 - resync.source]).expect("they are two");
+        self.link =
+            resync.advance(source, target).map_or(Link::Equal, |stage| Link::Syncing(Resync { stage, ..resync }));
+    }
+
+    /// What an operator comes to who demotes both, connects them, and gives one side up if there is a split brain.
+    fn healed(self) -> Self {
+        let steps = [Step::Demote(0), Step::Demote(1), Step::Connect(None), Step::Connect(Some(1))];
+        steps
+            .into_iter()
+            .chain([Step::Sync; 8])
+            .fold(self, |state, step| if state.may(step) { state.after(step) } else { state })
+    }
+}
+
+impl Resync {
+    /// The next stage; `None` when it is over.
+    fn advance(&mut self, source: &mut Node, target: &mut Node) -> Option<Stage> {
+        let (mut told, theirs, block) = (tuple(self.told), target.ids[0], first(source.dirty | target.dirty));
+        match self.stage {
+            Stage::Decided => {
+                self.is_unheard =
+                    source.ids[1].is_none() && (theirs.is_just_created() || theirs.same_as(source.ids[0]));
+                source.rotate(|set| generation::resync_started_source(set, 0, theirs, RULES));
+                Some(Stage::Named)
+            }
+            Stage::Named => {
+                generation::follow_source_start(&mut told, theirs, source.ids[1]);
+                target.rotate(|set| generation::resync_started_target(set, 0, source.ids[1], RULES));
+                (self.told, target.is_consistent, target.was_alone) = (ids(&told), false, false);
+                Some(Stage::Running)
+            }
+            Stage::Running if block != 0 => {
+                target.data = target.data & !block | source.data & block;
+                (source.dirty, target.dirty) = (source.dirty & !block, target.dirty & !block);
+                (self.is_unheard, source.target_may_be_done) = (false, false);
+                Some(Stage::Running)
+            }
+            Stage::Running => {
+                target.rotate(|set| generation::resync_finished_target(set, 0, &told, false, RULES));
+                (target.is_consistent, target.is_outdated) = (true, false);
+                (target.has_crashed, source.was_alone) = (false, false);
+                Some(Stage::TargetDone)
+            }
+            Stage::TargetDone => {
+                source.rotate(|set| generation::resync_finished_source(set, 0, RULES));
+                source.has_crashed = false;
+                None
+            }
+        }
+    }
+}
+
+struct Protocol {
+    /// How the third node comes, if there is one.
+    swap: Option<Step>,
+    /// Crashes, cuts and swaps in one history.
+    faults_max: u64,
+}
+
+impl Model for Protocol {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        let node = |current, is_consistent| Node {
+            ids: ids(&Tuple { current, ..Tuple::default() }),
+            is_consistent,
+            ..Node::default()
+        };
+        let (good, blank) = (node(GenerationId(name(0)), true), node(GenerationId::JUST_CREATED, false));
+        vec![State {
+            nodes: [good, good, blank],
+            link: Link::Equal,
+            written: 0,
+            acknowledged: 0,
+            faults: 0,
+            has_swapped: false,
+            refusal: None,
+            broken: None,
+        }]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        steps.extend([Step::Sync, Step::Cut, Step::Connect(None)]);
+        for node in 0..2 {
+            steps.extend([Step::Promote(node), Step::Demote(node), Step::Write(node), Step::Connect(Some(node))]);
+            steps.extend([None, Some(0), Some(1)].map(|reached| Step::Crash(node, reached)));
+        }
+        steps.extend(self.swap);
+        steps.retain(|step| state.may(*step));
+    }
+
+    fn next_state(&self, state: &State, step: Step) -> Option<State> {
+        // A fault that changes nothing leads to nothing new.
+        Some(state.after(step))
+            .filter(|next| next.faults <= self.faults_max && State { faults: state.faults, ..*next } != *state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        let always = Property::<Self>::always;
+        vec![
+            always("C1 no two Primaries are connected", |_, it| {
+                it.link == Link::Apart || !(it.nodes[0].is_primary && it.nodes[1].is_primary)
+            }),
+            always("D5 in sync is identical", |_, it| {
+                it.link != Link::Equal || !it.nodes[0].is_consistent || it.nodes[0].data == it.nodes[1].data
+            }),
+            // A node that returns may have been forgotten: the history is short.
+            always("G2 no false split brain", |_, it| {
+                it.refusal != Some(Refusal::SplitBrain)
+                    || it.has_swapped
+                    || it.nodes[0].was_alone && it.nodes[1].was_alone
+            }),
+            always("G3 both decide alike", |_, it| it.broken != Some("G3")),
+            always("G4 nothing acknowledged is dropped unasked", |_, it| it.broken != Some("G4")),
+            always("L1 there is a way out", |_, it| it.has_swapped || it.healed().link == Link::Equal),
+            Property::sometimes("a split brain is found", |_, it: &State| it.refusal == Some(Refusal::SplitBrain)),
+            Property::sometimes("all writes are on both", |_, it: &State| {
+                it.faults > 1 && it.nodes[0].data & it.nodes[1].data == ALL
+            }),
+        ]
+    }
+}
+
+fn explore(swap: Option<Step>) -> impl Checker<Protocol> {
+    let faults_max = setting("SHIMAI_MODEL_FAULTS").unwrap_or(3);
+    let checker = Protocol { swap, faults_max }.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    println!(
+        "{} states with up to {faults_max} faults, {} steps deep",
+        checker.unique_state_count(),
+        checker.max_depth()
+    );
+    checker
+}
+
+#[test]
+fn two_nodes_hold_the_laws_in_every_order_of_events() {
+    explore(None).assert_properties();
+}
+
+#[test]
+fn so_do_three_if_the_one_that_returns_is_invalidated() {
+    explore(Some(Step::Swap { invalidates: true })).assert_properties();
+}
+
+/// A limit of generations for one peer, which the manual names. It also shows that the model can fail.
+#[test]
+fn a_node_that_returns_as_it_was_breaks_them() {
+    let mut found = explore(Some(Step::Swap { invalidates: false })).discoveries().into_iter();
+    let (law, path) = found.find(|(law, _)| ["D5", "G4"].contains(&&law[..2])).expect("data can differ unnoticed");
+    println!("{law}: {:?}", path.into_actions());
+}
