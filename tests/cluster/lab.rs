@@ -293,13 +293,19 @@ impl Lab {
 
     /// All cables are in, all daemons run: the volume is served, and both copies become current.
     pub(crate) fn recover(&mut self, writer: &Writer) {
+        self.recover_while(|| writer.acknowledged());
+    }
+
+    /// The same while any client works, of which this says how many writes were answered.
+    pub(crate) fn recover_while(&mut self, acknowledged: impl Fn() -> u64) {
         println!("everything is mended");
         self.network.heal();
         let begun = Instant::now();
-        let goal = writer.acknowledged() + 100;
+        self.revive();
+        let goal = acknowledged() + 100;
         until("writes are answered", PATIENCE, || {
             self.revive();
-            if writer.acknowledged() >= goal { Ok(()) } else { Err(self.described()) }
+            if acknowledged() >= goal { Ok(()) } else { Err(self.described()) }
         });
         println!("writes are answered after {:.1} s", begun.elapsed().as_secs_f32());
         until("both copies are current", PATIENCE, || {

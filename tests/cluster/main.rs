@@ -39,6 +39,7 @@ mod site;
 mod tenures;
 mod tiebreakers;
 mod topologies;
+mod torture;
 mod wires;
 mod witness;
 mod writer;

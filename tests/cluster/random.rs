@@ -11,7 +11,7 @@ use std::time::Duration;
 /// For how long things are broken, at most.
 const TROUBLE_MS: u64 = 6000;
 
-fn variable(name: &str, default: u64) -> u64 {
+pub(crate) fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
 }
 

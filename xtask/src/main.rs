@@ -17,6 +17,8 @@ const USAGE: &str = "\
 usage: cargo xtask test [STEP...]   everything that must hold before a change goes in, or only the named steps
        cargo xtask full [NAME...]   the long runs: more seeds, more rounds, licences, fuzzing
        cargo xtask interop          pairs of ours and the kernel's DRBD
+       cargo xtask mutants          planted bugs that the simulators must find
+       cargo xtask torture          real daemons on disks that lose power
        cargo xtask bench [NAME...]  the benchmarks, and what other servers need for the same
        cargo xtask steps            the names of all steps";
 
@@ -38,10 +40,17 @@ fn dispatch(arguments: &[String]) -> Result<()> {
         [command, names @ ..] if command == "full" => run::run("full", steps::FULL, names, AfterFailure::GoOn),
         [command, names @ ..] if command == "bench" => run::run("bench", steps::BENCH, names, AfterFailure::GoOn),
         [command] if command == "interop" => run::run("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
+        [command] if command == "mutants" => part_of_full(&["mutants", "grants-mutants"]),
+        [command] if command == "torture" => part_of_full(&["packages", "torture"]),
         [command] if command == "steps" => {
             steps::print();
             Ok(())
         }
         _ => bail!("no such command\n{USAGE}"),
     }
+}
+
+fn part_of_full(names: &[&str]) -> Result<()> {
+    let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
+    run::run("full", steps::FULL, &names, AfterFailure::GoOn)
 }

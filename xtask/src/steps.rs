@@ -115,7 +115,7 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Target {
             target: "sim",
             release: true,
-            environment: &[("SHIMAI_SIM_SEEDS", "20000"), ("RUST_TEST_NOCAPTURE", "1")],
+            environment: &[("SHIMAI_SIM_SEEDS", "20000"), ("SHIMAI_MODEL_FAULTS", "4"), ("RUST_TEST_NOCAPTURE", "1")],
         },
     },
     Step {
@@ -186,6 +186,18 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Cargo {
             arguments: &["test", "--locked", "--release", "--test", "cluster", "failover", "--", "--nocapture"],
             environment: &[("SHIMAI_FAILOVER_RUNS", "100")],
+        },
+    },
+    Step {
+        name: "torture",
+        heading: "real daemons on disks that lose power (SHIMAI_TORTURE_SECONDS in each of SHIMAI_TORTURE_CLUSTERS)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "cluster", "torture::", "--", "--nocapture"],
+            environment: &[
+                ("SHIMAI_TORTURE_SECONDS", "3600"),
+                ("SHIMAI_TORTURE_CLUSTERS", "6"),
+                ("SHIMAI_TORTURE_STRIDE", "1"),
+            ],
         },
     },
     Step {

@@ -1,0 +1,120 @@
+//! A client that holds the volume to its promises. A request that fails is an error; a promise that is broken, a panic.
+
+use super::SECTOR;
+use super::promises::Promises;
+use crate::harness::disks::read_at;
+use crate::harness::load::Dice;
+use crate::harness::nbd::Nbd;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+
+/// The extents of the activity log at whose beginning is written; the first one is left to fio.
+const EXTENTS: Range<u64> = 1..7;
+const EXTENT_SECTORS: u64 = 8192;
+/// Sectors in each of them: few, so that writes meet.
+const PLACE_SECTORS: u64 = 256;
+const REQUEST_SECTORS_MAX: u64 = 24;
+
+/// So many sectors from that one on, counted from the beginning of an extent.
+pub(super) fn sectors(extent: u64, first: u64, count: u64) -> Range<u64> {
+    let first = extent * EXTENT_SECTORS + first;
+    first..first + count
+}
+
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) promises: Promises,
+    pub(super) acknowledged: u64,
+    begun: u64,
+}
+
+impl Client {
+    /// Something that a database might do.
+    pub(super) fn work(&mut self, nbd: &mut Nbd, dice: &mut Dice) -> Result<(), String> {
+        let mut draw = |extent| {
+            let (first, count) = (dice.below(PLACE_SECTORS - REQUEST_SECTORS_MAX), 1 + dice.below(REQUEST_SECTORS_MAX));
+            // On a file FUA flushes everything, and little would be left to lose.
+            (sectors(extent, first, count), dice.below(100) == 0)
+        };
+        let writes: Vec<_> = EXTENTS.map(&mut draw).collect();
+        let one = writes[dice.below(writes.len() as u64) as usize].0.clone();
+        match dice.below(16) {
+            0 => self.flush(nbd),
+            1 => self.zero(nbd, one),
+            2..6 => self.read(nbd, one),
+            _ => self.write(nbd, &writes),
+        }
+    }
+
+    /// All at once, each with FUA or not; they do not overlap.
+    pub(super) fn write(&mut self, nbd: &mut Nbd, writes: &[(Range<u64>, bool)]) -> Result<(), String> {
+        let mut flying = BTreeMap::new();
+        for (sectors, fua) in writes {
+            self.begun += 1;
+            let payload: Vec<u8> = sectors.clone().flat_map(|sector| contents(sector, self.begun)).collect();
+            self.promises.begin(sectors.clone(), self.begun);
+            flying.insert(nbd.begin_write(bytes(sectors).0, &payload, *fua)?, (sectors, self.begun, *fua));
+        }
+        let mut outcome = Ok(());
+        // Also after an error: what is left behind could land on a later write.
+        for _ in writes {
+            match nbd.reply()? {
+                (cookie, Ok(_)) => {
+                    let (sectors, number, fua) = flying[&cookie];
+                    self.promises.acknowledge(sectors.clone(), number, fua);
+                    self.acknowledged += 1;
+                }
+                (_, Err((number, words))) => outcome = Err(format!("error {number}: {words}")),
+            }
+        }
+        outcome
+    }
+
+    pub(super) fn zero(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
+        let (offset, length) = bytes(&sectors);
+        self.promises.begin(sectors.clone(), 0);
+        nbd.zeroes(offset, length).map(|()| self.promises.acknowledge(sectors, 0, false))
+    }
+
+    pub(super) fn flush(&mut self, nbd: &mut Nbd) -> Result<(), String> {
+        nbd.flush().map(|()| self.promises.flush())
+    }
+
+    pub(super) fn read_all(&mut self, nbd: &mut Nbd) -> Result<(), String> {
+        places().try_for_each(|sectors| self.read(nbd, sectors))
+    }
+
+    fn read(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
+        let (offset, length) = bytes(&sectors);
+        nbd.read(offset, length).map(|found| self.judge(sectors, &found))
+    }
+
+    /// One copy by itself, whatever a resync would make of it.
+    pub(super) fn judge_disk(&mut self, disk: &Path) {
+        for sectors in places() {
+            let (offset, length) = bytes(&sectors);
+            self.judge(sectors, &read_at(disk, offset, length as usize));
+        }
+    }
+
+    fn judge(&mut self, sectors: Range<u64>, found: &[u8]) {
+        for (sector, found) in sectors.zip(found.chunks(SECTOR)) {
+            let number = u64::from_le_bytes(found[..8].try_into().expect("a sector has eight bytes"));
+            let number = Some(number).filter(|number| contents(sector, *number) == found);
+            self.promises.judge(sector, number).expect("nothing that was acknowledged is lost");
+        }
+    }
+}
+
+fn places() -> impl Iterator<Item = Range<u64>> {
+    EXTENTS.map(|extent| sectors(extent, 0, PLACE_SECTORS))
+}
+
+fn bytes(sectors: &Range<u64>) -> (u64, u32) {
+    (sectors.start * SECTOR as u64, (sectors.end - sectors.start) as u32 * SECTOR as u32)
+}
+
+fn contents(sector: u64, number: u64) -> Vec<u8> {
+    [number, if number == 0 { 0 } else { sector }].map(u64::to_le_bytes).concat().repeat(SECTOR / 16)
+}

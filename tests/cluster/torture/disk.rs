@@ -1,0 +1,213 @@
+//! A disk with a volatile cache, mounted over a file by FUSE. The kernel keeps nothing of it.
+
+use super::platter::Platter;
+use crate::harness::disks::wait_until_free;
+use crate::harness::load::Dice;
+use crate::harness::tools::{output, tool};
+use fuser::{
+    BackgroundSession, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, LockOwner, OpenFlags,
+    ReplyAttr, ReplyData, ReplyEmpty, ReplyOpen, ReplyWrite, Request, WriteFlags,
+};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// How a disk behaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    Well,
+    /// Everything fails.
+    Dead,
+    /// Writes find no room.
+    Full,
+    /// The next flush fails and loses what it was to store, as Linux does; the one after it succeeds.
+    FailsFlush,
+    /// Nothing is answered.
+    Stalled,
+    /// So many more flushes are done; before the next one it stalls.
+    StallsAfter(u32),
+}
+
+struct State {
+    platter: Platter,
+    health: Health,
+    dice: Dice,
+}
+
+#[derive(Clone)]
+struct Shared(Arc<(Mutex<State>, Condvar)>);
+
+/// To be dropped before its users and its folder.
+pub(super) struct Disk {
+    shared: Shared,
+    path: PathBuf,
+    _session: BackgroundSession,
+}
+
+impl Disk {
+    /// Takes the place of a file, with its contents.
+    pub(super) fn over(path: &Path, seed: u64) -> Self {
+        let platter = Platter::new(std::fs::read(path).expect("the file is there"));
+        let state = State { platter, health: Health::Well, dice: Dice::new(seed) };
+        let shared = Shared(Arc::new((Mutex::new(state), Condvar::new())));
+        let session = fuser::spawn_mount(shared.clone(), path, &fuser::Config::default());
+        Self { shared, path: path.to_owned(), _session: session.expect("the kernel has FUSE") }
+    }
+
+    pub(super) fn health(&self) -> Health {
+        self.shared.state().health
+    }
+
+    pub(super) fn set(&self, health: Health) {
+        self.shared.state().health = health;
+        self.shared.0.1.notify_all();
+    }
+
+    /// Its user has been sent SIGKILL: nothing more of that is done, and the cache is lost. How many sectors went back.
+    pub(super) fn lose_power(&self) -> u64 {
+        self.set(Health::Dead);
+        wait_until_free(&self.path);
+        let state = &mut *self.shared.state();
+        state.health = Health::Well;
+        state.platter.lose_cache(&mut state.dice)
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.set(Health::Well);
+        // Who has it open is served until it ends.
+        let _ = output(tool("fusermount3").args(["-u", "-z"]).arg(&self.path));
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.0.lock().expect("nobody panics with it")
+    }
+
+    /// When it answers again, and unless it is dead.
+    fn working(&self) -> Result<MutexGuard<'_, State>, Errno> {
+        let state = self.0.1.wait_while(self.state(), |state| state.health == Health::Stalled);
+        state.ok().filter(|state| state.health != Health::Dead).ok_or(Errno::EIO)
+    }
+
+    fn store(&self, offset: u64, data: &[u8]) -> Result<(), Errno> {
+        let mut state = self.working()?;
+        if state.health == Health::Full || offset as usize + data.len() > state.platter.bytes.len() {
+            return Err(Errno::ENOSPC);
+        }
+        state.platter.write(offset as usize, data);
+        Ok(())
+    }
+
+    fn flush_cache(&self) -> Result<(), Errno> {
+        let mut state = self.state();
+        if let Health::StallsAfter(left) = state.health {
+            state.health = left.checked_sub(1).map_or(Health::Stalled, Health::StallsAfter);
+        }
+        drop(state);
+        let state = &mut *self.working()?;
+        if state.health == Health::FailsFlush {
+            state.health = Health::Well;
+            state.platter.lose_cache(&mut state.dice);
+            return Err(Errno::EIO);
+        }
+        state.platter.flush();
+        Ok(())
+    }
+}
+
+fn answer(reply: ReplyEmpty, result: Result<(), Errno>) {
+    match result {
+        Ok(()) => reply.ok(),
+        Err(error) => reply.error(error),
+    }
+}
+
+impl Filesystem for Shared {
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let size = self.state().platter.bytes.len() as u64;
+        let [atime, mtime, ctime, crtime] = [UNIX_EPOCH; 4];
+        let (kind, perm, blocks) = (FileType::RegularFile, 0o600, size / 512);
+        let (nlink, uid, gid, rdev, flags, blksize) = (1, 0, 0, 0, 0, 4096);
+        let attributes = FileAttr {
+            ino,
+            size,
+            blocks,
+            atime,
+            mtime,
+            ctime,
+            crtime,
+            kind,
+            perm,
+            nlink,
+            uid,
+            gid,
+            rdev,
+            flags,
+            blksize,
+        };
+        reply.attr(&Duration::from_secs(3600), &attributes);
+    }
+
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        reply.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO);
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        match self.working() {
+            Ok(state) => {
+                let rest = state.platter.bytes.get(offset as usize..).unwrap_or_default();
+                reply.data(&rest[..rest.len().min(size as usize)]);
+            }
+            Err(error) => reply.error(error),
+        }
+    }
+
+    fn write(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        match self.store(offset, data) {
+            Ok(()) => reply.written(data.len() as u32),
+            Err(error) => reply.error(error),
+        }
+    }
+
+    fn fallocate(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let zeroes = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
+        answer(reply, if zeroes { self.store(offset, &vec![0; length as usize]) } else { Ok(()) });
+    }
+
+    fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        answer(reply, self.flush_cache());
+    }
+}

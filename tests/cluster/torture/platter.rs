@@ -1,0 +1,61 @@
+//! A disk's bytes, and what a loss of power may make of them.
+
+use super::SECTOR;
+use crate::harness::load::Dice;
+use std::collections::BTreeMap;
+
+pub(super) struct Platter {
+    /// What reads return.
+    pub(super) bytes: Vec<u8>,
+    /// By sector: all that it has held since the last flush and before its last write, the oldest first.
+    former: BTreeMap<usize, Vec<Vec<u8>>>,
+}
+
+impl Platter {
+    pub(super) fn new(bytes: Vec<u8>) -> Self {
+        Self { bytes, former: BTreeMap::new() }
+    }
+
+    pub(super) fn write(&mut self, offset: usize, data: &[u8]) {
+        for sector in offset / SECTOR..(offset + data.len()).div_ceil(SECTOR) {
+            self.former.entry(sector).or_default().push(self.bytes[sector * SECTOR..][..SECTOR].to_vec());
+        }
+        self.bytes[offset..][..data.len()].copy_from_slice(data);
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.former.clear();
+    }
+
+    /// All that was not flushed is lost, or none of it, or each sector holds any of its versions. How many sectors went back.
+    pub(super) fn lose_cache(&mut self, dice: &mut Dice) -> u64 {
+        let (manner, mut count) = (dice.below(4), 0);
+        for (sector, versions) in std::mem::take(&mut self.former) {
+            let version = match manner {
+                0 => versions.first(),
+                1 => None,
+                _ => versions.get(dice.below(versions.len() as u64 + 1) as usize),
+            };
+            if let Some(version) = version {
+                self.bytes[sector * SECTOR..][..SECTOR].copy_from_slice(version);
+                count += 1;
+            }
+        }
+        count
+    }
+}
+
+#[test]
+fn each_sector_may_hold_any_write_since_the_last_flush_and_no_older_one() {
+    let outcome = |seed| {
+        let mut platter = Platter::new(vec![0; 2 * SECTOR]);
+        platter.write(0, &[1; 2 * SECTOR]);
+        platter.flush();
+        platter.write(0, &[2; 2 * SECTOR]);
+        platter.write(0, &[3; SECTOR]);
+        platter.lose_cache(&mut Dice::new(seed));
+        (platter.bytes[0], platter.bytes[SECTOR])
+    };
+    let all: std::collections::BTreeSet<_> = (0..200).map(outcome).collect();
+    assert_eq!(all, [(1, 1), (1, 2), (2, 1), (2, 2), (3, 1), (3, 2)].into());
+}

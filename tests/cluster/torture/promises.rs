@@ -1,0 +1,70 @@
+//! What each sector may hold, by what a client was told. Writes have numbers; zeroes are number 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+#[derive(Debug, Default)]
+pub(super) struct Promises {
+    /// The last write that was acknowledged, and later ones whose outcome is unknown. A sector that is not here has zeroes.
+    legal: BTreeMap<u64, BTreeSet<u64>>,
+    /// What was replaced by writes that nobody has flushed.
+    replaced: BTreeMap<u64, BTreeSet<u64>>,
+}
+
+impl Promises {
+    fn legal(&mut self, sector: u64) -> &mut BTreeSet<u64> {
+        self.legal.entry(sector).or_insert_with(|| [0].into())
+    }
+
+    pub(super) fn begin(&mut self, sectors: Range<u64>, number: u64) {
+        sectors.for_each(|sector| _ = self.legal(sector).insert(number));
+    }
+
+    /// No other write of these sectors is under way.
+    pub(super) fn acknowledge(&mut self, sectors: Range<u64>, number: u64, is_durable: bool) {
+        for sector in sectors {
+            let former = std::mem::replace(self.legal(sector), [number].into());
+            match is_durable {
+                true => _ = self.replaced.remove(&sector),
+                false => self.replaced.entry(sector).or_default().extend(former),
+            }
+        }
+    }
+
+    /// A flush has ended, beside which nothing was under way.
+    pub(super) fn flush(&mut self) {
+        self.replaced.clear();
+    }
+
+    /// Every copy has lost its power at once. The loss of one excuses nothing.
+    pub(super) fn excuse_unflushed(&mut self) {
+        std::mem::take(&mut self.replaced).into_iter().for_each(|(sector, former)| self.legal(sector).extend(former));
+    }
+
+    /// `found`: `None` if it is nobody's.
+    pub(super) fn judge(&mut self, sector: u64, found: Option<u64>) -> Result<(), String> {
+        let is_unflushed = self.replaced.get(&sector).zip(found).is_some_and(|(former, found)| former.contains(&found));
+        match self.legal(sector) {
+            legal if found.is_some_and(|found| legal.contains(&found)) => Ok(()),
+            legal => {
+                Err(format!("sector {sector} holds {found:?}, and not one of {legal:?} (unflushed: {is_unflushed})"))
+            }
+        }
+    }
+}
+
+#[test]
+fn only_what_was_not_flushed_may_go_back_and_only_if_all_copies_lose_power() {
+    let mut promises = Promises::default();
+    let legal = |promises: &mut Promises| (0..5).filter(|it| promises.judge(0, Some(*it)).is_ok()).collect::<Vec<_>>();
+    promises.acknowledge(0..1, 1, false);
+    promises.flush();
+    promises.acknowledge(0..1, 2, false);
+    promises.begin(0..1, 3);
+    assert_eq!(legal(&mut promises), [2, 3]);
+    promises.excuse_unflushed();
+    assert_eq!(legal(&mut promises), [1, 2, 3]);
+    promises.acknowledge(0..1, 4, true);
+    promises.excuse_unflushed();
+    assert_eq!(legal(&mut promises), [4]);
+}

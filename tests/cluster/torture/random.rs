@@ -1,0 +1,196 @@
+//! Two nodes and an arbiter suffer one fault after the other. After each the cluster must serve again by itself, with all that it has
+//! promised, and with equal disks; nobody does more for it than to start daemons and attach disks.
+//!
+//! Each fault comes once, then at random until `SHIMAI_TORTURE_SECONDS` are over, in `SHIMAI_TORTURE_CLUSTERS` clusters at a time.
+
+use super::client::Client;
+use super::disk::{Disk, Health};
+use crate::harness::clients::fio_verify;
+use crate::harness::configuration::RESOURCE;
+use crate::harness::load::Dice;
+use crate::harness::nbd::Nbd;
+use crate::harness::tools::{output, run, tool};
+use crate::lab::Lab;
+use crate::pause;
+use crate::random::variable;
+use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+
+/// For how long a fault lasts, at most: long enough for a takeover, and often shorter.
+const TROUBLE_MS: u64 = 4000;
+const REST: Duration = Duration::from_millis(3);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    Kill,
+    Stop,
+    PowerLoss,
+    SitePowerLoss,
+    Cut,
+    OneWayCut,
+    Disk(Health),
+    /// The daemon gets no more memory than it has.
+    MemoryLimit,
+    /// Its calendar jumps by up to a day.
+    ClockShift,
+}
+
+const FAULTS: [Fault; 12] = [
+    Fault::PowerLoss,
+    Fault::SitePowerLoss,
+    Fault::Disk(Health::FailsFlush),
+    Fault::Disk(Health::Dead),
+    Fault::Disk(Health::Full),
+    Fault::Disk(Health::Stalled),
+    Fault::Kill,
+    Fault::Stop,
+    Fault::Cut,
+    Fault::OneWayCut,
+    Fault::MemoryLimit,
+    Fault::ClockShift,
+];
+
+struct Rack {
+    disks: [Disk; 2],
+    lab: Lab,
+    /// Nothing of its is under way while somebody else has it.
+    client: Arc<Mutex<Client>>,
+    dice: Dice,
+    sectors_undone: u64,
+}
+
+fn held(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
+    client.lock().expect("the client has found no promise broken")
+}
+
+/// Goes where the volume is served, and reads first what it finds there. It ends with the rack.
+fn keep_working(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut dice: Dice) {
+    for socket in sockets.iter().cycle().take_while(|_| client.strong_count() > 0) {
+        pause(3 * REST);
+        let Ok(mut nbd) = Nbd::open(socket, RESOURCE) else { continue };
+        let mut outcome = client.upgrade().map(|client| held(&client).read_all(&mut nbd));
+        while outcome == Some(Ok(())) {
+            pause(REST);
+            outcome = client.upgrade().map(|client| held(&client).work(&mut nbd, &mut dice));
+        }
+    }
+}
+
+fn calendar(lab: &Lab, side: usize) -> PathBuf {
+    lab.nodes[side].folder.join("calendar")
+}
+
+fn shift_calendar(lab: &Lab, side: usize, hours: i64) {
+    shimai::io::files::replace(&calendar(lab, side), format!("{hours:+}h\n").as_bytes()).expect("the folder is ours");
+}
+
+impl Rack {
+    fn new(seed: u64) -> Self {
+        let mut lab = Lab::apart();
+        let library = run(tool("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+        for side in 0..2 {
+            shift_calendar(&lab, side, 0);
+            let file = calendar(&lab, side).display().to_string();
+            let variables = [
+                ("LD_PRELOAD", library.trim()),
+                ("FAKETIME_TIMESTAMP_FILE", &file),
+                ("FAKETIME_CACHE_DURATION", "1"),
+                ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ];
+            lab.nodes[side].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));
+        }
+        let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
+        let (client, sockets) = (Arc::default(), [0, 1].map(|side: usize| lab.nodes[side].nbd_socket()));
+        let worker = Arc::downgrade(&client);
+        std::thread::spawn(move || keep_working(&worker, &sockets, Dice::new(!seed)));
+        Self { disks, lab: lab.begun(), client, dice: Dice::new(seed), sectors_undone: 0 }
+    }
+
+    fn suffer(&mut self, fault: Fault) {
+        let (side, primary) = (self.dice.below(2) as usize, self.lab.serving());
+        let length = Duration::from_millis(self.dice.below(TROUBLE_MS) >> self.dice.below(3));
+        println!("{fault:?} for {length:?} on {}; {} serves", self.lab.nodes[side].name, self.lab.nodes[primary].name);
+        // It does not connect a second time, so it works where the Primary has to stay.
+        let is_unnoticed = matches!(fault, Fault::Disk(_) | Fault::PowerLoss | Fault::Kill) && side != primary;
+        let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
+        let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
+        pause(Duration::from_millis(self.dice.below(400)));
+        self.strike(fault, side, length);
+        self.lab.recover_while(|| held(&self.client).acknowledged);
+        fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
+        let mut client = held(&self.client);
+        self.lab.check_copies();
+        // If the volume is about to move, the client's next session reads it.
+        let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
+        let _ = nbd.and_then(|mut nbd| client.read_all(&mut nbd));
+    }
+
+    fn strike(&mut self, fault: Fault, side: usize, length: Duration) {
+        match fault {
+            Fault::Kill => self.lab.kill(side),
+            Fault::Stop => self.lab.stand_still(side, true),
+            Fault::PowerLoss => self.lose_power(&[side]),
+            Fault::SitePowerLoss => {
+                self.lose_power(&[0, 1]);
+                held(&self.client).promises.excuse_unflushed();
+            }
+            Fault::Cut => self.lab.network.unplug(side),
+            Fault::OneWayCut => self.lab.network.lose(side, 1 - side),
+            Fault::Disk(health) => self.disks[side].set(health),
+            Fault::MemoryLimit => self.limit_memory(side, "0"),
+            Fault::ClockShift => shift_calendar(&self.lab, side, self.dice.below(49) as i64 - 24),
+        }
+        pause(length);
+        match fault {
+            Fault::Stop => self.lab.stand_still(side, false),
+            Fault::Disk(_) => self.disks[side].set(Health::Well),
+            Fault::MemoryLimit => self.limit_memory(side, "unlimited"),
+            _ => {}
+        }
+    }
+
+    fn lose_power(&mut self, sides: &[usize]) {
+        // In the midst of its work, and so that nobody hears its sockets close.
+        sides.iter().for_each(|side| self.lab.nodes[*side].signal(Signal::SIGSTOP));
+        sides.iter().for_each(|side| self.lab.network.unplug(*side));
+        for side in sides {
+            self.lab.kill(*side);
+            self.sectors_undone += self.disks[*side].lose_power();
+        }
+    }
+
+    fn limit_memory(&self, side: usize, bytes: &str) {
+        let process = self.lab.nodes[side].process().to_string();
+        let is_set = output(tool("prlimit").args(["--pid", &process, &format!("--as={bytes}:")])).status.success();
+        assert!(is_set || bytes == "unlimited", "only a daemon that has died of it keeps its limit");
+    }
+}
+
+fn torture(seed: u64, length: Duration) {
+    let (mut rack, begun) = (Rack::new(seed), Instant::now());
+    let mut dice = Dice::new(seed << 32);
+    let more = std::iter::repeat_with(|| FAULTS[dice.below(FAULTS.len() as u64) as usize]);
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for fault in FAULTS.into_iter().chain(more.take_while(|_| begun.elapsed() < length)) {
+        print!("seed {seed}: ");
+        rack.suffer(fault);
+        *counts.entry(format!("{fault:?}")).or_default() += 1;
+    }
+    let (faults, writes) = (counts.values().sum::<u64>(), held(&rack.client).acknowledged);
+    let (seconds, undone) = (begun.elapsed().as_secs(), rack.sectors_undone);
+    println!("TOTAL seed {seed}: {seconds} s, {faults} faults, {writes} writes, {undone} sectors undone: {counts:?}");
+}
+
+#[test]
+fn nothing_that_was_promised_is_lost_whatever_happens_to_disks_and_machines() {
+    let (first, length) = (variable("SHIMAI_CLUSTER_SEED", 1), variable("SHIMAI_TORTURE_SECONDS", 0));
+    std::thread::scope(|scope| {
+        for seed in first..first + variable("SHIMAI_TORTURE_CLUSTERS", 1) {
+            let thread = std::thread::Builder::new().name(format!("torture-{seed}"));
+            thread.spawn_scoped(scope, move || torture(seed, Duration::from_secs(length))).expect("there are threads");
+        }
+    });
+}
