@@ -73,6 +73,11 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     }
     let [manager_a, manager_b] = cluster.nodes().map(Manager::start);
     manager_a.wait_for(&["Online: [ alpha bravo ]"]);
+    // `pcs` sends a difference, which is refused if the nodes' joining has changed the configuration meanwhile.
+    until("the nodes have joined", LONG, || {
+        let states = ["alpha", "bravo"].map(|node| manager_a.says(&["crmadmin", "--status", node])).concat();
+        if states.contains("S_IDLE") && states.contains("S_NOT_DC") { Ok(()) } else { Err(states) }
+    });
     for line in GUIDE.lines().filter(|line| !line.is_empty()) {
         manager_a.types(line);
     }
