@@ -429,7 +429,12 @@ impl Resource {
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
                 let at = &mut self.peers[peer].volumes[volume];
                 at.target_may_be_done |= std::mem::take(&mut at.may_be_read_there);
-                self.begin_generation_alone(volume, peer);
+                if self.door.counts(peer) {
+                    // It may be our successor by now: the record says whether the data goes on here.
+                    self.go_on_alone(volume, peer);
+                } else {
+                    self.begin_generation_alone(volume, peer);
+                }
             }
         }
         let version = self.superblock_changed(volume);

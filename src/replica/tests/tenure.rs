@@ -113,6 +113,19 @@ fn a_lost_copy_stops_counting_before_anything_is_answered_without_it() {
     assert_eq!((scene.state().pdsk, scene.bits()), (DiskState::Outdated, vec![3]));
 }
 
+/// A generation of ours beside the successor's would be taken for a split brain.
+#[test]
+fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
+    let mut scene = Scene::begin_with(Settings { is_managed: true, ..settings() });
+    scene.shake_hands(&EQUAL);
+    permit(&mut scene, true, true);
+    scene.command(Command::Primary { force: false });
+    lose(&mut scene);
+    assert_eq!((scene.state().role, &scene.lost[..]), (Role::Primary, &[LostCopy::Peer(0)][..]));
+    scene.order(Command::Abdicate);
+    assert_eq!((scene.state().role, current(&scene)), (Role::Secondary, COMMON.masked()));
+}
+
 /// It has started again so fast that the record goes on without it while it is connected.
 #[test]
 fn a_peer_that_is_there_when_the_data_goes_on_is_compared_anew() {
