@@ -141,7 +141,7 @@ impl Running {
         }
     }
 
-    async fn command_once(&self, command: Command) -> Result<(), Problem> {
+    pub(super) async fn command_once(&self, command: Command) -> Result<(), Problem> {
         let (answer, outcome) = channel();
         let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await

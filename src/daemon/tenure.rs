@@ -123,7 +123,8 @@ async fn carry_out(
                 copies.all(|it| it.replication >= ConnectionState::Connected && it.peer_disk == DiskState::UpToDate);
             if has_all { Ok(()) } else { Err(failed("the peer has fallen behind again".into())) }
         }
-        Order::Serve => node.need(name)?.command(Command::Primary { force: false }).await,
+        // The manager tries again while the grant lasts. A try of our own could come after its end.
+        Order::Serve => node.need(name)?.command_once(Command::Primary { force: false }).await,
         Order::StepDown => node.need(name)?.command(Command::StepDown).await,
         Order::Abdicate => node.need(name)?.command(Command::Abdicate).await,
         Order::Standing(_) | Order::Acquaint(_) | Order::Permit(_) | Order::Advance(_) => Ok(()),
