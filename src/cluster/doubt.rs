@@ -10,11 +10,14 @@ use std::time::Duration;
 use super::agent::{Class, Name, Native};
 use super::configuration::{Configuration, Requirement, Role, Service, ServiceKind};
 use super::effective;
-use super::grants::{ADDRESS_LINGER, SELF_STOP, Timing};
+use super::grants::{SELF_STOP, Timing};
 use super::score::Score;
 use super::status::{Moment, Record, Status, code};
 use super::words::draft;
 use crate::model::time::Instant;
+
+/// How long the kernel keeps an address that nobody refreshes, beyond the end of the lease.
+const ADDRESS_LINGER: Duration = Duration::from_millis(300);
 
 /// Notes in the status what lost nodes may still run; `heard`: when each node was heard last. Says when a doubt ends next.
 pub fn note(

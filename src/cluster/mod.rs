@@ -11,6 +11,7 @@ pub mod agent;
 pub mod alert;
 pub mod cib;
 pub mod configuration;
+pub mod controller;
 pub mod date;
 pub mod digest;
 pub mod domain;

@@ -261,6 +261,13 @@ impl ClusterState {
         self.members.get(node)?.incarnation
     }
 
+    /// How often a node has joined, if this start of its daemon takes part.
+    #[must_use]
+    pub fn joins_of(&self, node: &str, start: Incarnation) -> Option<u64> {
+        let status = self.status.nodes.get(node)?;
+        (status.is_member && status.daemon == Some(start)).then_some(status.joins)
+    }
+
     /// What is said about a node until it leaves.
     #[must_use]
     pub fn attribute(&self, node: &str, name: &str) -> Option<&str> {

@@ -26,6 +26,7 @@ mod member;
 mod node;
 mod operate;
 mod options;
+pub mod places;
 mod problem;
 mod query;
 mod resync_circle;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -12,11 +12,9 @@ use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
-use crate::model::generation_id::GenerationId;
 use crate::model::ids::CommandId;
-use crate::replica::event::Command;
+use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
-use crate::replica::{Expectation, Grant};
 
 use super::problem::Problem;
 
@@ -141,30 +139,22 @@ impl Running {
         }
     }
 
-    pub(super) async fn command_once(&self, command: Command) -> Result<(), Problem> {
+    async fn command_once(&self, command: Command) -> Result<(), Problem> {
         let (answer, outcome) = channel();
         let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await
     }
 
-    /// What the cluster manager grants from now on.
-    pub(super) fn permit(&self, grant: Option<Grant>) -> Result<(), Problem> {
-        self.handle.permit(grant).map_err(|error| self.unreachable(error))
+    /// The same, but the command is on its way when this returns: nothing that is said later overtakes it.
+    pub(super) fn begin_command(self: Arc<Self>, command: Command) -> impl Future<Output = Result<(), Problem>> {
+        let (answer, outcome) = channel();
+        let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error));
+        async move { self.outcome(id?, outcome).await }
     }
 
-    /// The generation of each volume in the manager's record.
-    pub(super) fn advance(&self, generations: Vec<GenerationId>) -> Result<(), Problem> {
-        self.handle.advance(generations).map_err(|error| self.unreachable(error))
-    }
-
-    /// Whether the copy here counts.
-    pub(super) fn standing(&self, counts: bool) -> Result<(), Problem> {
-        self.handle.standing(counts).map_err(|error| self.unreachable(error))
-    }
-
-    /// Who the peers are, in the order of the configuration, and who we are.
-    pub(super) fn acquaint(&self, expected: Vec<Expectation>) -> Result<(), Problem> {
-        self.handle.acquaint(expected).map_err(|error| self.unreachable(error))
+    /// What the cluster manager says.
+    pub(super) fn tell(&self, event: Event) -> Result<(), Problem> {
+        self.handle.tell(event).map_err(|error| self.unreachable(error))
     }
 
     /// Between which addresses connections are made, and how, from the next one on.

@@ -19,11 +19,9 @@ use crate::io::clock;
 use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
 use crate::io::wake::Mailbox;
-use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CommandId, HandlerId, Ticket};
 use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
-use crate::replica::{Expectation, Grant};
 
 /// Messages that wait for a resource's thread: far more than operators type, few enough to notice a thread that hangs.
 const MESSAGES_MAX: usize = 1024;
@@ -208,36 +206,12 @@ impl ResourceHandle {
         Ok(id)
     }
 
-    /// What the cluster manager grants from now on.
+    /// What the cluster manager says: what it grants, whose copies count, who the peers are.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn permit(&self, grant: Option<Grant>) -> Result<(), EngineError> {
-        self.post.post(Control::Manager(Event::Permitted(grant)))
-    }
-
-    /// The generation of each volume in the manager's record: it is to be durable on every copy that counts.
-    ///
-    /// # Errors
-    /// As for `command`.
-    pub fn advance(&self, generations: Vec<GenerationId>) -> Result<(), EngineError> {
-        self.post.post(Control::Manager(Event::Advance(generations)))
-    }
-
-    /// Whether the copy here counts, as the manager's record says.
-    ///
-    /// # Errors
-    /// As for `command`.
-    pub fn standing(&self, counts: bool) -> Result<(), EngineError> {
-        self.post.post(Control::Manager(Event::Standing(counts)))
-    }
-
-    /// Who the peers are, in the order of the settings, and who we are.
-    ///
-    /// # Errors
-    /// As for `command`.
-    pub fn acquaint(&self, expected: Vec<Expectation>) -> Result<(), EngineError> {
-        self.post.post(Control::Manager(Event::Acquainted(expected)))
+    pub fn tell(&self, event: Event) -> Result<(), EngineError> {
+        self.post.post(Control::Manager(event))
     }
 
     /// Opens and locks the volume's backing store and attaches it.

@@ -11,8 +11,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::Manager;
-use super::member::{Ask, Rest};
+use super::member::Ask;
 use super::outlook::now;
+use crate::cluster::controller::Rest;
 use crate::cluster::history::{Report, SHUTDOWN};
 use crate::cluster::state::{ClusterState, Entry};
 

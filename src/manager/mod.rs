@@ -25,7 +25,6 @@ mod store;
 mod survey;
 mod tools;
 mod transport;
-pub mod volumes;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,6 +34,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::cluster::controller::volumes::{Order, Word};
 use crate::cluster::grants::Timing;
 use crate::cluster::quorum::Readiness;
 use crate::io::urgent::UrgentThread;
@@ -45,7 +45,17 @@ use fencing::agents::Agents;
 use fencing::service::Service;
 pub use member::message::ROLLOUT;
 use member::{Ask, Member, Surroundings};
-use volumes::{Errand, Word};
+
+/// Something to do with a replicated resource, for whoever runs it.
+#[derive(Debug)]
+pub struct Errand {
+    /// Which.
+    pub resource: String,
+    /// What.
+    pub order: Order,
+    /// Told when it is done, or why it cannot be.
+    pub done: oneshot::Sender<Result<(), String>>,
+}
 
 /// How often giving copies up is tried, and how long to wait before the next time: three seconds in all.
 const FORCE_TRIES: u32 = 30;

@@ -383,6 +383,8 @@ pub enum Command {
         /// Whether a connected peer that is Secondary is kept: it has sent its last write before it said so.
         keeps_secondary: bool,
     },
+    /// Refused unless every peer has everything. Asked after the grant that counts them, that is so until their loss is told.
+    Vouch,
     /// Become Secondary whoever has the volumes open: what is under way ends well, what is asked meanwhile fails. For a planned move.
     StepDown,
     /// The manager's grant is over: become Secondary whoever has the volumes open; what was not answered fails.

@@ -5,6 +5,7 @@
 //! nothing after the end of the lease on this node's clock. The order on losing a replica is the same with and without it: freeze
 //! replies, ask, make the new generation durable, reply.
 
+use super::mutant;
 use crate::model::time::Instant;
 
 /// What the manager has granted.
@@ -50,7 +51,8 @@ impl Door {
 
     /// Whether the manager's lease has ended, or has not begun. It may be renewed, and all that waits goes on.
     pub(super) fn is_lapsed(self, now: Instant) -> bool {
-        self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.lease_end <= now)
+        let has_ended = |grant: Grant| grant.lease_end <= now && !(mutant(116) && grant.counted_peers == 0);
+        self.is_managed && !self.is_over && self.grant.is_none_or(has_ended)
     }
 
     /// Whether somebody else than DRBD's rules decides who may write.

@@ -190,6 +190,15 @@ impl Resource {
         }
     }
 
+    pub(super) fn vouch(&self) -> Result<(), Refusal> {
+        let mut views =
+            (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |it| self.view(it, peer)));
+        if views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate) {
+            return Ok(());
+        }
+        Err(Refusal::state(StateRefusal::InTransientState, "the peer has fallen behind again"))
+    }
+
     /// Whether the manager has yet to say that a lost copy does not count.
     pub(super) fn awaits_manager(&self) -> bool {
         self.own_loss_told || self.peers.iter().any(|peer| peer.loss_told)

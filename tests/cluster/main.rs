@@ -19,7 +19,7 @@ mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
-#[path = "../grants/history.rs"]
+#[path = "../sim/cluster/history.rs"]
 mod history;
 mod idle;
 mod ipmi;

@@ -63,6 +63,10 @@ impl Client {
     pub(crate) fn new(volumes: usize) -> Self {
         Self { outstanding: BTreeMap::new(), open: vec![None; volumes], paused: false, next: 1, answered: 0 }
     }
+
+    pub(crate) fn next_request(&self) -> RequestId {
+        RequestId(self.next)
+    }
 }
 
 impl World {

@@ -130,6 +130,9 @@ impl World {
     }
 
     fn restart_later(&mut self, node: usize, down: Option<u64>) {
+        if self.profile.is_managed {
+            return;
+        }
         let most = if self.rng.fault.chance(300) { 20 * MILLISECOND } else { self.profile.down_max };
         let delay = down.unwrap_or_else(|| self.rng.fault.spread(200_000, most));
         self.after(delay, Happening::Restart { node });
@@ -198,7 +201,7 @@ impl World {
                 disk.unreadable.clear();
             }
             self.operator.heal(node);
-            if !self.is_up(node) {
+            if !self.profile.is_managed {
                 self.start(node);
             }
             for volume in 0..self.volumes() {

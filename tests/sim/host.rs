@@ -11,6 +11,7 @@ use shimai::replica::Resource;
 use shimai::replica::action::{Area, DiskOperation};
 use shimai::replica::event::{Event, RememberedSizes};
 
+use crate::clock::Clock;
 use crate::disk::{Disk, Span};
 use crate::profile::{Profile, name};
 use crate::rng::{Rng, mix};
@@ -29,6 +30,8 @@ pub(crate) struct Process {
     pub(crate) refused: bool,
     /// What it will still hear of sockets that it has closed.
     pub(crate) late: Vec<(SocketId, Bytes)>,
+    /// It stands still: since when on its clock, and what has happened meanwhile.
+    pub(crate) paused: Option<(Instant, Vec<Event>)>,
 }
 
 /// A host.
@@ -43,8 +46,7 @@ pub(crate) struct Node {
     pub(crate) stalled_until: u64,
     /// Failing operations that are still to come, in this many of 1000 cases.
     pub(crate) errors_left: u32,
-    clock_offset: u64,
-    clock_rate: u64,
+    pub(crate) clock: Clock,
 }
 
 impl World {
@@ -197,8 +199,7 @@ impl Node {
             remembered: vec![None; layouts.len()],
             stalled_until: 0,
             errors_left: 0,
-            clock_offset: 1_000_000_000 * (node as u64 + 1),
-            clock_rate: profile.clock_rate[node],
+            clock: Clock::new(profile.clock_rate[node], 1_000_000_000 * (node as u64 + 1)),
         }
     }
 
@@ -220,15 +221,6 @@ impl Node {
     /// Nothing is under way on a volume's devices.
     pub(crate) fn is_idle(&self, profile: &Profile, volume: usize) -> bool {
         self.disks[volume].is_idle() && self.metadata(profile, volume).is_idle()
-    }
-
-    pub(crate) fn clock(&self, now: u64) -> Instant {
-        Instant::from_nanos(self.clock_offset + now * self.clock_rate / 1000)
-    }
-
-    /// When this node's clock will have reached that instant.
-    pub(crate) fn world_time(&self, instant: Instant) -> u64 {
-        (instant.as_nanos().saturating_sub(self.clock_offset).min(u64::MAX / 4000) * 1000).div_ceil(self.clock_rate)
     }
 }
 

@@ -4,12 +4,15 @@
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ scripted worlds
 //! world, host, links ─ the queue and the engine's part: client, operator, faults act; disk, network, contents are what they act on; tap changes packets
 //! oracle ─ what was promised     laws, states ─ what must hold     fork ─ what a disk would say after a power loss
+//! cluster ─ the same pair under the manager
 //! protocol ─ apart from all that: every order of steps in a small model of the generations
 //! ```
 //!
 //! Not here: processes, sockets and files (`tests/e2e`).
 
 mod client;
+mod clock;
+mod cluster;
 mod contents;
 mod disk;
 mod faults;

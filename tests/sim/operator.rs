@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shimai::model::ids::CommandId;
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::{Command, DeviceFacts};
+use shimai::replica::mutant;
 
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, name};
 use crate::world::{Happening, World};
@@ -304,7 +305,7 @@ impl World {
     pub(crate) fn attach(&mut self, node: usize, volume: usize) {
         let host = &self.nodes[node];
         // The dead process's operations keep the devices locked until they have landed.
-        let free = host.is_idle(&self.profile, volume) && !host.disks.iter().any(|disk| disk.dead);
+        let free = (host.is_idle(&self.profile, volume) || mutant(125)) && !host.disks.iter().any(|disk| disk.dead);
         let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
         let remembered = host.remembered[volume];
         let Some(process) = self.nodes[node].process.as_mut() else { return };

@@ -168,6 +168,8 @@ pub(crate) struct Profile {
     pub(crate) grows: Option<u64>,
     /// How often a node is brought down in order.
     pub(crate) downs: Option<u64>,
+    /// A cluster manager starts and promotes the machines.
+    pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
     pub(crate) volume: VolumeSettings,
 }
@@ -214,6 +216,7 @@ impl Profile {
             verifies: None,
             grows: None,
             downs: None,
+            is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };
@@ -459,7 +462,7 @@ impl Profile {
                 ..self.peer.clone()
             }],
             suspend_without_data: self.seed.is_multiple_of(3),
-            is_managed: false,
+            is_managed: self.is_managed,
             handlers: self.handlers.clone(),
             seed,
         }

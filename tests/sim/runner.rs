@@ -2,7 +2,7 @@
 //!
 //! `SHIMAI_SIM_SEEDS=N` how many seeds, `SHIMAI_SIM_BASE=B` from which on, `SHIMAI_SIM_SEED=X` one seed with its timeline.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +35,8 @@ pub(crate) struct Outcome {
 std::thread_local! {
     /// Where this thread's last panic was.
     static PANICKED_AT: RefCell<String> = const { RefCell::new(String::new()) };
+    /// Whether this thread is inside a world.
+    static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Panics inside a world are results; only their place is noted.
@@ -44,9 +46,8 @@ fn hear_panics() {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let place = info.location().map(ToString::to_string).unwrap_or_default();
-            let ours = place.starts_with("tests/sim/runner") || place.starts_with("tests/sim/stories");
             PANICKED_AT.with(|last| last.replace(place));
-            if ours {
+            if !IS_GUARDED.get() {
                 usual(info);
             }
         }));
@@ -55,26 +56,29 @@ fn hear_panics() {
 
 /// Both phases of a world.
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
-    hear_panics();
     let mut world = World::new(profile, verbose);
-    let result = catch_unwind(AssertUnwindSafe(|| {
+    let panic = guarded(|| {
         live(&mut world);
         heal(&mut world);
-    }));
-    if let Err(panic) = result {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let place = PANICKED_AT.with(|place| place.take());
-        let what = format!("{} ({place})", text.unwrap_or_else(|| "of unknown kind".into()));
-        world.failure = Some(Failure { law: "PANIC", what });
-    }
-    Outcome {
-        failure: world.failure.take(),
-        hash: world.hash,
-        events: world.events,
-        virtual_time: world.now,
-        counts: std::mem::take(&mut world.counts),
-        timeline: world.timeline.into_iter().collect(),
+    });
+    Outcome::of(world, panic)
+}
+
+/// A panic as a failure like any other.
+pub(crate) fn guarded(work: impl FnOnce()) -> Option<Failure> {
+    hear_panics();
+    IS_GUARDED.set(true);
+    let panic = catch_unwind(AssertUnwindSafe(work));
+    IS_GUARDED.set(false);
+    let panic = panic.err()?;
+    let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+    Some(Failure { law: "PANIC", what: format!("{} ({})", text.unwrap_or("of unknown kind"), PANICKED_AT.take()) })
+}
+
+impl Outcome {
+    pub(crate) fn of(world: World, panic: Option<Failure>) -> Self {
+        let World { failure, hash, events, now, counts, timeline, .. } = world;
+        Self { failure: failure.or(panic), hash, events, virtual_time: now, counts, timeline: timeline.into() }
     }
 }
 
@@ -123,7 +127,7 @@ fn within_events(world: &mut World) -> bool {
     world.failure.is_none()
 }
 
-fn describe(world: &World) -> String {
+pub(crate) fn describe(world: &World) -> String {
     let mut lines = Vec::new();
     for node in 0..2 {
         for volume in 0..world.volumes() {
@@ -172,6 +176,11 @@ pub(crate) fn setting(variable: &str) -> Option<u64> {
 
 /// Runs `seeds` seeds from `base` on two threads; stops after a few failures.
 pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures_max: usize) -> Totals {
+    run_each(base, seeds, |seed| run(draw(seed), false), failures_max)
+}
+
+/// The same with any kind of world.
+pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Sync, failures_max: usize) -> Totals {
     let next = AtomicU64::new(base);
     let totals = Mutex::new(Totals::default());
     let work = || {
@@ -181,7 +190,7 @@ pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures
             if seed >= base + seeds || enough {
                 break;
             }
-            let outcome = run(draw(seed), false);
+            let outcome = run(seed);
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
             totals.seeds += 1;
             totals.events += outcome.events;
@@ -211,6 +220,10 @@ pub(crate) fn processor_seconds() -> f64 {
 }
 
 impl Totals {
+    pub(crate) fn count(&self, what: &str) -> u64 {
+        self.counts.get(what).copied().unwrap_or_default()
+    }
+
     pub(crate) fn report(&self, processor: f64) {
         let rate = |count: u64| count as f64 / processor.max(0.001);
         println!(
@@ -232,7 +245,7 @@ impl Totals {
         for (law, seeds) in by_law {
             println!("  FAILED {law}: {} seeds, for example {:?}", seeds.len(), &seeds[..seeds.len().min(8)]);
         }
-        for (seed, failure) in self.failures.iter().take(12) {
+        for (seed, failure) in self.failures.iter().take(20) {
             let what: String = failure.what.chars().take(400).collect();
             println!("  seed {seed}: {}: {what}", failure.law);
         }

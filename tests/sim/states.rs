@@ -24,11 +24,11 @@ impl World {
         let horizon = self.profile.horizon;
         for _ in 0..CHECKS {
             let at = self.rng.fork.below(horizon);
-            self.at(at, Happening::Check);
+            self.after(at, Happening::Check);
         }
         for _ in 0..FORKS {
             let at = self.rng.fork.below(horizon);
-            self.at(at, Happening::Fork);
+            self.after(at, Happening::Fork);
         }
     }
 

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use shimai::metadata::layout::Layout;
 use shimai::model::ids::{CommandId, HandlerId, Ticket};
-use shimai::replica::Resource;
+use shimai::model::time::Instant;
 use shimai::replica::action::Action;
 use shimai::replica::event::{Command, Event, RememberedSizes};
 use shimai::replica::handler::Handler;
+use shimai::replica::{Resource, mutant};
 
 use crate::client::Client;
 use crate::host::{Node, Process};
@@ -219,6 +220,8 @@ pub(crate) struct World {
     /// What a story has read of an image, by request.
     pub(crate) undo_replies: BTreeMap<u64, Vec<u8>>,
     pub(crate) next_command: u64,
+    /// What machines have said that their managers have not heard yet.
+    pub(crate) said: Vec<(usize, Action)>,
     spins: u32,
     actions: Vec<Action>,
 }
@@ -259,6 +262,7 @@ impl World {
             kinds: [0; KINDS.len()],
             undo_replies: BTreeMap::new(),
             next_command: 1,
+            said: Vec::new(),
             spins: 0,
             actions: Vec::new(),
             profile,
@@ -398,6 +402,7 @@ impl World {
             connecting: false,
             refused: false,
             late: Vec::new(),
+            paused: None,
         });
         self.watch.forget(node);
         self.operator.started(node);
@@ -407,8 +412,28 @@ impl World {
 
     /// Gives the machine an event and does what it asks for.
     pub(crate) fn deliver(&mut self, node: usize, event: Event) {
-        let clock = self.nodes[node].clock(self.now);
+        self.deliver_at(node, self.nodes[node].clock.read(self.now), event);
+    }
+
+    /// The process stands still; its kernel goes on.
+    pub(crate) fn pause(&mut self, node: usize) {
+        let host = &mut self.nodes[node];
+        if let Some(process) = &mut host.process {
+            process.paused.get_or_insert((host.clock.read(self.now), Vec::new()));
+        }
+    }
+
+    pub(crate) fn resume(&mut self, node: usize) {
+        let Some((since, events)) = self.nodes[node].process.as_mut().and_then(|it| it.paused.take()) else { return };
+        let clock = if mutant(111) { since } else { self.nodes[node].clock.read(self.now) };
+        events.into_iter().for_each(|event| self.deliver_at(node, clock, event));
+    }
+
+    fn deliver_at(&mut self, node: usize, clock: Instant, event: Event) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
+        if let Some((_, events)) = &mut process.paused {
+            return events.push(event);
+        }
         self.events += 1;
         let mut actions = std::mem::take(&mut self.actions);
         process.resource.handle(clock, event, &mut actions);
@@ -439,6 +464,13 @@ impl World {
     }
 
     fn perform(&mut self, node: usize, action: Action) {
+        let is_said = matches!(
+            action,
+            Action::TellLoss(_) | Action::TellOvertaken { .. } | Action::Answer { .. } | Action::Reply { .. }
+        );
+        if is_said && self.profile.is_managed {
+            self.said.push((node, action.clone()));
+        }
         match action {
             Action::Disk { volume, ticket, operation } => self.begin_disk(node, volume, ticket, operation),
             Action::Store { volume, ticket, snapshot, operation } => {
@@ -497,7 +529,7 @@ impl World {
         let now = self.now;
         let host = &self.nodes[node];
         let due = host.process.as_ref().and_then(|process| process.resource.next_deadline());
-        let due = due.map(|instant| host.world_time(instant).max(now));
+        let due = due.map(|instant| host.clock.when(instant).max(now));
         let Some(process) = host.process.as_ref() else { return };
         if process.timer.is_some() && process.timer.map(|place| place.0) == due {
             return;

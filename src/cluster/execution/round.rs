@@ -24,6 +24,7 @@ use crate::cluster::history::Report;
 use crate::cluster::plan::{Plan, Task};
 use crate::cluster::state::{ClusterState, LeaderId};
 use crate::cluster::status::{Moment, Record};
+use crate::model::mutants::mutant;
 use crate::model::time::Instant;
 
 pub use status::RoundStatus;
@@ -336,7 +337,8 @@ impl Round {
     }
 
     fn is_ready(&self, index: usize) -> bool {
-        self.steps[index].needs.iter().all(|need| self.steps[*need].state == State::Over)
+        let is_met = |need: &Step| need.state == State::Over || mutant(124) && need.doing.action.task == Task::Promote;
+        self.steps[index].needs.iter().all(|need| is_met(&self.steps[*need]))
     }
 
     fn has_room_for(&self, index: usize) -> bool {

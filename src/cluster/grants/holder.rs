@@ -45,7 +45,7 @@ pub enum Event {
         /// Whose.
         node: String,
     },
-    /// A replica is connected, and waits to hear how it goes on.
+    /// A replica is connected.
     Joined {
         /// Of which resource.
         resource: String,
@@ -146,25 +146,6 @@ pub enum Action {
         generations: BTreeMap<u16, u64>,
         /// Nodes whose replicas do not count any more.
         outdated: BTreeSet<String>,
-    },
-    /// A connected replica has all but what it has not confirmed: send that again, and go on.
-    Resume {
-        /// Of which resource.
-        resource: String,
-        /// Whose.
-        node: String,
-    },
-    /// A connected replica is to get all that it lacks; then say `Current`.
-    Resync {
-        /// Of which resource.
-        resource: String,
-        /// Whose.
-        node: String,
-    },
-    /// The lease is over: the address goes.
-    Withdraw {
-        /// Of which resource.
-        resource: String,
     },
     /// The lease has been over for long: close sessions with errors and stop services, then say `Stopped`.
     Suspend {
@@ -282,8 +263,8 @@ impl Holder {
 
     /// When to come back with `Tick` if nothing else happens.
     #[must_use]
-    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let seats = self.seats.values().filter_map(|seat| seat.next_deadline(now, &self.settings));
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let seats = self.seats.values().filter_map(|seat| seat.next_deadline(&self.settings));
         let renewal = self.renewed.as_ref().map(|(_, at)| *at + self.settings.timing.renewal());
         seats.chain(renewal.filter(|_| self.holds_anything())).min()
     }

@@ -23,8 +23,6 @@ pub enum Event {
     Elected {
         /// As it stands in the entries that it writes.
         leader: LeaderId,
-        /// The end of its log. What a former reign has written there may still commit: nothing is answered before it has been applied.
-        last_log: u64,
         /// From when a successor's wait is counted: now, or the first fence request if the voter set was rewritten since.
         since: Instant,
     },
@@ -36,8 +34,6 @@ pub enum Event {
     Confirmed {
         /// As asked for.
         round: u64,
-        /// How much of the log the state has followed that comes with this event.
-        applied: u64,
     },
     /// It has not.
     Unconfirmed {
@@ -74,7 +70,8 @@ pub enum Event {
 /// What may be asked for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask a majority whether this process still leads, beginning now; then wait until all is applied that was committed before.
+    /// Ask a majority whether this process still leads, beginning now; then wait until all is applied that was committed before,
+    /// or stood in the log when this reign began.
     Confirm {
         /// Returned in `Confirmed`.
         round: u64,
@@ -116,7 +113,6 @@ pub struct Leader {
 #[derive(Clone, Debug)]
 struct Reign {
     leader: LeaderId,
-    last_log: u64,
     since: Instant,
     /// The round that is under way, since when, and the renewals that it answers.
     round: Option<(u64, Instant, BTreeMap<String, Renewal>)>,
@@ -157,10 +153,10 @@ impl Leader {
     /// Follows an event; `state` is what this member has applied.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
         match event {
-            Event::Elected { leader, last_log, since } => self.reign = Some(Reign::new(leader, last_log, since)),
+            Event::Elected { leader, since } => self.reign = Some(Reign::new(leader, since)),
             Event::Deposed => self.reign = None,
             Event::Renewal(renewal) => self.on_renewal(now, state, renewal, actions),
-            Event::Confirmed { round, applied } => self.on_confirmed(now, state, round, applied, actions),
+            Event::Confirmed { round } => self.on_confirmed(now, state, round, actions),
             Event::Unconfirmed { round } => self.on_unconfirmed(round),
             Event::Want { resource, node: Some(node) } => _ = self.wants.insert(resource, node),
             Event::Want { resource, node: None } => _ = self.wants.remove(&resource),
@@ -223,23 +219,13 @@ impl Leader {
         actions.push(Action::Confirm { round: self.rounds });
     }
 
-    fn on_confirmed(
-        &mut self,
-        now: Instant,
-        state: &ClusterState,
-        round: u64,
-        applied: u64,
-        actions: &mut Vec<Action>,
-    ) {
+    fn on_confirmed(&mut self, now: Instant, state: &ClusterState, round: u64, actions: &mut Vec<Action>) {
         let Some(reign) = &mut self.reign else { return };
         let Some((_, _, renewals)) = reign.round.take_if(|(number, _, _)| *number == round) else { return };
-        let has_followed = applied >= reign.last_log;
         if !reign.waiting.is_empty() {
             self.begin_round(now, actions);
         }
-        if has_followed {
-            renewals.values().for_each(|renewal| self.answer(now, state, renewal, actions));
-        }
+        renewals.values().for_each(|renewal| self.answer(now, state, renewal, actions));
     }
 
     fn on_unconfirmed(&mut self, round: u64) {
@@ -336,10 +322,9 @@ impl Leader {
 }
 
 impl Reign {
-    fn new(leader: LeaderId, last_log: u64, since: Instant) -> Self {
+    fn new(leader: LeaderId, since: Instant) -> Self {
         Self {
             leader,
-            last_log,
             since,
             round: None,
             waiting: BTreeMap::new(),

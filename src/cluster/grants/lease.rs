@@ -8,7 +8,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::mutant;
 use crate::cluster::state::Incarnation;
 use crate::model::time::Instant;
 
@@ -115,21 +114,6 @@ pub struct Permit {
     pub counted: BTreeSet<String>,
 }
 
-impl Permit {
-    /// Whether a reply may leave. `now` must be read after the completions that it answers were reaped.
-    #[must_use]
-    pub fn is_live(&self, now: Instant) -> bool {
-        now < self.ends
-    }
-
-    /// Whether a write may be answered that these nodes have.
-    #[must_use]
-    pub fn covers(&self, now: Instant, have: &BTreeSet<String>) -> bool {
-        let is_alone = self.counted.len() == 1;
-        self.counted.is_subset(have) && (self.is_live(now) || is_alone && mutant(116))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,14 +139,5 @@ mod tests {
     fn a_successor_waits_longer_than_any_clock_is_wrong() {
         let wait = Timing::ORDINARY.wait().as_secs_f64();
         assert!(wait / 1.1 > Timing::ORDINARY.lease().as_secs_f64() / 0.9);
-    }
-
-    #[test]
-    fn a_write_needs_every_counted_replica_and_a_live_lease() {
-        let nodes = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
-        let permit = Permit { epoch: 1, tenure: 1, ends: Instant::from_nanos(10), counted: nodes(&["a", "b"]) };
-        assert!(permit.covers(Instant::from_nanos(9), &nodes(&["a", "b", "c"])));
-        assert!(!permit.covers(Instant::from_nanos(9), &nodes(&["a", "c"])));
-        assert!(!permit.covers(Instant::from_nanos(10), &nodes(&["a", "b"])));
     }
 }

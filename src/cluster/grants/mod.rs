@@ -28,7 +28,6 @@ pub use lease::{Answer, Permit, Renewal, Timing, TimingError};
 pub use pair::{Action as PairAction, Event as PairEvent, Means, Pair, View as PairView, forgotten_start, goes_first};
 pub use record::{Claim, Entry, Forced, Fork, Grantee, Ledger, Record, Refusal};
 pub use register::{Mark, Vote};
-pub(super) use seat::ADDRESS_LINGER;
 pub use seat::Step;
 
 /// The next of a row of numbers that look random and never repeat: names for new generations.

@@ -1,22 +1,19 @@
 //! One resource, as the node sees it that holds it or may come to hold it.
 //!
 //! ```text
-//!  Grant read            lease lives, generation durable
-//!      │                            │
-//!      ▼                            ▼
-//!   Floor → Close → Drain → Disk → Serve → Address → Services → (serving)
-//!                                   ▲         ▲                     │ lease over: the address goes
-//!                                   │         └─────────────────────┤
-//!                                   └───────────────────────────────┤ another lease later: sessions and services go
-//!                                                                   │
-//!            Release read ◄─ Quiesce ◄─ RemoveAddress ◄─ StopServices   (an operator or the plan wants it elsewhere)
+//!  Grant read    lease lives, generation durable
+//!      ▼              ▼
+//!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release read      (an operator or the plan wants it elsewhere)
+//!                    ▲         │
+//!                    └─────────┘ the lease has been over for as long again: sessions end
 //! ```
+//!
+//! Addresses and services come after `Serve` and go before `Quiesce` since the plan orders them so.
 //!
 //! Which replicas must have a write before it is answered is `required`. It grows before a replica is proposed to count, and shrinks
 //! only after the record has gone on without it and the generation that tells so is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::holder::{Action, Settings};
 use super::lease::Permit;
@@ -26,48 +23,17 @@ use crate::cluster::state::Incarnation;
 use crate::model::ids::Ticket;
 use crate::model::time::Instant;
 
-/// How long the kernel keeps an address that nobody refreshes, beyond the end of the lease. A successor adds it that much later.
-pub(in crate::cluster) const ADDRESS_LINGER: Duration = Duration::from_millis(300);
-
 /// What is done one after the other to serve, and to stop serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Remember durably that nothing older than this epoch is accepted any more.
-    Floor,
-    /// Close every connection of an older epoch.
+    /// Close every connection of an older epoch, and let what came over it reach the disk, whole or not at all.
     Close,
-    /// Let what peers have sent reach the disk, whole or not at all.
-    Drain,
     /// Say what the disk carries.
     Disk,
     /// Take requests of clients.
     Serve,
-    /// Add the address.
-    Address,
-    /// Start what needs the resource.
-    Services,
-    /// Stop what needs the resource.
-    StopServices,
-    /// Remove the address.
-    RemoveAddress,
     /// Hold requests, let those end that are under way, flush every counted replica, step down.
     Quiesce,
-}
-
-impl Step {
-    const fn next(self) -> Option<Self> {
-        match self {
-            Self::Floor => Some(Self::Close),
-            Self::Close => Some(Self::Drain),
-            Self::Drain => Some(Self::Disk),
-            Self::Disk => Some(Self::Serve),
-            Self::Serve => Some(Self::Address),
-            Self::Address => Some(Self::Services),
-            Self::StopServices => Some(Self::RemoveAddress),
-            Self::RemoveAddress => Some(Self::Quiesce),
-            Self::Services | Self::Quiesce => None,
-        }
-    }
 }
 
 /// How far the holder has come.
@@ -120,12 +86,9 @@ struct Held {
     epoch: u64,
     tenure: u64,
     stage: Stage,
-    /// When the grant was read, if the former holder was not heard.
-    took_over_at: Option<Instant>,
     /// Until when replies may leave.
     lease: Option<Instant>,
     is_open: bool,
-    has_address: bool,
     /// What every required replica carries.
     durable: BTreeMap<u16, u64>,
     /// What was asked to be made durable.
@@ -175,8 +138,6 @@ impl Seat {
         if self.standing.replace(is_counted) != Some(is_counted) {
             context.actions.push(Action::Standing { resource, is_counted });
         }
-        // Versions may have been skipped: then nobody knows whether the last holder said goodbye.
-        let is_takeover = self.record.holder.is_some() || record.epoch != self.record.epoch + 1;
         self.record = record.clone();
         let is_mine = record.is_held_by(context.node, context.incarnation) && record.epoch >= self.floor;
         let follows = self.held.as_ref().filter(|held| record.epoch <= held.epoch + 1);
@@ -186,12 +147,12 @@ impl Seat {
             Some(held) if held.epoch == record.epoch && (is_mine || record.holder.is_none() && !held.is_unfit()) => {}
             Some(_) if is_mine && tenure != record.epoch => {
                 self.suspend(context);
-                self.begin(tenure, is_takeover, context.now);
+                self.begin(tenure);
             }
             _ => {
                 self.end(context);
                 if is_mine {
-                    self.begin(record.epoch, is_takeover, context.now);
+                    self.begin(record.epoch);
                 }
             }
         }
@@ -200,16 +161,14 @@ impl Seat {
         }
     }
 
-    fn begin(&mut self, tenure: u64, is_takeover: bool, now: Instant) {
-        let first = if mutant(107) { Step::Disk } else { Step::Floor };
+    fn begin(&mut self, tenure: u64) {
+        let first = if mutant(107) { Step::Disk } else { Step::Close };
         self.held = Some(Held {
             epoch: self.record.epoch,
             tenure,
             stage: Stage::Ready(first),
-            took_over_at: is_takeover.then_some(now),
             lease: None,
             is_open: false,
-            has_address: false,
             durable: BTreeMap::new(),
             advancing: BTreeMap::new(),
             carried: Vec::new(),
@@ -296,15 +255,15 @@ impl Seat {
     pub(super) fn on_done(&mut self, ticket: Ticket) {
         let Some(held) = &mut self.held else { return };
         let Stage::Doing(step, expected) = held.stage else { return };
-        if expected != ticket || step == Step::Disk {
+        if expected != ticket {
             return;
         }
         held.is_open &= step != Step::Quiesce;
-        held.has_address &= step != Step::RemoveAddress;
-        held.stage = match after(step) {
-            Some(next) => Stage::Ready(next),
-            None if step == Step::Quiesce => Stage::Quiet,
-            None => Stage::Serving,
+        held.stage = match step {
+            Step::Close => Stage::Ready(Step::Disk),
+            Step::Disk => held.stage,
+            Step::Serve => Stage::Serving,
+            Step::Quiesce => Stage::Quiet,
         };
     }
 
@@ -320,18 +279,18 @@ impl Seat {
         let is_current = |(volume, id): (&u16, &u64)| carried[volume] & !1 == id & !1;
         let current = self.record.current();
         held.durable = if current.iter().all(is_current) { current } else { carried.clone() };
-        held.stage = Stage::Ready(after(Step::Disk).expect("the disk is looked at before serving"));
+        held.stage = Stage::Ready(Step::Serve);
     }
 
     pub(super) fn on_release(&mut self) {
         let Some(held) = &mut self.held else { return };
         let is_rising = match held.stage {
-            Stage::Ready(step) | Stage::Doing(step, _) => step <= Step::Services,
+            Stage::Ready(step) | Stage::Doing(step, _) => step != Step::Quiesce,
             Stage::Serving => true,
             Stage::Quiet | Stage::Unfit => false,
         };
         if is_rising {
-            held.stage = Stage::Ready(if held.is_open { Step::StopServices } else { Step::Quiesce });
+            held.stage = Stage::Ready(Step::Quiesce);
         }
     }
 
@@ -354,47 +313,26 @@ impl Seat {
             context.actions.push(Action::Kill { resource: context.resource.to_owned() });
         }
         if let Some(held) = &mut self.held {
-            held.follow_peers(&self.record, context);
+            held.follow_peers(&self.record);
             held.propose(&self.record, context);
             held.climb(&self.record, self.stopping.is_none(), context);
         }
     }
 
-    /// What goes when the lease is over.
+    /// What goes when the lease has been over for as long again.
     fn lapse(&mut self, context: &mut Context<'_>) {
-        let Some(held) = self.held.as_mut().filter(|_| !context.settings.freezes) else { return };
-        let Some(ends) = held.lease.filter(|ends| context.now >= *ends) else { return };
-        let is_rising = !matches!(held.stage, Stage::Ready(step) | Stage::Doing(step, _) if step > Step::Services);
-        if std::mem::take(&mut held.has_address) {
-            context.actions.push(Action::Withdraw { resource: context.resource.to_owned() });
-            if is_rising {
-                held.stage = Stage::Ready(Step::Address);
-            }
-        }
-        if held.is_open && context.now >= ends + context.settings.timing.lease() {
-            held.stage = Stage::Ready(if is_rising { Step::Serve } else { Step::Quiesce });
-            self.suspend(context);
-        }
+        let is_due = |held: &&mut Held| held.suspension(context.settings).is_some_and(|at| at <= context.now);
+        let Some(held) = self.held.as_mut().filter(is_due) else { return };
+        let is_leaving = matches!(held.stage, Stage::Ready(Step::Quiesce) | Stage::Doing(Step::Quiesce, _));
+        held.stage = Stage::Ready(if is_leaving { Step::Quiesce } else { Step::Serve });
+        self.suspend(context);
     }
 
     /// When something changes by itself.
-    pub(super) fn next_deadline(&self, now: Instant, settings: &Settings) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, settings: &Settings) -> Option<Instant> {
         let stop =
             self.stopping.filter(|(_, is_killed)| !is_killed).map(|(since, _)| since + settings.self_stop_timeout);
-        let held = self.held.as_ref();
-        let lease = held.and_then(|held| {
-            let ends = held.lease.filter(|_| !settings.freezes)?;
-            match (held.has_address, held.is_open) {
-                (true, _) => Some(ends),
-                (false, true) => Some(ends + settings.timing.lease()),
-                (false, false) => None,
-            }
-        });
-        let address = held.and_then(|held| {
-            let is_next = held.stage == Stage::Ready(Step::Address);
-            held.took_over_at.filter(|_| is_next).map(|at| at + ADDRESS_LINGER).filter(|at| *at > now)
-        });
-        [stop, lease, address].into_iter().flatten().min()
+        stop.into_iter().chain(self.held.as_ref().and_then(|held| held.suspension(settings))).min()
     }
 
     /// Asserts every law.
@@ -408,16 +346,6 @@ impl Seat {
             held.counting.values().all(|(_, version)| *version == self.record.version),
             "an open proposal can commit"
         );
-    }
-}
-
-/// The step that follows.
-fn after(step: Step) -> Option<Step> {
-    match step {
-        Step::Disk if mutant(124) => Some(Step::Address),
-        Step::Address if mutant(124) => Some(Step::Serve),
-        Step::Serve if mutant(124) => Some(Step::Services),
-        _ => step.next(),
     }
 }
 
@@ -441,6 +369,11 @@ impl Held {
         }
     }
 
+    /// When sessions end, unless the lease is renewed before.
+    fn suspension(&self, settings: &Settings) -> Option<Instant> {
+        self.lease.filter(|_| self.is_open && !settings.freezes).map(|ends| ends + settings.timing.lease())
+    }
+
     fn is_unfit(&self) -> bool {
         self.stage == Stage::Unfit
     }
@@ -450,8 +383,8 @@ impl Held {
             && self.stage != Stage::Unfit
     }
 
-    /// Tells the data path how each connected peer goes on.
-    fn follow_peers(&mut self, record: &Record, context: &mut Context<'_>) {
+    /// How each connected peer goes on. The replicas compare themselves, and send what is lacking, unasked.
+    fn follow_peers(&mut self, record: &Record) {
         if !self.has_judged_disk() {
             return;
         }
@@ -461,20 +394,13 @@ impl Held {
             _ => None,
         });
         for (node, incarnation) in joined.collect::<Vec<_>>() {
-            let (resource, name) = (context.resource.to_owned(), node.clone());
             let counted = self.counted_start(record, &node);
             let peer = self.peers.get_mut(&node).expect("it has just been seen");
             match counted {
-                Some(counted) if counted == incarnation => {
-                    *peer = Peer::Resumed(incarnation);
-                    context.actions.push(Action::Resume { resource, node: name });
-                }
+                Some(counted) if counted == incarnation => *peer = Peer::Resumed(incarnation),
                 // Its cache is gone: the record goes on without it before it is counted again.
                 Some(_) => {}
-                None if is_settled => {
-                    *peer = Peer::Resyncing(incarnation);
-                    context.actions.push(Action::Resync { resource, node: name });
-                }
+                None if is_settled => *peer = Peer::Resyncing(incarnation),
                 None => {}
             }
         }
@@ -592,19 +518,10 @@ impl Held {
     fn climb(&mut self, record: &Record, has_stopped: bool, context: &mut Context<'_>) {
         let Stage::Ready(step) = self.stage else { return };
         let is_live = self.lease.is_some_and(|ends| context.now < ends);
-        let may_begin = match step {
-            Step::Serve | Step::Services => is_live && has_stopped && self.durable == record.current(),
-            Step::Address => {
-                let is_gone = |at: Instant| context.now >= at + ADDRESS_LINGER;
-                is_live && self.took_over_at.is_none_or(is_gone)
-            }
-            _ => true,
-        };
-        if !may_begin {
+        if step == Step::Serve && !(is_live && has_stopped && self.durable == record.current()) {
             return;
         }
         self.is_open |= step == Step::Serve;
-        self.has_address |= step == Step::Address;
         *context.tickets += 1;
         let ticket = Ticket(*context.tickets);
         self.stage = Stage::Doing(step, ticket);

@@ -90,7 +90,12 @@ impl Duel {
 impl Member {
     /// Whether all stands still until it is certain that the other one is dead, or it is heard again.
     pub(super) fn is_frozen(&self) -> bool {
-        !self.has_quorum && self.duel.frozen_until.is_some()
+        !self.has_quorum && self.freezes()
+    }
+
+    /// Whether it would be, without a majority.
+    pub(super) fn freezes(&self) -> bool {
+        self.duel.frozen_until.is_some()
     }
 
     /// Nobody can take over what runs here, and the daemon ends: it is not kept any longer.
@@ -178,7 +183,6 @@ impl Member {
             _ => None,
         };
         self.duel.frozen_until.take_if(|until| *until <= now);
-        self.holder.set_freezes(self.duel.frozen_until.is_some());
     }
 
     fn ask_for_switches(&self, nodes: Vec<String>) {
@@ -205,7 +209,7 @@ impl Member {
         let view = PairView {
             state: &self.state,
             voters: &self.duel.other.iter().chain([&self.node]).cloned().collect(),
-            is_leading: self.has_quorum && self.lead.is_some(),
+            is_leading: self.has_quorum && self.controller.is_leading(),
             charter: self.consensus.charter(),
             means: self.duel.means,
             is_vetoed: self.is_vetoed(),

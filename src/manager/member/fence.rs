@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::hands::unsupervised;
 use super::{Member, message};
 use crate::cluster::agent::{Answer, Call};
+use crate::cluster::controller::{self, Declined};
 use crate::cluster::effective;
 use crate::cluster::execution::Ticket;
-use crate::cluster::execution::round;
 use crate::cluster::fencing::device::Device;
 use crate::cluster::fencing::machine::{Event, Request, Setup};
 use crate::cluster::fencing::report::Report;
@@ -123,7 +123,7 @@ impl Member {
 
     pub(super) fn give_up(&mut self, node: &str, reason: String) {
         if let Some(ticket) = self.fenced.remove(node) {
-            self.tell_round(round::Event::Declined { ticket, reason });
+            self.tell_controller(controller::Event::Declined(Declined { ticket, reason }));
         }
     }
 

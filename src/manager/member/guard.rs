@@ -114,8 +114,8 @@ impl Member {
     pub(super) fn tell_guard(&mut self) {
         let (now, lent) = (clock::now(), *self.quorate_until.borrow());
         let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
-        if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.holder.may_feed_watchdog(now)) {
-            match self.rest() {
+        if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.controller.may_feed_watchdog(now)) {
+            match self.controller.rest() {
                 Some(Rest::Empty) => keeper.feed_until(now + REST),
                 _ if is_wanted => {}
                 _ => keeper.feed_until(lent),

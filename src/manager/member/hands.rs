@@ -5,72 +5,36 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::alone::CALLS;
-use super::{Event, Member, message};
+use super::{Event, Member};
 use crate::cluster::address::Lease;
 use crate::cluster::address::finding::Report;
 use crate::cluster::address::parameters::Parameters;
 use crate::cluster::agent::{Answer, Call};
-use crate::cluster::execution::{Demand, cares, node};
+use crate::cluster::controller;
+use crate::cluster::grants::SELF_STOP;
 use crate::cluster::state::Entry;
 use crate::cluster::status::code;
 use crate::io::clock;
 use crate::manager::address::Addresses;
 use crate::manager::agents::{Performer, TENURE, performer};
-use crate::manager::consensus;
-use crate::manager::outlook;
 use crate::model::time::Instant;
 
 /// The note that an agent was called since the machine has started.
 pub(super) const TOUCHED: &str = "called";
 
 impl Member {
-    /// How far services may be touched here, as the configuration says now.
-    pub(super) fn tell_cares(&mut self) {
-        let Some(configuration) = self.state.configuration() else { return };
-        let cares = cares(configuration, &self.state.status, &self.node);
-        self.tell_executor(node::Event::Cares { revision: self.state.revision(), cares });
-    }
-
-    pub(super) fn on_demand(&mut self, call: consensus::Call) {
-        match message::decode::<Demand>(&call.body) {
-            Ok(demand) => {
-                call.answer(Vec::new());
-                self.tell_executor(node::Event::Demand(demand));
-            }
-            Err(why) => call.refuse(why),
+    pub(super) fn touch(&self) {
+        let path = self.host.run.join(TOUCHED);
+        if let Err(error) = std::fs::create_dir_all(&self.host.run).and_then(|()| std::fs::write(&path, "")) {
+            tracing::error!("the next daemon will not know that services run here: {}: {error}", path.display());
         }
     }
 
-    pub(super) fn tell_executor(&mut self, event: node::Event<'_>) {
-        let mut actions = Vec::new();
-        self.executor.handle(clock::now(), outlook::now(), event, &mut actions);
-        for action in actions {
-            match action {
-                node::Action::Run { number, call } => self.call_agent(number, call),
-                node::Action::Report(report) => {
-                    self.tell_of_result_once(&report);
-                    self.unlogged.push(report.clone());
-                    let logged = Event::Logged(Box::new(report.clone()));
-                    self.insist(Entry::Report(report), || Some(logged));
-                }
-                node::Action::Decline { ticket, reason } => self.decline(&message::Declined { ticket, reason }),
-            }
-        }
-    }
-
-    pub(super) fn call_agent(&mut self, number: i64, mut call: Call) {
-        if std::mem::take(&mut self.is_untouched) {
-            let path = self.host.run.join(TOUCHED);
-            if let Err(error) = std::fs::create_dir_all(&self.host.run).and_then(|()| std::fs::write(&path, "")) {
-                tracing::error!("the next daemon will not know that services run here: {}: {error}", path.display());
-            }
-        }
-        self.changing.extend((call.operation != "monitor").then_some(number));
+    pub(super) fn call_agent(&mut self, number: i64, mut call: Call, tenure: Option<u64>) {
         match performer(&call) {
-            Performer::Volume => self.run_volume(number, call),
+            Performer::Volume => unreachable!("the controller is the agent of volumes"),
             Performer::Agents => {
-                call.meta.extend(self.tenure_for(&call).map(|tenure| (TENURE.to_owned(), tenure.to_string())));
+                call.meta.extend(tenure.map(|tenure| (TENURE.to_owned(), tenure.to_string())));
                 let host = Arc::clone(&self.host);
                 self.answer_with(number, async move { host.run_recorded(&call).await });
             }
@@ -80,26 +44,28 @@ impl Member {
         }
     }
 
+    /// Only agents have processes.
+    pub(super) fn kill(&self, call: Call) {
+        if performer(&call) != Performer::Agents {
+            return;
+        }
+        let host = Arc::clone(&self.host);
+        tokio::spawn(async move {
+            tracing::error!("{} has not stopped within {SELF_STOP:?}, and is killed", call.service);
+            if let Err(why) = host.kill(&call).await {
+                tracing::error!("{} may run twice: {why}", call.service);
+            }
+        });
+    }
+
     /// The call ends with what a task brings.
     pub(super) fn answer_with(&self, number: i64, work: impl Future<Output = Answer> + Send + 'static) {
-        let events = self.events.clone();
-        tokio::spawn(async move {
-            let answer = work.await;
-            let _ = events.send(Event::Ended { number, answer });
-        });
+        self.come_back_with(async move { Some(controller::Event::Ended { number, answer: work.await }) });
     }
 
     /// The call ends at once. Whoever has asked for it hears that when it has said all else.
     pub(super) fn end_call(&self, number: i64, answer: Answer) {
-        let _ = self.events.send(Event::Ended { number, answer });
-    }
-
-    pub(super) fn on_ended(&mut self, number: i64, answer: Answer) {
-        self.changing.remove(&number);
-        if number >= CALLS {
-            return self.tell_alone(node::Event::Ended { number: number - CALLS, answer });
-        }
-        self.tell_executor(node::Event::Ended { number, answer });
+        self.answer_with(number, async { answer });
     }
 
     /// An operation of the agent for addresses. They are lent as long as this node hears a majority.
@@ -167,16 +133,6 @@ impl Member {
         if let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty()) {
             tokio::spawn(async move { addresses.announce().await });
         }
-    }
-
-    /// The leader waits for a result that will not come. If it has gone, its successor asks anew.
-    fn decline(&self, declined: &message::Declined) {
-        let leader = self.consensus.leadership().borrow().leader.clone();
-        let Some(leader) = leader else { return };
-        let (consensus, body) = (self.consensus.clone(), message::encode(declined));
-        tokio::spawn(async move {
-            let _ = consensus.call(&leader, message::DECLINE, body, message::PROMPT).await;
-        });
     }
 }
 

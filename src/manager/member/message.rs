@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-
-use crate::cluster::execution::Ticket;
 
 /// How long an answer is waited for that needs no disk and no agent.
 pub(in crate::manager) const PROMPT: Duration = Duration::from_secs(1);
@@ -31,24 +29,6 @@ pub(in crate::manager) const SURVEY: &str = "survey";
 
 /// The kind of calls by which daemons adjust a resource together; the manager only carries them.
 pub const ROLLOUT: &str = "rollout";
-
-/// See [`DECLINE`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Declined {
-    pub(super) ticket: Ticket,
-    pub(super) reason: String,
-}
-
-/// See [`FORCE`].
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Force {
-    pub(super) resource: String,
-    pub(super) node: String,
-    /// The other nodes whose copies count, as typed.
-    pub(super) lost: std::collections::BTreeSet<String>,
-    /// What the node's volumes carry.
-    pub(super) found: std::collections::BTreeMap<u16, u64>,
-}
 
 pub(in crate::manager) fn encode(message: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(message).expect("messages have text for keys")

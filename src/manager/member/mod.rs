@@ -1,12 +1,9 @@
-//! A member at work: one task that joins the machines to each other and to the world.
+//! A member at work: one task that joins its controller to the world.
 //!
 //! ```text
-//!            consensus: state, entries, who leads, calls of others
-//!                │                                        │
-//!   every node   ▼                        who leads       ▼
-//!   Executor: agents   Holder: leases     Leader: leases  membership ─▶ schedule ─▶ Round ─▶ demands
-//!        │                  │                                                          │
-//!   manager::agents    manager::volumes ──▶ whoever runs the replicas                  └──▶ nodes
+//!   consensus: state, entries, who leads, calls of others ─▶ Controller ─▶ perform ─┬─▶ consensus
+//!   whoever runs the replicas: words ───────────────────────▶                       ├─▶ whoever runs the replicas: errands
+//!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                       └─▶ hands: agents, addresses · fence · news
 //! ```
 //!
 //! Whatever takes time is a task of its own that comes back with an event. Nothing waits here, so a lease is renewed on time however
@@ -14,78 +11,52 @@
 //!
 //! Not here: decisions (`cluster`).
 
-mod alone;
 mod duel;
 mod fence;
 mod guard;
 mod hands;
-mod lead;
 pub(in crate::manager) mod message;
 mod news;
-mod seat;
+mod perform;
 mod veto;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::Errand;
 use super::address::Addresses;
 use super::agents::Host;
 use super::consensus::{Call, Consensus, Followed, Leadership};
 use super::fencing::service::Service;
 use super::fencing::watcher::Watcher;
-use super::volumes::{Errand, Facts, Word};
-use crate::cluster::agent;
-use crate::cluster::execution::{self, Executor, inquiry::InFlight, node};
+use crate::cluster::controller::volumes::Word;
+use crate::cluster::controller::{self, Contact, Controller, LOOK, Reign, Rest, Sight};
+use crate::cluster::execution;
 use crate::cluster::fencing::report as fencing;
-use crate::cluster::grants::{Answer, Grantee, Holder, HolderEvent, HolderSettings, Mark, Timing};
+use crate::cluster::grants::{Grantee, Mark, Renewal, Timing};
 use crate::cluster::history::Report;
 use crate::cluster::quorum::Readiness;
 use crate::cluster::state::{ClusterState, Entry};
 use crate::io::clock;
-use crate::model::ids::Ticket;
 use crate::model::time::Instant;
-pub(super) use alone::Rest;
-use lead::Lead;
-
-/// How often is looked at what tells nobody that it has changed: who is heard, what has expired. While all is calm, only as often
-/// as leases are renewed.
-const LOOK: Duration = Duration::from_millis(100);
 
 /// What comes back from a task.
 #[derive(Debug)]
 enum Event {
-    /// An agent has answered.
-    Ended { number: i64, answer: agent::Answer },
-    /// The leader has renewed leases.
-    Renewed(Answer),
-    /// A step towards serving, or away from it, is done, or has failed.
-    Stepped { ticket: Ticket, resource: String, result: Result<(), String> },
-    /// A resource runs here from now on.
-    Begun { resource: String },
-    /// A resource has stepped down because its tenure is over.
-    Abdicated { resource: String },
-    /// Whether a majority has confirmed that we lead.
-    Confirmed { round: u64, is_confirmed: bool },
-    /// What a node has under way.
-    InFlight { node: String, in_flight: Vec<InFlight> },
-    /// What was proposed about a grant has been followed, refused, or is not known to be.
-    Decided { resource: String },
-    /// What was proposed about a node has been followed, or not.
-    Judged { node: String },
-    /// A result of this node is in the log.
-    Logged(Box<Report>),
+    /// What the controller has asked for has ended.
+    Controller(Box<controller::Event<'static>>),
+    /// What it has insisted on is in the log.
+    Written(Box<Entry>),
     /// Whether each of two voters can have the other's power cut.
     Switches { is_possible: bool },
     /// This node's mark is on that shared disk, and the other one's was read after it; or why not.
     Marked { disk: String, found: Result<Option<Mark>, String> },
     /// Why this node must not act, as a look has found that began then.
     Looked { begun: Instant, why: Option<String> },
-    /// The log has heard of an attribute of this node.
-    Announced { name: String },
     /// All is known here that was decided while no majority was heard.
     CaughtUp,
     /// This node is the only voter now.
@@ -132,14 +103,7 @@ pub(super) struct Member {
     errands: mpsc::UnboundedSender<Errand>,
     rollouts: mpsc::UnboundedSender<Call>,
     host: Arc<Host>,
-    executor: Executor,
-    /// Calls of agents that have not ended, and do more than look.
-    changing: BTreeSet<i64>,
-    /// No agent was called since the machine has started: nothing runs here, whatever the log remembers.
-    is_untouched: bool,
-    holder: Holder,
-    facts: BTreeMap<String, Facts>,
-    seats: BTreeMap<String, seat::Seat>,
+    controller: Controller,
     fencing: Service,
     /// Nodes that a plan has fenced, for its answer.
     fenced: BTreeMap<String, execution::Ticket>,
@@ -150,24 +114,18 @@ pub(super) struct Member {
     held: BTreeMap<String, Option<u64>>,
     /// How often their time was over, and it is not known yet what the others did meanwhile.
     lapses: usize,
-    /// The configuration that agents and devices go by.
+    /// The configuration that devices go by.
     revision: Option<u64>,
     /// Until when what is lent to this node may stay.
     quorate_until: watch::Sender<Instant>,
     /// Holders that wait for the renewal of their leases.
     renewing: BTreeMap<String, Call>,
     timing: Timing,
-    lead: Option<Lead>,
     has_quorum: bool,
-    alone: alone::Alone,
     duel: duel::Duel,
     veto: veto::Veto,
     readiness: watch::Sender<Readiness>,
-    /// Attributes of this node that are on their way to the log.
-    announcing: BTreeSet<String>,
     guard: guard::Guard,
-    /// Results of this node that are not in the log yet, and may never be if it is cut off.
-    unlogged: Vec<Report>,
     news: news::Herald,
 }
 
@@ -185,23 +143,18 @@ impl Member {
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
-        let settings = HolderSettings { timing, ..HolderSettings::default() };
+        let is_untouched = !host.run.join(hands::TOUCHED).exists();
         let news = news::Herald::begin(&states.borrow());
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
             state: seen(&mut states),
-            is_untouched: !host.run.join(hands::TOUCHED).exists(),
-            executor: Executor::new(node.clone(), incarnation),
-            holder: Holder::new(node.clone(), incarnation, settings),
+            controller: Controller::new(node.clone(), incarnation, timing, is_untouched),
             consensus,
             node,
             events,
             errands,
             rollouts,
             host: Arc::new(host),
-            changing: BTreeSet::new(),
-            facts: BTreeMap::new(),
-            seats: BTreeMap::new(),
             fencing,
             fenced: BTreeMap::new(),
             watched: BTreeSet::new(),
@@ -212,22 +165,18 @@ impl Member {
             quorate_until: watch::Sender::new(clock::now()),
             renewing: BTreeMap::new(),
             timing,
-            lead: None,
             has_quorum: false,
-            alone: alone::Alone::default(),
             duel: duel::Duel::new(own),
             veto: veto::Veto::default(),
             readiness,
-            announcing: BTreeSet::new(),
             guard: guard::Guard::default(),
-            unlogged: Vec::new(),
             news,
         };
         member.follow_configuration();
         member.on_quorum(seen(&mut quorum));
         member.on_leader(&seen(&mut leaders));
         loop {
-            let deadline = member.next_deadline();
+            let deadline = member.controller.next_deadline().since(clock::now());
             tokio::select! {
                 Some(event) = inbox.recv() => {
                     // What a majority has confirmed, or the log decided, is in the state that the event is judged by.
@@ -243,7 +192,7 @@ impl Member {
                     None => return,
                 },
                 Some(call) = calls.recv() => member.on_call(call),
-                Some(word) = words.recv() => member.on_word(word),
+                Some(word) = words.recv() => member.tell_controller(controller::Event::Word(word)),
                 Some(ask) = asks.recv() => member.on_ask(ask),
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
@@ -256,105 +205,77 @@ impl Member {
         }
     }
 
-    fn next_deadline(&self) -> Duration {
-        let now = clock::now();
-        let is_calm = self.has_quorum && self.changing.is_empty() && self.lead.as_ref().is_none_or(Lead::is_idle);
-        let look = if is_calm { self.timing.renewal() } else { LOOK };
-        let own = [self.executor.next_deadline(), self.holder.next_deadline(now), Some(now + look)];
-        let lead = self.lead.as_ref().and_then(|lead| lead.next_deadline(&self.state));
-        own.into_iter().chain([lead]).flatten().min().map_or(LOOK, |at| at.since(now))
-    }
-
     /// What has become possible, or due.
     fn settle(&mut self) {
         self.follow_configuration();
-        self.tell_holder(HolderEvent::Tick);
-        self.tell_executor(node::Event::Tick);
-        self.tell_resources();
-        self.settle_seats();
         self.settle_duel();
         self.settle_veto();
         self.prolong();
-        self.settle_alone();
-        self.settle_lead();
+        self.tell_controller(controller::Event::Look(self.sight()));
         self.stand_guard();
         self.tell_guard();
         self.tell_of_happenings();
     }
 
+    fn sight(&self) -> Sight {
+        let members = self.controller.is_leading().then(|| self.consensus.members()).into_iter().flatten();
+        let contacts = members.filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
+        Sight {
+            charter: self.consensus.charter(),
+            has_quorum: self.has_quorum,
+            freezes: self.freezes(),
+            is_vetoed: self.is_vetoed(),
+            contacts: contacts.collect(),
+        }
+    }
+
     /// By the state and not by entries: a member that was long away hears of none.
     fn follow_configuration(&mut self) {
         if self.revision.replace(self.state.revision()) != self.revision {
-            self.tell_cares();
             self.equip();
-            self.on_change("the configuration");
         }
     }
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Ended { number, answer } => self.on_ended(number, answer),
+            Event::Controller(event) => self.tell_controller(*event),
+            Event::Written(entry) => self.tell_controller(controller::Event::Written(&entry)),
             Event::CaughtUp => self.on_caught_up(),
-            Event::Renewed(answer) => self.tell_holder(HolderEvent::Answer(answer)),
-            Event::Stepped { ticket, resource, result } => self.on_stepped(ticket, &resource, result),
-            Event::Begun { resource } => self.on_begun(&resource),
-            Event::Abdicated { resource } => self.tell_holder(HolderEvent::Stopped { resource }),
-            Event::Confirmed { round, is_confirmed } => self.on_confirmed(round, is_confirmed),
-            Event::InFlight { node, in_flight } => self.on_in_flight(&node, in_flight),
-            Event::Decided { resource } => self.on_decided(resource),
-            Event::Judged { node } => self.on_judged(&node),
             Event::Switches { is_possible } => self.on_switches(is_possible),
             Event::Marked { disk, found } => self.on_marked(&disk, found),
             Event::Looked { begun, why } => self.on_looked(begun, why),
-            Event::Announced { name } => _ = self.announcing.remove(&name),
             Event::Alone => self.on_alone(),
             Event::Listens { disk, watcher } => self.on_listens(disk, watcher),
-            Event::Logged(report) => self.unlogged.retain(|other| *other != *report),
         }
     }
 
-    fn on_entry(&mut self, followed: &Followed) {
-        match &followed.entry {
-            Entry::Report(report) => {
-                self.tell_executor(node::Event::Recorded(report));
-                if followed.is_news {
-                    match report {
-                        Report::Lost { node, .. } | Report::Left { node, .. } => {
-                            self.on_missed(node);
-                            self.part_from(node);
-                        }
-                        Report::Joined { .. } => self.on_healed(),
-                        _ => {}
-                    }
-                    self.tell_of_attribute(report);
-                    self.on_report(report);
-                }
-                if let Report::Fenced { node, .. } = report {
-                    // A plan that has heard the report waits for nothing any more.
-                    self.give_up(node, "it has started again meanwhile".to_owned());
-                }
+    fn on_entry(&mut self, Followed { entry, is_news, .. }: &Followed) {
+        self.tell_controller(controller::Event::Followed { entry, is_news: *is_news });
+        match entry {
+            // A plan that has heard the report waits for nothing any more.
+            Entry::Report(Report::Fenced { node, .. }) => {
+                self.give_up(node, "it has started again meanwhile".to_owned())
             }
-            Entry::Start { node, incarnation } if followed.is_news => self.on_started(node, *incarnation),
-            Entry::Admit { .. } | Entry::Dismiss { .. } if followed.is_news => self.on_change("the members"),
-            Entry::Grant { .. } if followed.is_news => self.on_record_changed(),
+            _ if !is_news => {}
+            Entry::Report(Report::Joined { .. }) => self.on_healed(),
+            Entry::Report(report) => self.tell_of_attribute(report),
+            Entry::Start { node, incarnation } => self.on_started(node, *incarnation),
             _ => {}
         }
     }
 
     fn on_call(&mut self, call: Call) {
         match call.kind.as_str() {
-            message::DEMAND => self.on_demand(call),
-            message::IN_FLIGHT => {
-                let in_flight = self.executor.in_flight(clock::now());
-                call.answer(message::encode(&in_flight));
-            }
+            message::RENEW | message::FORCE if !self.controller.is_leading() => call.refuse("this node does not lead"),
             message::RENEW => self.on_renewal(call),
-            message::DECLINE => self.on_declined(call),
-            message::FORCE => self.on_force(call),
+            message::FORCE => self.pass_on(call, controller::Event::Force),
+            message::DEMAND => self.pass_on(call, controller::Event::Demand),
+            message::DECLINE => self.pass_on(call, controller::Event::Declined),
+            message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
             message::FENCED => self.tell_fenced(call),
             message::SURVEY => super::survey::answer(call, &self.host, self.fencing.agents()),
             message::ROLLOUT => drop(self.rollouts.send(call)),
-            message::WORK => call.answer(message::encode(&self.work())),
+            message::WORK => call.answer(message::encode(&self.controller.work())),
             kind => {
                 let why = format!("{kind:?} is nothing that this version knows");
                 call.refuse(why);
@@ -362,32 +283,63 @@ impl Member {
         }
     }
 
-    fn on_leader(&mut self, leadership: &Leadership) {
-        match leadership.reign {
-            Some(reign) if self.lead.as_ref().is_none_or(|lead| lead.reign() != reign.number) => {
-                self.tell_executor(node::Event::Leader(reign.id));
-                self.begin_lead(reign);
+    /// A call whose answer says only that it was understood.
+    fn pass_on<T: DeserializeOwned>(&mut self, call: Call, event: fn(T) -> controller::Event<'static>) {
+        match message::decode(&call.body) {
+            Ok(said) => {
+                call.answer(Vec::new());
+                self.tell_controller(event(said));
             }
-            Some(_) => {}
-            None => self.end_lead(),
+            Err(why) => call.refuse(why),
         }
+    }
+
+    fn on_renewal(&mut self, call: Call) {
+        match message::decode::<Renewal>(&call.body) {
+            Ok(renewal) => {
+                self.renewing.insert(renewal.node.clone(), call);
+                self.tell_controller(controller::Event::Renewal(renewal));
+            }
+            Err(why) => call.refuse(why),
+        }
+    }
+
+    fn on_ask(&mut self, ask: Ask) {
+        match ask {
+            Ask::Force { resource, answer } => self.force(&resource, answer),
+            Ask::Bury { answer } => self.bury(answer),
+            Ask::StandDown { answer } => {
+                self.stand_down();
+                let _ = answer.send(());
+            }
+            Ask::Rest { answer } => {
+                self.thaw();
+                let _ = answer.send(self.controller.rest());
+            }
+        }
+    }
+
+    fn on_leader(&mut self, leadership: &Leadership) {
+        let reign = leadership.reign.map(|reign| Reign { number: reign.number, id: reign.id, since: reign.since });
+        if reign.is_none() {
+            self.renewing.clear();
+        }
+        self.tell_controller(controller::Event::Reign(reign));
+    }
+
+    fn on_quorum(&mut self, has_quorum: bool) {
+        // What held until now counts, however long ago it was looked at.
+        self.prolong();
+        self.has_quorum = has_quorum;
     }
 
     /// How often this node has joined, if this start of it takes part as far as the log was followed.
     fn joins(&self) -> Option<u64> {
-        let own = self.state.status.nodes.get(&self.node)?;
-        (own.is_member && own.daemon == Some(self.consensus.incarnation())).then_some(own.joins)
+        self.state.joins_of(&self.node, self.consensus.incarnation())
     }
 
-    /// Keeps an attribute of this node as it is said here. The log forgets it whenever the node joins, so it is said again and again.
     fn announce(&mut self, name: &str, value: Option<String>) {
-        let is_known = self.state.attribute(&self.node, name) == value.as_deref();
-        if is_known || self.joins().is_none() || !self.announcing.insert(name.to_owned()) {
-            return;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        let report = Report::Attribute { node, name: name.clone(), value };
-        self.insist(Entry::Report(report), || Some(Event::Announced { name }));
+        self.tell_controller(controller::Event::Attribute { name, value });
     }
 
     /// Has an entry followed, whoever leads, and does not let go before that is certain. It must do no harm if it is followed twice.

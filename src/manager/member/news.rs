@@ -2,8 +2,6 @@
 //!
 //! Not here: who is told what (`cluster::alert`), running the programs (`manager::alerts`).
 
-use std::collections::BTreeMap;
-
 use super::Member;
 use crate::cluster::alert::timestamp::Time;
 use crate::cluster::alert::{News, fresh};
@@ -19,14 +17,12 @@ pub(super) struct Herald {
     sequence: u64,
     /// The last happening that was looked at.
     seen: u64,
-    /// The last call of each service that was told of: results are reported again to a new leader.
-    calls: BTreeMap<String, i64>,
 }
 
 impl Herald {
     /// What happened before `state` is known already.
     pub(super) fn begin(state: &ClusterState) -> Self {
-        Self { alerts: Alerts::start(), sequence: 0, seen: state.timeline.last(), calls: BTreeMap::new() }
+        Self { alerts: Alerts::start(), sequence: 0, seen: state.timeline.last() }
     }
 }
 
@@ -44,21 +40,11 @@ impl Member {
 
     /// An attribute has changed: one node tells of it.
     pub(super) fn tell_of_attribute(&mut self, report: &Report) {
-        if self.lead.is_some()
+        if self.controller.is_leading()
             && let Report::Attribute { node, name, value } = report
         {
             let news = News::of_attribute(&self.state, node, name, value.as_deref());
             self.tell(&news);
-        }
-    }
-
-    /// An operation of this node has ended, and may have been reported before.
-    pub(super) fn tell_of_result_once(&mut self, report: &Report) {
-        let Report::Operation { service, record, .. } = report else { return };
-        let last = self.news.calls.entry(service.clone()).or_default();
-        if *last < record.call {
-            *last = record.call;
-            self.tell_of_result(report);
         }
     }
 

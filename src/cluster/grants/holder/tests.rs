@@ -121,10 +121,8 @@ fn a_new_holder_seals_itself_before_it_serves() {
     assert!(
         matches!(actions.last(), Some(Action::Renew(renewal)) if renewal.grants == BTreeMap::from([("data".into(), 1)]))
     );
-    for step in [Step::Floor, Step::Close, Step::Drain] {
-        assert_eq!(steps(&actions), [step]);
-        actions = table.handle(1, Event::Done { ticket: begun(&actions) });
-    }
+    assert_eq!(steps(&actions), [Step::Close]);
+    actions = table.handle(1, Event::Done { ticket: begun(&actions) });
     assert_eq!(steps(&actions), [Step::Disk]);
     let carried = Some(BTreeMap::from([(0, 5)]));
     let actions = table.handle(2, Event::Disk { ticket: begun(&actions), carried });
@@ -136,8 +134,6 @@ fn a_new_holder_seals_itself_before_it_serves() {
     let actions = table.handle(4, Event::Answer(Answer { nonce: 1, grants: BTreeMap::from([("data".into(), 1)]) }));
     assert_eq!(permit(&actions).map(|permit| permit.ends), Some(at(1500)), "counted from the sending");
     assert_eq!(steps(&actions), [Step::Serve]);
-    let actions = table.handle(5, Event::Done { ticket: begun(&actions) });
-    assert_eq!(steps(&actions), [Step::Address], "after the first grant of all nobody else can have it");
 }
 
 #[test]
@@ -145,9 +141,7 @@ fn another_disk_is_refused() {
     let mut table = Table::new();
     table.apply(Entry::Bumped { claim: Claim { epoch: 1, incarnation: START, version: 1 } });
     let mut actions = table.handle(0, Event::Tick);
-    for _ in 0..3 {
-        actions = table.handle(1, Event::Done { ticket: begun(&actions) });
-    }
+    actions = table.handle(1, Event::Done { ticket: begun(&actions) });
     let actions = table.handle(2, Event::Disk { ticket: begun(&actions), carried: Some(BTreeMap::from([(0, 6)])) });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Release { is_unfit: true, .. }, .. }]));
 }
@@ -177,7 +171,7 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
     let actions = table.handle(220, durable);
     table.follow_proposal(&actions);
     let actions = table.handle(230, Event::Joined { resource: "data".into(), node: "b".into(), incarnation: START });
-    assert!(matches!(actions.as_slice(), [Action::Resync { .. }]), "{actions:?}");
+    assert_eq!(actions, [], "it lacks something yet");
     let actions = table.handle(240, Event::Current { resource: "data".into(), node: "b".into(), incarnation: START });
     let [Action::Permit { permit: wide, .. }, Action::Propose { entry: late, .. }] = actions.as_slice() else {
         panic!("{actions:?}")
@@ -192,7 +186,7 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
 }
 
 #[test]
-fn a_peer_that_is_back_in_time_gets_only_what_it_has_not_confirmed() {
+fn a_drop_stands_though_the_peer_is_back() {
     let mut table = Table::serving();
     let actions = table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
     let joined = |counter| {
@@ -200,12 +194,12 @@ fn a_peer_that_is_back_in_time_gets_only_what_it_has_not_confirmed() {
         Event::Joined { resource: "data".into(), node: "b".into(), incarnation }
     };
     let mut other = Table { holder: table.holder.clone(), state: table.state.clone() };
-    assert_eq!(table.handle(210, joined(1)), [Action::Resume { resource: "data".into(), node: "b".into() }]);
+    assert_eq!(table.handle(210, joined(1)), []);
     // The record may go on without it all the same.
     table.follow_proposal(&actions);
     assert!(matches!(table.handle(220, Event::Tick).as_slice(), [Action::Advance { .. }]));
     // Another process has not what the old one had in its cache: the drop is carried through.
-    assert!(!matches!(other.handle(210, joined(2)).as_slice(), [Action::Resume { .. }, ..]));
+    other.handle(210, joined(2));
     assert!(matches!(
         other.handle(600, Event::Tick).as_slice(),
         [Action::Propose { entry: Entry::Drop { .. }, .. }, ..]
@@ -213,13 +207,13 @@ fn a_peer_that_is_back_in_time_gets_only_what_it_has_not_confirmed() {
 }
 
 #[test]
-fn the_address_goes_with_the_lease_and_services_a_lease_later() {
+fn sessions_end_a_lease_after_the_lease() {
     let mut table = Table::serving();
-    assert_eq!(table.holder.next_deadline(at(100)), Some(at(375)));
+    assert_eq!(table.holder.next_deadline(), Some(at(375)));
     let actions = table.handle(375, Event::Tick);
     assert!(matches!(actions.as_slice(), [Action::Renew(_)]));
     assert!(matches!(table.handle(750, Event::Tick).as_slice(), [Action::Silence, Action::Renew(_)]));
-    assert!(matches!(table.handle(1500, Event::Tick).as_slice(), [Action::Withdraw { .. }, Action::Renew(_)]));
+    assert!(matches!(table.handle(1500, Event::Tick).as_slice(), [Action::Renew(_)]));
     let actions = table.handle(3000, Event::Tick);
     assert!(matches!(actions.as_slice(), [Action::Suspend { tenure: 1, .. }, Action::Renew(_)]), "{actions:?}");
     let Some(Action::Renew(Renewal { nonce, grants, .. })) = actions.last() else { panic!() };
@@ -267,17 +261,15 @@ fn a_peer_tells_of_a_successor_before_the_log_does() {
 fn a_release_goes_down_in_order_and_the_tenure_goes_on_if_nobody_else_came() {
     let mut table = Table::serving();
     let mut actions = table.handle(200, Event::Release { resource: "data".into() });
-    for step in [Step::StopServices, Step::RemoveAddress, Step::Quiesce] {
-        assert_eq!(steps(&actions), [step]);
-        actions = table.handle(210, Event::Done { ticket: begun(&actions) });
-    }
+    assert_eq!(steps(&actions), [Step::Quiesce]);
+    actions = table.handle(210, Event::Done { ticket: begun(&actions) });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Release { is_unfit: false, .. }, .. }]));
     table.follow_proposal(&actions);
     assert_eq!(table.handle(220, Event::Tick), []);
     let (grantee, generations) = (Grantee { node: "a".into(), incarnation: START }, BTreeMap::from([(0, 20)]));
     table.apply(Entry::Grant { grantee, after: 1, generations, judged: None });
     let actions = table.handle(230, Event::Tick);
-    assert_eq!(steps(&actions), [Step::Floor]);
+    assert_eq!(steps(&actions), [Step::Close]);
     assert!(!actions.iter().any(|action| matches!(action, Action::End { .. })), "{actions:?}");
 }
 

@@ -37,7 +37,7 @@ impl Table {
         table.apply(force);
         let claim = super::super::Claim { epoch: 1, incarnation: START, version: 1 };
         table.apply(Entry::Count { claim, replica: grantee("b") });
-        table.handle(10_000, Event::Elected { leader: LEADER, last_log: 5, since: at(10_000) });
+        table.handle(10_000, Event::Elected { leader: LEADER, since: at(10_000) });
         table.handle(10_000, Event::Want { resource: "data".into(), node: Some("b".into()) });
         table
     }
@@ -57,7 +57,7 @@ impl Table {
         let (node, incarnation, nonce) = ("a".into(), START, self.nonce);
         let renewal = Renewal { node, incarnation, nonce, heard, grants: BTreeMap::from([("data".into(), 1)]) };
         match self.handle(milliseconds, Event::Renewal(renewal)).as_slice() {
-            [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round, applied: 9 }),
+            [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round }),
             actions => panic!("{actions:?}"),
         }
     }
@@ -112,24 +112,13 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
     };
     assert_eq!(table.handle(10_100, renewal(1)), [Action::Confirm { round: 1 }]);
     assert_eq!(table.handle(10_110, renewal(2)), []);
-    let actions = table.handle(10_120, Event::Confirmed { round: 1, applied: 9 });
+    let actions = table.handle(10_120, Event::Confirmed { round: 1 });
     assert!(
         matches!(actions.as_slice(), [Action::Confirm { round: 2 }, Action::Answer { answer, .. }] if answer.nonce == 1)
     );
-    assert_eq!(table.handle(10_130, Event::Confirmed { round: 1, applied: 9 }), [], "that one is over");
-    let actions = table.handle(10_140, Event::Confirmed { round: 2, applied: 9 });
+    assert_eq!(table.handle(10_130, Event::Confirmed { round: 1 }), [], "that one is over");
+    let actions = table.handle(10_140, Event::Confirmed { round: 2 });
     assert!(matches!(actions.as_slice(), [Action::Answer { answer, .. }] if answer.nonce == 2));
-}
-
-#[test]
-fn nothing_is_answered_before_what_a_former_reign_wrote_is_applied() {
-    let mut table = Table::new();
-    let grants = BTreeMap::from([("data".into(), 1)]);
-    table.handle(
-        10_100,
-        Event::Renewal(Renewal { node: "a".into(), incarnation: START, nonce: 1, heard: None, grants }),
-    );
-    assert_eq!(table.handle(10_110, Event::Confirmed { round: 1, applied: 4 }), []);
 }
 
 #[test]

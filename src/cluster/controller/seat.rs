@@ -8,16 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-
-use super::{Ask, Event, Member, message};
+use super::orders::{Caller, Purpose};
+use super::volumes::{Acquaintance, Facts, Order, Word};
+use super::{Action, Controller, Force, Level};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::cluster::grants::{self, HolderAction, HolderEvent, Permit, Record, Step};
+use crate::cluster::grants::{self, HolderAction, HolderEvent, Permit, Record, Step, mutant};
 use crate::cluster::state::{Entry, Incarnation};
 use crate::cluster::status::code;
-use crate::io::clock;
-use crate::manager::volumes::{Acquaintance, Errand, Facts, Order, Word};
 use crate::model::ids::Ticket;
 use crate::model::member::Introduction;
 use crate::model::time::Instant;
@@ -32,14 +30,6 @@ const SETTLING: Duration = Duration::from_secs(1);
 /// A promotion is asked for when the leader has seen the grant; this is how much later it may be seen here. After that it has gone to
 /// somebody else, and a call that waited on would keep every leader from making plans.
 const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
-
-/// A call of the agent that waits for a resource to be served.
-#[derive(Debug)]
-struct Promotion {
-    number: i64,
-    asked: Instant,
-    patience: Duration,
-}
 
 /// What is known here about a resource of this node.
 #[derive(Debug, Default)]
@@ -60,6 +50,8 @@ pub(super) struct Seat {
     advancing: Option<BTreeMap<u16, u64>>,
     /// The step that is under way.
     step: Option<(Ticket, u64, Step)>,
+    /// When it is tried again, if it has failed.
+    retry: Option<Instant>,
     /// A step that waits for its disks to say what they carry, and since when.
     looking: Option<(Ticket, Instant)>,
     /// The grant under which the holder has heard that this start of the other replica is there.
@@ -69,15 +61,15 @@ pub(super) struct Seat {
     /// The own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
     has_lost_disk: bool,
     /// Calls of the agent that wait for it to serve, or to serve no more.
-    promoting: Vec<Promotion>,
+    promoting: Vec<Caller>,
     demoting: Vec<i64>,
 }
 
-impl Member {
+impl Controller {
     /// An operation of the agent for replicated volumes.
     pub(super) fn run_volume(&mut self, number: i64, call: Call) {
         let resource = resource_of(&call.service, &call.parameters);
-        let patience = call.timeout;
+        let caller = Caller { number, asked: self.now, patience: call.timeout };
         let seat = self.seats.entry(resource.clone()).or_default();
         let answer = match call.operation.as_str() {
             "monitor" => {
@@ -91,10 +83,9 @@ impl Member {
                 }))
             }
             "start" => {
-                let begun = Event::Begun { resource: resource.clone() };
                 let has_grants = has_grants(&call.parameters);
                 seat.watched = (!has_grants).then_some(call.service);
-                self.operate(number, resource, Order::Start { has_grants }, patience, Some(begun));
+                self.order_for(Purpose::Start(caller), resource, Order::Start { has_grants });
                 None
             }
             "stop" => {
@@ -105,20 +96,20 @@ impl Member {
                     // Nobody has asked it to step down first. It has to be promoted anew when it is back.
                     self.tell_holder(HolderEvent::Release { resource: resource.clone() });
                 }
-                self.operate(number, resource, Order::Stop, patience, None);
+                self.order_for(Purpose::Call(caller), resource, Order::Stop);
                 None
             }
             // Whoever asks has not heard yet that it was stopped.
             "promote" | "demote" if !seat.is_up => Some(Answer::of(code::NOT_RUNNING)),
             "demote" if seat.watched.is_some() => {
-                self.operate(number, resource, Order::StepDown, patience, None);
+                self.order_for(Purpose::Call(caller), resource, Order::StepDown);
                 None
             }
             "promote" if seat.watched.is_some() && !seat.is_serving => {
                 Some(Answer::because(code::FAILED, "its peer is a kernel: only `shimai primary` promotes it"))
             }
             "promote" => {
-                seat.promoting.push(Promotion { number, asked: clock::now(), patience });
+                seat.promoting.push(caller);
                 None
             }
             "demote" => {
@@ -132,23 +123,6 @@ impl Member {
         if let Some(answer) = answer {
             self.end_call(number, answer);
         }
-    }
-
-    fn operate(&self, number: i64, resource: String, order: Order, patience: Duration, after: Option<Event>) {
-        let (done, outcome) = oneshot::channel();
-        let _ = self.errands.send(Errand { resource, order, done });
-        let events = self.events.clone();
-        self.answer_with(number, async move {
-            match tokio::time::timeout(patience, outcome).await {
-                Ok(Ok(Ok(()))) => {
-                    after.map(|event| events.send(event));
-                    Answer::of(code::OK)
-                }
-                Ok(Ok(Err(why))) => Answer::because(code::FAILED, why),
-                Ok(Err(_)) => Answer::none("nobody runs replicated volumes here"),
-                Err(_) => Answer::none(format!("it took longer than {patience:?}")),
-            }
-        });
     }
 
     /// A resource runs: it is told what was said before.
@@ -169,36 +143,37 @@ impl Member {
     }
 
     /// The cluster has given a node up: nobody waits for its copies until their own time-outs say the same.
-    pub(super) fn part_from(&self, node: &str) {
-        for (resource, seat) in self.seats.iter().filter(|(_, seat)| seat.is_serving) {
-            // A daemon that is back at once may be connected again before the log tells of the one before it.
-            let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
-            if seat.met.as_ref().is_some_and(|(_, (peer, start))| peer == node && Some(*start) == lost) {
-                self.order(resource, Order::Part { keeps_secondary: false });
-            }
+    pub(super) fn part_from(&mut self, node: &str) {
+        // A daemon that is back at once may be connected again before the log tells of the one before it.
+        let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
+        let has_met =
+            |seat: &Seat| seat.met.as_ref().is_some_and(|(_, (peer, start))| peer == node && Some(*start) == lost);
+        for resource in self.resources(|seat| seat.is_serving && has_met(seat)) {
+            self.order(&resource, Order::Part { keeps_secondary: false });
         }
     }
 
-    /// Gives an order whose end nobody waits for.
-    fn order(&self, resource: &str, order: Order) {
-        let (done, _) = oneshot::channel();
-        let _ = self.errands.send(Errand { resource: resource.to_owned(), order, done });
+    fn resources(&self, is_meant: impl Fn(&Seat) -> bool) -> Vec<String> {
+        self.seats.iter().filter(|(_, seat)| is_meant(seat)).map(|(resource, _)| resource.clone()).collect()
     }
 
     pub(super) fn tell_holder(&mut self, event: HolderEvent) {
         let mut actions = Vec::new();
-        self.holder.handle(clock::now(), &self.state, event, &mut actions);
+        self.holder.handle(self.now, &self.state, event, &mut actions);
         actions.into_iter().for_each(|action| self.follow_holder(action));
     }
 
     fn follow_holder(&mut self, action: HolderAction) {
         match action {
-            HolderAction::Renew(renewal) => self.renew(message::encode(&renewal)),
-            HolderAction::Silence => tracing::warn!("no lease has been renewed for half its time"),
+            HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
+            HolderAction::Silence => self.log(Level::Warn, "no lease has been renewed for half its time"),
             HolderAction::Propose { resource, entry: entry @ grants::Entry::Count { .. } } => {
-                self.count(resource, entry)
+                // A copy that was lost before the permit came to count it lacks what was answered meanwhile.
+                self.order_for(Purpose::Count(entry), resource, Order::Vouch);
             }
-            HolderAction::Propose { resource, entry } => self.insist(Entry::Grant { resource, entry }, || None),
+            HolderAction::Propose { resource, entry } => {
+                self.actions.push(Action::Insist(Box::new(Entry::Grant { resource, entry })))
+            }
             HolderAction::Standing { resource, is_counted } => {
                 self.seats.entry(resource).or_default().standing = Some(is_counted);
             }
@@ -211,69 +186,30 @@ impl Member {
                 self.seats.entry(resource.clone()).or_default().advancing = Some(generations.clone());
                 self.order(&resource, Order::Advance(generations));
             }
-            // A replica that was away is compared, and gets what it lacks, by itself.
-            HolderAction::Resume { .. } | HolderAction::Resync { .. } => {}
-            // The address and the services of a resource are held by its agents, which look at the same lease.
-            HolderAction::Withdraw { resource } => tracing::warn!(resource, "the lease is over"),
             HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => self.abdicate(resource),
             HolderAction::Kill { resource } => {
-                tracing::error!(resource, "something that needs it has not stopped since the lease is over");
+                self.log(
+                    Level::Error,
+                    format!("{resource}: something that needs it has not stopped since the lease is over"),
+                );
             }
         }
     }
 
-    /// A copy that was lost before the permit came to count it lacks what was answered meanwhile. The holder asks again if nothing comes of it.
-    fn count(&self, resource: String, entry: grants::Entry) {
-        let (done, outcome) = oneshot::channel();
-        let _ = self.errands.send(Errand { resource: resource.clone(), order: Order::Vouch, done });
-        let consensus = self.consensus.clone();
-        tokio::spawn(async move {
-            if outcome.await == Ok(Ok(())) {
-                let _ = consensus.propose(Entry::Grant { resource, entry }).await;
-            }
-        });
-    }
-
-    fn renew(&self, body: Vec<u8>) {
-        let leader = self.consensus.leadership().borrow().leader.clone();
-        let Some(leader) = leader else { return };
-        let (consensus, events, patience) = (self.consensus.clone(), self.events.clone(), self.timing.lease());
-        tokio::spawn(async move {
-            let answer = consensus.call(&leader, message::RENEW, body, patience).await;
-            if let Some(answer) = answer.ok().and_then(|answer| message::decode(&answer).ok()) {
-                let _ = events.send(Event::Renewed(answer));
-            }
-        });
-    }
-
     fn begin_step(&mut self, ticket: Ticket, resource: String, epoch: u64, step: Step) {
-        tracing::info!(resource, epoch, "grant: {step:?}");
+        self.log(Level::Info, format!("{resource}: grant {epoch}: {step:?}"));
         let seat = self.seats.entry(resource.clone()).or_default();
-        seat.step = Some((ticket, epoch, step));
+        (seat.step, seat.retry) = (Some((ticket, epoch, step)), None);
         let order = match step {
             Step::Disk => {
-                seat.looking = Some((ticket, clock::now()));
+                seat.looking = Some((ticket, self.now));
                 return self.look_at_disks(&resource);
             }
             Step::Close => Order::Part { keeps_secondary: self.carries_the_record(&resource) },
             Step::Serve => Order::Serve,
             Step::Quiesce => Order::StepDown,
-            // What the log says is durable before it is followed, and nothing older than its last grant is accepted: that is the floor.
-            // Closing has waited for the last write; addresses and services are the scheduler's.
-            Step::Floor | Step::Drain | Step::Address | Step::Services | Step::StopServices | Step::RemoveAddress => {
-                return self.send_stepped(ticket, resource, Ok(()));
-            }
         };
-        let (done, outcome) = oneshot::channel();
-        let _ = self.errands.send(Errand { resource: resource.clone(), order, done });
-        let events = self.events.clone();
-        tokio::spawn(async move {
-            let result = outcome.await.unwrap_or_else(|_| Err("nobody runs replicated volumes here".into()));
-            if result.is_err() {
-                tokio::time::sleep(AGAIN).await;
-            }
-            let _ = events.send(Event::Stepped { ticket, resource, result });
-        });
+        self.order_for(Purpose::Step(ticket), resource, order);
     }
 
     /// Whether the disks here carry what the record says. Then a peer need not hear of a new generation, which connecting tells it.
@@ -284,25 +220,27 @@ impl Member {
         record.is_some() && record == carried.as_ref().map(plain)
     }
 
-    fn send_stepped(&self, ticket: Ticket, resource: String, result: Result<(), String>) {
-        let _ = self.events.send(Event::Stepped { ticket, resource, result });
+    pub(super) fn on_stepped(&mut self, ticket: Ticket, resource: &str, result: Result<(), String>) {
+        let Err(why) = result else { return self.tell_holder(HolderEvent::Done { ticket }) };
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        if let Some((.., step)) = seat.step.filter(|(current, ..)| *current == ticket) {
+            seat.retry = Some(self.now + AGAIN);
+            self.log(Level::Warn, format!("{resource}: {step:?} has failed, and is tried again: {why}"));
+        }
     }
 
-    pub(super) fn on_stepped(&mut self, ticket: Ticket, resource: &str, result: Result<(), String>) {
-        let step = self.seats.get_mut(resource).and_then(|seat| seat.step.take_if(|(current, ..)| *current == ticket));
-        match (result, step) {
-            (Ok(()), _) => self.tell_holder(HolderEvent::Done { ticket }),
-            (Err(why), Some((_, epoch, step))) => {
-                tracing::warn!(resource, "{step:?} has failed, and is tried again: {why}");
-                if step == Step::Serve {
-                    // Somebody may still call itself Primary who is none any more.
-                    self.order(resource, Order::Part { keeps_secondary: true });
-                }
-                self.begin_step(ticket, resource.to_owned(), epoch, step);
-            }
-            // The grant is over.
-            (Err(_), None) => {}
+    pub(super) fn next_retry(&self) -> Option<Instant> {
+        self.seats.values().filter_map(|seat| seat.retry).min()
+    }
+
+    fn retry_step(&mut self, resource: &str) {
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        let Some((ticket, epoch, step)) = seat.retry.take_if(|at| *at <= self.now).and(seat.step) else { return };
+        if step == Step::Serve {
+            // Somebody may still call itself Primary who is none any more.
+            self.order(resource, Order::Part { keeps_secondary: true });
         }
+        self.begin_step(ticket, resource.to_owned(), epoch, step);
     }
 
     /// The disks say what they carry as soon as they are there.
@@ -314,7 +252,7 @@ impl Member {
         let Some(facts) = self.facts.get(resource).filter(|facts| facts.is_settled()) else { return };
         let Some(record) = self.state.grants.record(resource) else { return };
         let carried = facts.carried_as(record);
-        let is_certain = |since: Instant| carried.is_some() || clock::now().since(since) >= SETTLING;
+        let is_certain = |since: Instant| carried.is_some() || self.now.since(since) >= SETTLING;
         let seat = self.seats.get_mut(resource);
         let looked = seat.and_then(|seat| seat.looking.take_if(|(_, since)| is_certain(*since)));
         if looked.is_some() && facts.lacks_disk() && record.before_force.is_none() {
@@ -323,10 +261,12 @@ impl Member {
             self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
         } else if let Some((ticket, _)) = looked {
             if carried.as_ref().is_none_or(|carried| !record.fits(carried)) {
-                tracing::error!(
-                    resource,
-                    "the disk here is not the one that counts: {carried:x?}, not {:x?}",
-                    record.generations
+                self.log(
+                    Level::Error,
+                    format!(
+                        "{resource}: the disk here is not the one that counts: {carried:x?}, not {:x?}",
+                        record.generations
+                    ),
                 );
             }
             self.tell_holder(HolderEvent::Disk { ticket, carried });
@@ -336,7 +276,7 @@ impl Member {
     /// Calls that wait for one resource to be served, or for any, wait in vain.
     pub(super) fn fail_promotions(&mut self, resource: Option<&str>, why: &str) {
         let meant = self.seats.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
-        for Promotion { number, .. } in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
+        for Caller { number, .. } in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
             self.end_call(number, Answer::because(code::FAILED, why));
         }
     }
@@ -344,13 +284,7 @@ impl Member {
     fn abdicate(&mut self, resource: String) {
         let seat = self.seats.entry(resource.clone()).or_default();
         (seat.permit, seat.step, seat.looking) = (None, None, None);
-        let (done, outcome) = oneshot::channel();
-        let _ = self.errands.send(Errand { resource: resource.clone(), order: Order::Abdicate, done });
-        let events = self.events.clone();
-        tokio::spawn(async move {
-            let _ = outcome.await;
-            let _ = events.send(Event::Abdicated { resource });
-        });
+        self.order_for(Purpose::Abdication, resource, Order::Abdicate);
     }
 
     pub(super) fn on_word(&mut self, word: Word) {
@@ -362,7 +296,7 @@ impl Member {
                 self.tell_holder(HolderEvent::Lost { resource, node });
             }
             Word::Overtaken { resource, floor } => {
-                tracing::warn!(resource, floor, "somebody else was granted it, as its other copy says");
+                self.log(Level::Warn, format!("{resource}: somebody else has grant {floor}, as its other copy says"));
                 self.tell_holder(HolderEvent::Overtaken { resource, floor });
             }
             Word::Facts { resource, facts } => self.on_facts(resource, facts),
@@ -419,49 +353,21 @@ impl Member {
         Some((name, incarnation))
     }
 
-    pub(super) fn on_ask(&mut self, ask: Ask) {
-        let (resource, answer) = match ask {
-            Ask::Force { resource, answer } => (resource, answer),
-            Ask::StandDown { answer } => {
-                self.stand_down();
-                let _ = answer.send(());
-                return;
-            }
-            Ask::Bury { answer } => return self.bury(answer),
-            Ask::Rest { answer } => {
-                self.thaw();
-                let _ = answer.send(self.rest());
-                return;
-            }
-        };
-        let leader = self.consensus.leadership().borrow().leader.clone();
-        let carried = self.facts.get(&resource).and_then(Facts::carried);
-        let (Some(leader), Some(found)) = (leader, carried) else {
-            let _ = answer.send(Err("there is no leader, or no good disk here".into()));
-            return;
-        };
-        let record = self.state.grants.record(&resource);
+    /// What the leader is told if an operator calls the data here good; `None` if there is no good disk.
+    #[must_use]
+    pub fn force(&self, resource: &str) -> Option<Force> {
+        let found = self.facts.get(resource)?.carried()?;
+        let record = self.state.grants.record(resource);
         let others = record.iter().flat_map(|record| record.counted.keys()).filter(|node| **node != self.node);
-        let force = message::Force { resource, node: self.node.clone(), lost: others.cloned().collect(), found };
-        let consensus = self.consensus.clone();
-        tokio::spawn(async move {
-            let told = consensus.call(&leader, message::FORCE, message::encode(&force), message::PROMPT).await;
-            let _ = answer.send(told.map(|_| ()).map_err(|error| error.to_string()));
-        });
+        Some(Force { resource: resource.to_owned(), node: self.node.clone(), lost: others.cloned().collect(), found })
     }
 
     /// Tells each resource that runs what the log says of it.
     pub(super) fn tell_resources(&mut self) {
         // What stands in the log from before this start may be old news. This start stands there when all of that was read.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
-        let is_certain = own == Some(self.consensus.incarnation());
-        let up: Vec<String> = self
-            .seats
-            .iter()
-            .filter(|(_, seat)| seat.is_up && seat.watched.is_none())
-            .map(|(name, _)| name.clone())
-            .collect();
-        for resource in up {
+        let is_certain = own == Some(self.incarnation);
+        for resource in self.resources(|seat| seat.is_up && seat.watched.is_none()) {
             let known = self.acquaintance(&resource);
             let seat = self.seats.get_mut(&resource).expect("it has just been seen");
             let standing = seat.standing.filter(|standing| is_certain && seat.told_standing != Some(*standing));
@@ -483,12 +389,13 @@ impl Member {
         let epoch = record.map_or(0, |record| record.epoch);
         let counted = record.iter().flat_map(|record| record.counted.keys().cloned()).collect();
         let own = Introduction {
-            charter: self.consensus.charter(),
+            charter: self.sight.charter,
             resource: resource.to_owned(),
             node: self.node.clone(),
-            incarnation: self.consensus.incarnation(),
+            incarnation: self.incarnation,
             epoch: self.holder.epoch(resource),
-            floor: epoch,
+            // What the log says is durable before it is followed, so no restart forgets this.
+            floor: if mutant(108) { 0 } else { epoch },
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
         Acquaintance { own, starts: starts.collect(), epoch, counted }
@@ -496,14 +403,15 @@ impl Member {
 
     /// What agents wait for may have come true.
     pub(super) fn settle_seats(&mut self) {
-        let now = clock::now();
+        let now = self.now;
         let (mut answers, mut attributes) = (Vec::new(), Vec::new());
         for (resource, seat) in &mut self.seats {
             let record = self.state.grants.record(resource);
             let is_held = record.is_some_and(|record: &Record| {
-                record.holder.as_ref().is_some_and(|holder| {
-                    holder.node == self.node && holder.incarnation == self.consensus.incarnation()
-                })
+                record
+                    .holder
+                    .as_ref()
+                    .is_some_and(|holder| holder.node == self.node && holder.incarnation == self.incarnation)
             });
             let may_serve = is_held || seat.watched.is_some();
             seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
@@ -519,7 +427,7 @@ impl Member {
             if seat.is_serving {
                 answers.extend(seat.promoting.drain(..).map(|call| (call.number, Answer::of(code::OK))));
             }
-            seat.promoting.retain(|Promotion { number, asked, patience }| {
+            seat.promoting.retain(|Caller { number, asked, patience }| {
                 if now.since(*asked) < if may_serve { *patience } else { GRANT_LAG_MAX.min(*patience) } {
                     return true;
                 }
@@ -536,7 +444,8 @@ impl Member {
         for (number, answer) in answers {
             self.end_call(number, answer);
         }
-        for resource in self.seats.keys().cloned().collect::<Vec<_>>() {
+        for resource in self.resources(|_| true) {
+            self.retry_step(&resource);
             self.look_at_disks(&resource);
             self.follow_peer(&resource);
         }

@@ -1,13 +1,17 @@
 //! What goes wrong, how often, and how it ends.
 
 use shimai::cluster::grants::Means;
-use shimai::cluster::state::Entry;
-use shimai::cluster::{history::Report, status::Moment};
+use shimai::replica::settings::{Congestion, Fencing};
+use shimai::wire::packet::ReplicationProtocol;
 
-use crate::process::Letter;
-use crate::raft::Store;
+use super::clients::BLOCKS;
+use super::operator;
+use super::process::Input;
+use super::raft::Store;
+use super::world::{DATA, Happening, Host, HostId, Mend, NAMES, Shot, World};
+use crate::contents::BLOCK;
+use crate::profile::{self, MILLISECOND, SECOND};
 use crate::rng::Rng;
-use crate::world::{DATA, Happening, Host, HostId, MILLISECOND, Mend, NAMES, SECOND, Shot, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
@@ -24,21 +28,19 @@ pub(crate) enum Fault {
     Suspend,
     Kill,
     PowerLoss,
-    SlowDisk,
-    FailDisk,
+    /// What happens to the disks and links of a pair without a manager, too.
+    Pair(profile::Fault),
     /// A member does not follow the log.
     Lag,
     /// An operator wants the resource elsewhere.
     Move,
-    /// A power switch says that the holder is dead. It may lie.
-    Fence,
-    /// An operator gives data up.
-    Force,
+    /// An operator empties a node for a while.
+    Standby,
     /// The store of a member's log is taken from a copy.
     RollBack,
 }
 
-const ORDINARY: [Fault; 14] = [
+const ORDINARY: [Fault; 20] = [
     Fault::CutControl,
     Fault::CutData,
     Fault::Exclude,
@@ -47,11 +49,17 @@ const ORDINARY: [Fault; 14] = [
     Fault::Suspend,
     Fault::Kill,
     Fault::PowerLoss,
-    Fault::SlowDisk,
-    Fault::FailDisk,
+    Fault::Pair(profile::Fault::Cut),
+    Fault::Pair(profile::Fault::OneSocket),
+    Fault::Pair(profile::Fault::HalfOpen),
+    Fault::Pair(profile::Fault::DiskStall),
+    Fault::Pair(profile::Fault::DiskError),
+    Fault::Pair(profile::Fault::BadSector),
+    Fault::Pair(profile::Fault::DiskDeath),
+    Fault::Pair(profile::Fault::Detach),
     Fault::Lag,
     Fault::Move,
-    Fault::Fence,
+    Fault::Standby,
     Fault::RollBack,
 ];
 
@@ -59,23 +67,21 @@ const ORDINARY: [Fault; 14] = [
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
     pub(crate) seed: u64,
-    pub(crate) hosts: usize,
-    /// By what one of two goes on alone.
+    /// By what one of two goes on alone; `None`: there is an arbiter.
     pub(crate) means: Option<Means>,
     /// Faults, each with the mean time between two.
     pub(crate) faults: Vec<(Fault, u64)>,
-    /// When faults end.
+    /// For how long they happen.
     pub(crate) horizon: u64,
-    /// How long everything takes after that.
-    pub(crate) peace: u64,
+    /// Whether plans have lost nodes fenced, and whether the switch only says so at times.
+    pub(crate) fences: bool,
+    pub(crate) lies: bool,
     /// The longest time between two requests of a client.
     pub(crate) gap: u64,
     /// How long a client waits for an answer.
     pub(crate) patience: u64,
     /// The longest time that something stays broken.
     pub(crate) duration: u64,
-    /// Whether clients begin nothing new.
-    pub(crate) is_over: bool,
 }
 
 impl Profile {
@@ -84,21 +90,21 @@ impl Profile {
         let mut rng = Rng::new(seed).fork(1);
         let mut faults = Vec::new();
         for fault in ORDINARY {
-            if rng.below(3) == 0 {
-                faults.push((fault, rng.spread(500 * MILLISECOND, 8 * SECOND)));
+            if rng.below(5) == 0 {
+                faults.push((fault, rng.spread(SECOND, 12 * SECOND)));
             }
         }
         Self {
             seed,
-            hosts: 3,
+
             means: None,
             faults,
-            horizon: 10 * SECOND,
-            peace: 9 * SECOND,
-            gap: rng.spread(20 * MILLISECOND, 200 * MILLISECOND),
+            horizon: rng.within(4, 16) * SECOND,
+            fences: rng.below(4) == 0,
+            lies: rng.coin(),
+            gap: rng.spread(40 * MILLISECOND, 200 * MILLISECOND),
             patience: rng.spread(200 * MILLISECOND, 4 * SECOND),
             duration: rng.spread(100 * MILLISECOND, 5 * SECOND),
-            is_over: false,
         }
     }
 
@@ -106,7 +112,7 @@ impl Profile {
     pub(crate) fn with_faults(self, words: &str) -> Self {
         let parse = |word: &str| {
             let (name, gap) = word.split_once(':')?;
-            let fault = ORDINARY.into_iter().chain([Fault::Force]).find(|fault| format!("{fault:?}") == name)?;
+            let fault = ORDINARY.into_iter().find(|fault| format!("{fault:?}") == name)?;
             Some((fault, gap.parse::<u64>().ok()? * MILLISECOND))
         };
         let parse = |word| parse(word).unwrap_or_else(|| panic!("{word:?} is not a fault like Kill:500"));
@@ -116,10 +122,10 @@ impl Profile {
     /// Two voters with power fencing, and no third.
     pub(crate) fn pair(seed: u64) -> Self {
         let profile = Self::draw(seed);
-        let fits = |fault: &Fault| !matches!(fault, Fault::Fence | Fault::Suspend | Fault::RollBack);
+        let fits = |fault: &Fault| !matches!(fault, Fault::Suspend | Fault::RollBack);
         let mut faults: Vec<_> = profile.faults.into_iter().filter(|(fault, _)| fits(fault)).collect();
         faults.push((Fault::Isolate, 3 * SECOND));
-        Self { hosts: 2, means: Some(Means::Fencing), faults, peace: 16 * SECOND, duration: 5 * SECOND, ..profile }
+        Self { means: Some(Means::Fencing), faults, fences: false, duration: 5 * SECOND, ..profile }
     }
 
     /// Two voters, and a shared disk as their third vote.
@@ -127,29 +133,45 @@ impl Profile {
         Self { means: Some(Means::Register), ..Self::pair(seed) }
     }
 
-    /// An operator forces a resource to wherever it is not.
-    pub(crate) fn forced(seed: u64) -> Self {
-        Self::directed(seed, &[(Fault::Isolate, 1500), (Fault::Kill, 3000), (Fault::Force, 2000)])
-    }
-
-    /// Certain faults only.
-    pub(crate) fn directed(seed: u64, faults: &[(Fault, u64)]) -> Self {
-        let faults = faults.iter().map(|(fault, milliseconds)| (*fault, milliseconds * MILLISECOND)).collect();
-        Self { faults, ..Self::draw(seed) }
+    /// Disks, links, settings and applications as the seed has them without a manager, but small, and with protocol C.
+    pub(crate) fn of_the_pair(&self) -> profile::Profile {
+        let drawn = profile::Profile::draw(self.seed);
+        let own = |&(fault, gap): &(Fault, u64)| if let Fault::Pair(fault) = fault { Some((fault, gap)) } else { None };
+        let mut pair = profile::Profile {
+            device_bytes: vec![1 << 20; drawn.device_bytes.len()],
+            faults: self.faults.iter().filter_map(own).collect(),
+            horizon: self.horizon,
+            protocol: ReplicationProtocol::C,
+            features: u32::MAX,
+            is_managed: true,
+            grows: None,
+            ..drawn
+        };
+        (pair.peer.version_max, pair.peer.fencing, pair.peer.congestion) =
+            (101, Fencing::DontCare, Congestion::DEFAULT);
+        pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * BLOCKS as u64 * BLOCK);
+        (pair.load.gap, pair.load.sectors_max) = (pair.load.gap.max(100 * MILLISECOND), pair.load.sectors_max.min(16));
+        pair
     }
 }
 
 pub(crate) fn begin(world: &mut World) {
-    for (fault, gap) in world.profile.faults.clone() {
-        let at = 2 * SECOND + world.rng.below(2 * gap);
+    world.tell(|| "FAULTS begin".into());
+    world.is_troubled = true;
+    world.pair.begin_load();
+    world.pair.begin_faults();
+    world.pair.begin_checks();
+    for (fault, gap) in world.profile.faults.clone().into_iter().filter(|(fault, _)| !matches!(fault, Fault::Pair(_))) {
+        let at = world.now + world.rng.below(2 * gap);
         world.schedule(at, Happening::Fault(fault));
     }
 }
 
 pub(crate) fn strike(world: &mut World, fault: Fault) {
-    if world.now >= world.profile.horizon {
+    if !world.is_troubled {
         return;
     }
+    world.pair.count(&format!("{fault:?}"));
     let gap = world.profile.faults.iter().find(|(other, _)| *other == fault).map_or(SECOND, |(_, gap)| *gap);
     let next = world.now + 1 + world.rng.below(2 * gap);
     world.schedule(next, Happening::Fault(fault));
@@ -183,25 +205,22 @@ pub(crate) fn strike(world: &mut World, fault: Fault) {
             world.kill(any, fault == Fault::PowerLoss);
             world.schedule(end, Happening::Mend(Mend::Start(any)));
         }
-        Fault::SlowDisk => {
-            world.hosts[with_data].latency = world.rng.spread(20 * MILLISECOND, 4 * SECOND);
-            world.schedule(end, Happening::Mend(Mend::Disk(with_data)));
-        }
-        Fault::FailDisk => {
-            // One good copy is left.
-            if world.hosts.iter().all(|host| !host.disk.has_failed) {
-                world.hosts[with_data].disk.has_failed = true;
-                world.schedule(end + SECOND, Happening::Mend(Mend::Replace(with_data)));
-            }
-        }
+        Fault::Pair(_) => unreachable!("the pair has its own clocks for these"),
         Fault::Lag => {
+            world.tell(|| format!("{} does not follow the log until {end}", NAMES[any]));
             if let Some(process) = &mut world.hosts[any].process {
                 process.stalled_until = end;
             }
         }
-        Fault::Move => world.preferred = Some(with_data),
-        Fault::Fence => report_fenced(world),
-        Fault::Force => world.forced = Some(with_data),
+        Fault::Move => {
+            world.wishes.promoted = Some(with_data);
+            operator::type_wishes(world);
+        }
+        Fault::Standby => {
+            world.wishes.standby = Some(with_data);
+            operator::type_wishes(world);
+            world.schedule(end, Happening::Mend(Mend::Unstandby));
+        }
         Fault::RollBack => {
             if !world.has_rolled_back && world.hosts.len() > 2 && world.hosts[any].process.is_some() {
                 world.has_rolled_back = true;
@@ -209,7 +228,7 @@ pub(crate) fn strike(world: &mut World, fault: Fault) {
                 world.tell(|| format!("{}'s store is taken from a copy", NAMES[any]));
                 world.hosts[any].store = world.hosts[any].copy.clone();
                 // Its header tells that it is a copy, unless everybody else can tell it too.
-                let latest = world.laws.state.members[NAMES[any]].incarnation;
+                let latest = world.laws.state().members[NAMES[any]].incarnation;
                 let knows = |host: &Host| {
                     host.process.as_ref().is_some_and(|process| {
                         process.state.members.get(NAMES[any]).is_some_and(|member| member.incarnation == latest)
@@ -234,33 +253,18 @@ fn cut_control(world: &mut World, from: HostId, to: HostId, end: u64) {
 
 fn cut_data(world: &mut World, from: HostId, end: u64) {
     world.tell(|| format!("no way from {} for data", NAMES[from]));
-    world.data_cut[from][1 - from] = true;
-    world.schedule(end, Happening::Mend(Mend::Data { from, to: 1 - from }));
-}
-
-/// A device confirms what has not happened.
-fn report_fenced(world: &mut World) {
-    let holder = world.laws.record().and_then(|record| record.holder.clone());
-    let Some(node) = holder.map(|holder| holder.node) else { return };
-    world.tell(|| format!("a device says that {node} is dead"));
-    let entry = Entry::Report(Report::Fenced { node, daemon: None, at: Moment(0) });
-    for to in 0..world.hosts.len() {
-        let letter = Letter::Propose { entry: entry.clone(), by: None };
-        let charter = world.laws.state.charter;
-        world.schedule(world.now, Happening::Letter { to, from: to, charter, letter });
-    }
+    world.pair.network.blocked[from] = true;
+    world.schedule(end, Happening::Mend(Mend::Data { from }));
 }
 
 pub(crate) fn mend(world: &mut World, mend: Mend) {
     match mend {
         Mend::Control { from, to } => world.control_cut[from][to] = false,
-        Mend::Data { from, to } => {
-            world.data_cut[from][to] = false;
-            world.unplug(from, to);
-        }
+        Mend::Data { from } => world.pair.network.blocked[from] = false,
         Mend::Resume(host) => world.resume(host),
         Mend::Start(host) => world.start(host),
-        Mend::Disk(host) => world.hosts[host].latency = 0,
+        Mend::Unstandby => world.wishes.standby = None,
+        Mend::Reset(host) => reset(world, host),
         Mend::Shot(shot) => shoot(world, shot),
         Mend::Wipe { host, charter, is_doubtful } => {
             let process = world.hosts[host].process.as_ref();
@@ -272,40 +276,33 @@ pub(crate) fn mend(world: &mut World, mend: Mend) {
                 world.start(host);
             }
         }
-        Mend::Replace(host) => {
-            // The old disk works again; the daemon finds it when it starts.
-            if std::mem::take(&mut world.hosts[host].disk.has_failed) {
-                world.kill(host, false);
-                world.start(host);
-            }
-        }
     }
 }
 
-/// The victim is off, and starts again some time later. Whoever has asked hears of it if it is still there.
+/// The host is off, and starts again some time later.
+fn reset(world: &mut World, host: HostId) {
+    world.kill(host, true);
+    let end = world.now + world.rng.spread(MILLISECOND, world.profile.duration);
+    world.schedule(end, Happening::Mend(Mend::Start(host)));
+}
+
+/// Whoever has asked hears of it if it is still there.
 fn shoot(world: &mut World, shot: Shot) {
-    if shot.is_confirmed || world.rng.below(2) == 0 {
-        world.kill(shot.victim, true);
-        let end = world.now + world.rng.spread(MILLISECOND, world.profile.duration);
-        world.schedule(end, Happening::Mend(Mend::Start(shot.victim)));
+    if shot.is_confirmed || world.rng.coin() {
+        reset(world, shot.victim);
     }
-    let delay = world.rng.spread(MILLISECOND, 4 * SECOND);
-    world.schedule(world.now + delay, Happening::Shot(shot));
+    if world.hosts[shot.by].starts == shot.incarnation.counter {
+        let delay = world.rng.spread(MILLISECOND, 4 * SECOND);
+        world.send_input(shot.by, delay, Input::Shot(shot));
+    }
 }
 
 /// All that is broken ends.
 pub(crate) fn end_all(world: &mut World) {
-    world.tell(|| "all is well from now on".into());
-    for from in 0..world.hosts.len() {
-        world.resume(from);
-        world.control_cut[from] = [false; 3];
-        world.hosts[from].latency = 0;
-        if world.hosts[from].disk.has_failed {
-            mend(world, Mend::Replace(from));
-        }
-        world.start(from);
-    }
-    for from in 0..DATA {
-        mend(world, Mend::Data { from, to: 1 - from });
+    (world.is_troubled, world.control_cut, world.wishes.standby) = Default::default();
+    world.pair.heal();
+    for host in 0..world.hosts.len() {
+        world.resume(host);
+        world.start(host);
     }
 }

@@ -8,10 +8,9 @@
 //! heard again, since everything is looked at anew then.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::Member;
+use super::{Action, Controller, Level};
 use crate::cluster::agent::answer::is_expected;
 use crate::cluster::configuration::{NoQuorum, Role};
 use crate::cluster::effective;
@@ -24,9 +23,6 @@ use crate::cluster::plan::Task;
 use crate::cluster::schedule;
 use crate::cluster::state::{Entry, LeaderId};
 use crate::cluster::status::Join;
-use crate::io::clock;
-use crate::manager::agents::{Performer, performer};
-use crate::manager::outlook;
 use crate::model::time::Instant;
 
 /// Numbers of calls that belong to this: far from those of the executor that others demand something of.
@@ -37,7 +33,7 @@ const AGAIN: Duration = Duration::from_secs(5);
 
 /// What is left when a node without a majority has done what it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::manager) enum Rest {
+pub enum Rest {
     /// Nothing that another node could start.
     Empty,
     /// Something that has not stopped, or is to stay (`no-quorum-policy`, maintenance).
@@ -80,14 +76,15 @@ impl Alone {
     }
 }
 
-impl Member {
+impl Controller {
     /// `None` as long as a majority is heard, or something is still to be stopped for lack of one.
-    pub(super) fn rest(&self) -> Option<Rest> {
+    #[must_use]
+    pub fn rest(&self) -> Option<Rest> {
         if self.is_untouched {
-            return (!self.has_quorum).then_some(Rest::Empty);
+            return (!self.sight.has_quorum).then_some(Rest::Empty);
         }
         let Alone { work, keeps_some, failed, .. } = &self.alone;
-        work.as_ref().filter(|(_, round)| !self.has_quorum && round.end().is_some())?;
+        work.as_ref().filter(|(_, round)| !self.sight.has_quorum && round.end().is_some())?;
         let is_busy = self.is_plan_old() || !self.changing.is_empty();
         (!is_busy).then_some(if *keeps_some || failed.is_some() { Rest::Occupied } else { Rest::Empty })
     }
@@ -98,11 +95,11 @@ impl Member {
     }
 
     pub(super) fn settle_alone(&mut self) {
-        let now = clock::now();
-        if self.has_quorum {
+        let now = self.now;
+        if self.sight.has_quorum {
             return self.come_back(now);
         }
-        if self.is_frozen() {
+        if self.sight.freezes {
             return self.alone.since = None;
         }
         let is_over = self.alone.work.as_ref().is_some_and(|(_, round)| round.end().is_some());
@@ -111,12 +108,12 @@ impl Member {
         }
         let since = *self.alone.since.get_or_insert(now);
         if self.alone.work.is_none() && now.since(since) >= self.timing.lease() * 2 {
-            self.withdraw_fencing();
+            self.actions.push(Action::WithdrawFencing);
             self.fail_promotions(None, "no majority is heard");
             let options = self.state.configuration().map(|it| &it.options);
             // Who has never had a majority would start again and again.
-            if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.joins().is_some() {
-                self.end_itself("no majority is heard, and no-quorum-policy is suicide");
+            if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.takes_part() {
+                self.actions.push(Action::FenceSelf("no majority is heard, and no-quorum-policy is suicide"));
             }
             let work = self.plan_alone();
             self.alone.work = Some(work);
@@ -128,19 +125,11 @@ impl Member {
         }
     }
 
-    fn kill_owed(&self) {
+    fn kill_owed(&mut self) {
         let configuration = effective::configuration(&self.state);
         let calls =
             self.alone.owed.keys().filter_map(|it| effective::call_by_hand(&configuration, it, "stop", &self.node));
-        for call in calls.filter(|call| performer(call) == Performer::Agents) {
-            let host = Arc::clone(&self.host);
-            tokio::spawn(async move {
-                tracing::error!("{} has not stopped within {SELF_STOP:?}, and is killed", call.service);
-                if let Err(why) = host.kill(&call).await {
-                    tracing::error!("{} may run twice: {why}", call.service);
-                }
-            });
-        }
+        self.actions.extend(calls.map(Action::Kill));
     }
 
     /// What was begun comes to its end. The others may never have missed this node, and think that all runs here that was stopped.
@@ -156,8 +145,8 @@ impl Member {
         if now.since(since) >= self.timing.lease() / 2 {
             let Alone { has_acted, is_missed, .. } = std::mem::take(&mut self.alone);
             if has_acted && !is_missed {
-                let (node, at) = (self.node.clone(), Some(outlook::now()));
-                self.insist(Entry::Report(Report::Left { node, at }), || None);
+                let (node, at) = (self.node.clone(), Some(self.date));
+                self.report(Report::Left { node, at });
             }
         }
     }
@@ -183,7 +172,7 @@ impl Member {
             (node.is_member, node.has_manager) = (is_here, is_here);
             node.join = if is_here { Join::Member } else { Join::Down };
         }
-        let date = outlook::now();
+        let date = self.date;
         let mut plan = schedule(&configuration, &status, date);
         // A copy that steps down harms nobody, and goes on following its peer if only the manager's way to the others is cut.
         let volumes = effective::volumes(&configuration);
@@ -195,7 +184,7 @@ impl Member {
             let is_copy = volumes.contains_key(&fate.service) && fate.after.role != Role::Promoted;
             fate.after.nodes.contains(&self.node) && !is_copy && devices.iter().all(|it| it.name != fate.service)
         });
-        plan.actions.iter().for_each(|action| tracing::warn!("no majority is heard: {action}"));
+        plan.actions.iter().for_each(|action| self.log(Level::Warn, format!("no majority is heard: {action}")));
         let ending = |task, name| {
             plan.actions.iter().filter(move |it| it.task == task).map(move |it| (it.service.clone(), name))
         };
@@ -203,14 +192,14 @@ impl Member {
         self.alone.has_acted |= !plan.actions.is_empty();
         state.status = status;
         let leader = LeaderId { term: u64::MAX, member: 0 };
-        let executor = Executor::new(self.node.clone(), self.consensus.incarnation());
+        let executor = Executor::new(self.node.clone(), self.incarnation);
         (executor, Round::new(leader, 1, &plan, &state, date, Limits::default()))
     }
 
     /// A call that belongs to this has ended, or time has passed.
     pub(super) fn tell_alone(&mut self, event: node::Event<'_>) {
         let Some((mut executor, mut round)) = self.alone.work.take() else { return };
-        let (now, date) = (clock::now(), outlook::now());
+        let (now, date) = (self.now, self.date);
         let mut done = Vec::new();
         executor.handle(now, date, event, &mut done);
         let mut wanted = Vec::new();
@@ -220,7 +209,7 @@ impl Member {
                 match action {
                     node::Action::Run { number, call } => self.call_agent(number + CALLS, call),
                     node::Action::Report(report) => {
-                        self.tell_of_result(&report);
+                        self.actions.push(Action::Result(report.clone()));
                         self.alone.note(now, &report);
                         round.handle(now, round::Event::Report(&report), &mut wanted);
                         executor.handle(now, date, node::Event::Recorded(&report), &mut done);

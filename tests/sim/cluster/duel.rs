@@ -6,9 +6,10 @@ use shimai::cluster::grants::{Means, Pair, PairAction, PairEvent, PairView, Timi
 use shimai::cluster::state::{Charter, Entry, Incarnation};
 use shimai::model::time::Instant;
 
-use crate::process::{Letter, Process};
-use crate::raft::Raft;
-use crate::world::{Happening, HostId, MILLISECOND, Mend, NAMES, SECOND, Shot, World};
+use super::process::{Letter, Process};
+use super::raft::Raft;
+use super::world::{Happening, HostId, Mend, NAMES, Shot, World};
+use crate::profile::{MILLISECOND, SECOND};
 
 /// How long the other node leaves the holder time to shoot.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,7 +20,13 @@ pub(crate) fn start(host: HostId, incarnation: Incarnation) -> Pair {
 
 impl Process {
     /// Nobody but a peer of the same history is listened to; a later one tells that this one is over.
-    pub(crate) fn on_envelope(&mut self, world: &mut World, from: HostId, charter: Charter, letter: Letter) {
+    pub(crate) fn on_envelope(
+        &mut self,
+        world: &mut World,
+        (from, start): (HostId, Incarnation),
+        charter: Charter,
+        letter: Letter,
+    ) {
         let own = self.raft.store.charter;
         // Whom nobody believes hears nobody either: the connection is refused.
         self.is_out |= world.doubtful == Some(self.host);
@@ -34,7 +41,7 @@ impl Process {
             if charter != own && matches!(letter, Letter::Raft(_)) {
                 world.fail("C11", format_args!("{} takes part in two histories", NAMES[self.host]));
             }
-            return self.on_letter(world, from, letter);
+            return self.on_letter(world, (from, start), letter);
         }
         if charter.number == own.number {
             world.fail("C11", "both have rewritten the voters");
@@ -51,7 +58,7 @@ impl Process {
         if self.pair.is_none() {
             return;
         }
-        world.send_letter(self.host, 1 - self.host, self.raft.store.charter, Letter::Hello(self.incarnation), 0);
+        self.send(world, 1 - self.host, Letter::Hello(self.incarnation), 0);
         self.duel(world, PairEvent::Tick);
         let (heard_at, is_told) = self.peer_heard;
         if !is_told && self.clock.since(heard_at) >= Timing::ORDINARY.lease() {
@@ -82,7 +89,7 @@ impl Process {
                     world.schedule(world.now + delay, Happening::Mend(Mend::Shot(shot)));
                 }
                 PairAction::Refuse => unreachable!("no operator buries anybody here"),
-                PairAction::Mark(mark) => world.put_mark(self.host, self.incarnation, mark),
+                PairAction::Mark(mark) => world.put_mark(self.host, mark),
                 PairAction::Rewrite { charter, dead, since } => self.rewrite(world, charter, dead, since),
             }
         }
@@ -112,7 +119,8 @@ impl Process {
 
     fn rewrite(&mut self, world: &mut World, charter: Charter, dead: Option<String>, since: Instant) {
         let mut store = std::mem::take(&mut self.raft.store);
-        world.laws.on_rewritten(&store);
+        world.on_rewritten(&store);
+        world.pair.count("voters rewritten");
         if world.hosts[1 - self.host].process.as_ref().is_some_and(|peer| peer.may_rewrite(world)) {
             world.fail("C11", format_args!("{} goes on alone, and the other one could, too", NAMES[self.host]));
         }

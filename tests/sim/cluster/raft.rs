@@ -10,8 +10,9 @@ use std::rc::Rc;
 
 use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
 
+use super::world::HostId;
+use crate::profile::MILLISECOND;
 use crate::rng::Rng;
-use crate::world::{HostId, MILLISECOND};
 
 const HEARTBEAT: u64 = 50 * MILLISECOND;
 const ELECTION_MIN: u64 = 150 * MILLISECOND;
@@ -150,9 +151,13 @@ impl Raft {
         }
     }
 
-    /// When a member was last heard by this leader.
-    pub(crate) fn heard_at(&self, host: HostId) -> Option<u64> {
-        if let Role::Leader(lead) = &self.role { lead.peers.get(&host)?.heard_at } else { None }
+    /// Whether this member has heard a leader, or as leader a majority, within the time of an election.
+    pub(crate) fn has_quorum(&self, now: u64) -> bool {
+        let is_fresh = |at: u64| now < at + ELECTION_MAX;
+        let Role::Leader(lead) = &self.role else { return self.leader.is_some() && is_fresh(self.heard_at) };
+        let voters = self.voters();
+        let heard = voters.iter().filter(|host| **host == self.me || lead.peers[host].heard_at.is_some_and(is_fresh));
+        heard.count() * 2 > voters.len()
     }
 
     /// Writes an entry as leader; its index.
@@ -272,18 +277,22 @@ impl Raft {
         progress.beat = progress.beat.max(beat);
         let is_behind = match matched {
             Ok(matched) => {
+                let is_news = matched > progress.matched;
                 progress.matched = progress.matched.max(matched);
                 progress.next = progress.matched;
-                matched < self.store.log.len()
+                is_news && matched < self.store.log.len()
             }
             Err(hint) => {
                 progress.next = hint;
                 true
             }
         };
+        let committed = self.committed;
         self.advance();
         self.settle_reads();
-        if is_behind {
+        if self.committed > committed {
+            self.broadcast(now, out);
+        } else if is_behind {
             self.send(from, out);
         }
     }

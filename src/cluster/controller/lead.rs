@@ -10,21 +10,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Event, LOOK, Member, message};
+use super::{Action, Contact, Controller, Level, Reign};
+use crate::cluster::configuration::Configuration;
 use crate::cluster::execution::inquiry::InFlight;
 use crate::cluster::execution::round::{self, End, Limits};
-use crate::cluster::execution::{Demand, Inquiry, Round, Wish};
-use crate::cluster::grants::{Leader, LeaderAction, LeaderEvent, Renewal};
+use crate::cluster::execution::{Demand, Inquiry, Round, Wish, node};
+use crate::cluster::grants::{Leader, LeaderAction, LeaderEvent};
 use crate::cluster::history::Report;
 use crate::cluster::overview::Work;
 use crate::cluster::plan::{Plan, Task};
 use crate::cluster::schedule;
 use crate::cluster::state::{ClusterState, Entry, MemberKind, Revision};
+use crate::cluster::status::Status;
 use crate::cluster::words::Change;
 use crate::cluster::{domain, doubt, effective};
-use crate::io::clock;
-use crate::manager::consensus::{Call, CallError, Consensus, Reign};
-use crate::manager::outlook;
 use crate::model::time::Instant;
 
 /// How often plans are made although nothing has happened: failures are forgotten after a while.
@@ -35,9 +34,6 @@ const LINES_MAX: usize = 40;
 
 /// How long a grant is waited for: a lease that somebody else may have, and a few elections.
 const GRANT_PATIENCE: Duration = Duration::from_secs(10);
-
-/// How often a demand is offered to a node to which there is no path: one is made within a second of its daemon's start.
-const DEMAND_TRIES: usize = 15;
 
 /// A time as leader.
 pub(super) struct Lead {
@@ -75,8 +71,13 @@ struct Turn {
 }
 
 impl Lead {
-    pub(super) fn reign(&self) -> u64 {
-        self.reign.number
+    pub(super) fn check(&self) {
+        self.round.iter().for_each(Round::check);
+    }
+
+    /// When a member may have been heard last: another leader may have heard it until this one was elected.
+    fn heard(&self, contact: Option<&Contact>) -> Instant {
+        contact.map_or(self.reign.since, |contact| contact.heard.max(self.reign.since))
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -96,18 +97,22 @@ impl Lead {
     }
 }
 
-impl Member {
+impl Controller {
     pub(super) fn begin_lead(&mut self, reign: Reign) {
-        tracing::info!("this node leads the cluster, in term {}", reign.id.term);
-        let now = clock::now();
+        if self.lead.as_ref().is_some_and(|lead| lead.reign.number == reign.number) {
+            return;
+        }
+        self.tell_executor(node::Event::Leader(reign.id));
+        self.log(Level::Info, format!("this node leads the cluster, in term {}", reign.id.term));
+        let now = self.now;
         let nodes = self.state.status.nodes.iter().filter(|(_, node)| node.is_member).map(|(name, _)| name.clone());
-        let seed = self.consensus.incarnation().random ^ reign.number ^ reign.id.term.rotate_left(32);
+        let seed = self.incarnation.random ^ reign.number ^ reign.id.term.rotate_left(32);
         self.lead = Some(Lead {
             reign,
             grants: Leader::new(self.timing, seed),
             inquiry: Inquiry::new(now, nodes),
             // Nodes listen to the latest round, and a leader that has started again may lead on in the same term.
-            rounds: self.consensus.incarnation().counter << 40 | reign.number << 20,
+            rounds: self.incarnation.counter << 40 | reign.number << 20,
             round: None,
             is_stale: true,
             is_vetoed: false,
@@ -117,28 +122,26 @@ impl Member {
             turns: Vec::new(),
             judging: BTreeSet::new(),
         });
-        // `confirm` waits until everything is applied that a former leader has written.
-        self.tell_grants(LeaderEvent::Elected { leader: reign.id, last_log: 0, since: reign.since });
+        self.tell_grants(LeaderEvent::Elected { leader: reign.id, since: reign.since });
     }
 
     pub(super) fn end_lead(&mut self) {
         if self.lead.take().is_some() {
-            tracing::info!("this node does not lead any more");
-            self.renewing.clear();
-            self.withdraw_fencing();
+            self.log(Level::Info, "this node does not lead any more");
+            self.actions.push(Action::WithdrawFencing);
         }
     }
 
     /// What is done now, and what waits for what; or why nothing is done.
-    pub(super) fn work(&self) -> Work {
+    #[must_use]
+    pub fn work(&self) -> Work {
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
         let Some(lead) = &self.lead else { return idle(format!("{} does not lead", self.node)) };
         let busy: Vec<&str> = lead.inquiry.status().map(|(node, _)| node).collect();
         let judged: Vec<&str> = lead.judging.iter().map(String::as_str).collect();
         match &lead.round {
             Some(round) => {
-                let mut doing: Vec<String> =
-                    round.status(clock::now()).to_string().lines().map(str::to_owned).collect();
+                let mut doing: Vec<String> = round.status(self.now).to_string().lines().map(str::to_owned).collect();
                 let left = doing.len().saturating_sub(LINES_MAX);
                 doing.truncate(LINES_MAX);
                 doing.extend((left > 0).then(|| format!("  and {left} more")));
@@ -146,7 +149,7 @@ impl Member {
                 doing.extend(turns.map(|turn| format!("  {} is about to be granted to {}", turn.resource, turn.node)));
                 Work { doing, idle: None }
             }
-            None if !self.has_quorum => idle("a majority does not confirm that this node leads".into()),
+            None if !self.sight.has_quorum => idle("a majority does not confirm that this node leads".into()),
             None if !busy.is_empty() => idle(format!("it is not known yet what {} has under way", busy.join(", "))),
             None if !judged.is_empty() => idle(format!("{} comes or goes, and not all know it yet", judged.join(", "))),
             None if lead.is_vetoed => idle(format!(
@@ -155,13 +158,6 @@ impl Member {
             )),
             None => Work::default(),
         }
-    }
-
-    /// Who cannot be sure of a majority makes no plans: another one may.
-    pub(super) fn on_quorum(&mut self, has_quorum: bool) {
-        // What held until now counts, however long ago it was looked at.
-        self.prolong();
-        self.has_quorum = has_quorum;
     }
 
     /// What the plan was made from has changed.
@@ -197,15 +193,21 @@ impl Member {
     }
 
     /// What rgmanager's words say about nodes that come and go, and about a cluster that begins anew.
-    fn configure_after(&self, report: &Report) {
+    fn configure_after(&mut self, report: &Report) {
         let written = effective::written(&self.state);
         let takes_part = |name: &String| self.state.status.nodes.get(name).is_some_and(|node| node.is_member);
         let is_first = matches!(report, Report::Joined { node, .. } if !self.state.members.keys().any(|it| it != node && takes_part(it)));
         let anew = is_first.then(|| domain::on_new_quorum(&written)).flatten();
         let begun = anew.as_ref().map_or(&written, |change| &change.configuration);
         if let Some(change) = domain::on_node_change(begun).or(anew) {
-            configure(&self.consensus, self.state.revision(), &self.node, change);
+            self.configure(change);
         }
+    }
+
+    /// Changes the configuration as it follows from what has happened. If somebody else changes it at the same time, it follows again.
+    fn configure(&mut self, Change { configuration, sentence, .. }: Change) {
+        let revision = Revision { number: 0, at: self.date, by: self.node.clone(), sentence, configuration };
+        self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));
     }
 
     pub(super) fn settle_lead(&mut self) {
@@ -224,42 +226,37 @@ impl Member {
     /// Who is heard takes part; who is not is lost.
     fn judge_members(&mut self) {
         let Some(lead) = &mut self.lead else { return };
-        let (now, at) = (clock::now(), Some(outlook::now()));
+        let (now, at) = (self.now, Some(self.date));
         // Several heartbeats may be late on a busy machine.
         let patience = self.timing.lease() * 2 / 3;
         let mut reports = Vec::new();
         lead.patience_ends = None;
-        for (name, member) in self.consensus.members() {
-            if member.kind != MemberKind::Node || lead.judging.contains(&name) {
+        for (name, member) in &self.state.members {
+            if member.kind != MemberKind::Node || lead.judging.contains(name) {
                 continue;
             }
-            let status = self.state.status.nodes.get(&name);
-            let incarnation = self.state.members.get(&name).and_then(|member| member.incarnation);
-            // A new leader gives everybody the time to be heard.
-            let heard = member.heard.unwrap_or_default().max(lead.reign.since);
+            let status = self.state.status.nodes.get(name);
+            let (incarnation, contact) = (member.incarnation, self.sight.contacts.get(name));
+            let heard = lead.heard(contact);
             let is_silent = now.since(heard) >= patience;
             lead.patience_ends = lead.patience_ends.into_iter().chain((!is_silent).then_some(heard + patience)).min();
             let takes_part = status.is_some_and(|node| node.is_member);
             let is_known = status.is_some_and(|node| node.daemon == incarnation);
             // Who has started anew takes part when the log knows that; as the start before it would be lost at once.
-            let is_latest = incarnation.is_some() && member.start.is_none_or(|start| Some(start) == incarnation);
+            let is_latest =
+                incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
             let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
             let node = name.clone();
-            match (takes_part, is_silent) {
-                (true, true) => reports.push((name, Report::Lost { node, at })),
-                (true, false) if !is_known => reports.push((name, Report::Lost { node, at })),
-                (false, false) if member.heard.is_some() && is_latest && !has_ended => {
-                    reports.push((name, Report::Joined { node, daemon: incarnation, at }));
+            reports.push(match (takes_part, is_silent) {
+                (true, _) if is_silent || !is_known => Report::Lost { node, at },
+                (false, false) if contact.is_some() && is_latest && !has_ended => {
+                    Report::Joined { node, daemon: incarnation, at }
                 }
-                _ => {}
-            }
+                _ => continue,
+            });
+            lead.judging.insert(name.clone());
         }
-        for (node, report) in reports {
-            if let Some(lead) = &mut self.lead {
-                lead.judging.insert(node.clone());
-            }
-            self.insist(Entry::Report(report), move || Some(Event::Judged { node }));
-        }
+        reports.into_iter().for_each(|report| self.report(report));
     }
 
     pub(super) fn on_judged(&mut self, node: &str) {
@@ -270,15 +267,7 @@ impl Member {
 
     fn ask_what_is_under_way(&mut self) {
         let Some(lead) = &mut self.lead else { return };
-        for node in lead.inquiry.ask(clock::now()) {
-            let (consensus, events) = (self.consensus.clone(), self.events.clone());
-            tokio::spawn(async move {
-                let answer = consensus.call(&node, message::IN_FLIGHT, Vec::new(), message::PROMPT).await;
-                if let Some(in_flight) = answer.ok().and_then(|answer| message::decode(&answer).ok()) {
-                    let _ = events.send(Event::InFlight { node, in_flight });
-                }
-            });
-        }
+        self.actions.extend(lead.inquiry.ask(self.now).into_iter().map(Action::Inquire));
     }
 
     pub(super) fn on_in_flight(&mut self, node: &str, in_flight: Vec<InFlight>) {
@@ -298,23 +287,21 @@ impl Member {
     }
 
     fn make_plan(&mut self) {
-        let (now, is_vetoed) = (clock::now(), self.is_vetoed());
+        let (now, is_vetoed) = (self.now, self.sight.is_vetoed);
         let Some(lead) = &mut self.lead else { return };
         lead.is_stale |= lead.is_vetoed && !is_vetoed;
         lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
         let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
-        if is_busy || !lead.is_stale || !self.has_quorum {
+        if is_busy || !lead.is_stale || !self.sight.has_quorum {
             return;
         }
         (lead.is_stale, lead.reviewed) = (false, now);
         let configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
-        let date = outlook::now();
-        // Another leader may have heard them until this one was elected.
-        let since = lead.reign.since;
-        let heard = self.consensus.members().into_iter();
-        let heard = heard.map(|(name, member)| (name, member.heard.map_or(since, |at| at.max(since)))).collect();
+        let date = self.date;
+        let heard =
+            self.state.members.keys().map(|name| (name.clone(), lead.heard(self.sight.contacts.get(name)))).collect();
         lead.doubt_ends = doubt::note(&configuration, &mut status, &heard, (now, date), self.timing);
         let plan = schedule(&configuration, &status, date);
         lead.is_vetoed = is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
@@ -323,74 +310,70 @@ impl Member {
         }
         // Who has moved as an operator wanted is free again.
         let settled = domain::settle(&effective::written(&self.state), &status, date, &plan);
-        let (consensus, from, by) = (&self.consensus, self.state.revision(), &self.node);
-        settled.into_iter().for_each(|change| configure(consensus, from, by, change));
-        if plan.actions.is_empty() {
-            return;
+        settled.into_iter().for_each(|change| self.configure(change));
+        if !plan.actions.is_empty() {
+            self.begin_round(&plan, configuration, status);
         }
+    }
+
+    fn begin_round(&mut self, plan: &Plan, configuration: Configuration, status: Status) {
+        let Some(lead) = &mut self.lead else { return };
         let limit = |count: usize| (count > 0).then_some(count);
         let limits =
             Limits { cluster: limit(configuration.pace.actions_max), node: limit(configuration.pace.node_actions_max) };
         lead.rounds += 1;
-        tracing::info!("plan {}: {}", lead.rounds & 0xf_ffff, in_words(&plan));
+        self.actions.push(Action::Log(Level::Info, format!("plan {}: {}", lead.rounds & 0xf_ffff, in_words(plan))));
         let mut planned = (*self.state).clone();
         if let Some(revision) = planned.revisions.last_mut() {
             Arc::make_mut(revision).configuration = configuration;
         }
         planned.status = status;
-        lead.round = Some(Round::new(lead.reign.id, lead.rounds, &plan, &planned, date, limits));
+        lead.round = Some(Round::new(lead.reign.id, lead.rounds, plan, &planned, self.date, limits));
         self.tell_round(round::Event::Tick);
     }
 
     pub(super) fn tell_round(&mut self, event: round::Event<'_>) {
         let mut actions = Vec::new();
         if let Some(round) = self.lead.as_mut().and_then(|lead| lead.round.as_mut()) {
-            round.handle(clock::now(), event, &mut actions);
+            round.handle(self.now, event, &mut actions);
         }
         for action in actions {
             match action {
-                round::Action::Demand { node, demand } => self.demand(node, &demand),
+                round::Action::Demand { node, demand } => self.demand(node, demand),
                 round::Action::Turn { node, demand } => self.begin_turn(node, demand),
-                round::Action::Fence { node, how, delay, ticket } => self.fence(node, &how, delay, ticket),
-                round::Action::Propose(report) => self.insist(Entry::Report(report), || None),
+                round::Action::Fence { node, how, delay, ticket } => {
+                    self.actions.push(Action::Fence { node, how, delay, ticket })
+                }
+                round::Action::Propose(report) => self.report(report),
                 round::Action::Release { node } => {
-                    self.insist(Entry::Report(Report::Left { node, at: Some(outlook::now()) }), || None);
+                    self.report(Report::Left { node, at: Some(self.date) });
                 }
             }
         }
     }
 
     /// A node that does not hear it is asked again by the round, or is lost.
-    fn demand(&self, node: String, demand: &Demand) {
-        let (consensus, body) = (self.consensus.clone(), message::encode(demand));
-        tokio::spawn(async move {
-            for tries in 1.. {
-                match consensus.call(&node, message::DEMAND, body.clone(), message::PROMPT).await {
-                    Ok(_) => return,
-                    Err(CallError::Unreachable { .. }) if tries < DEMAND_TRIES => tokio::time::sleep(LOOK).await,
-                    Err(error) => return tracing::warn!("{node} has not heard what it is to do: {error}"),
-                }
-            }
-        });
+    fn demand(&mut self, node: String, demand: Demand) {
+        self.actions.push(Action::Demand { node, demand });
     }
 
     /// Who may write changes first; then the node is told.
     fn begin_turn(&mut self, node: String, demand: Demand) {
-        let Wish::Call { call, .. } = &demand.wish else { return self.demand(node, &demand) };
+        let Wish::Call { call, .. } = &demand.wish else { return self.demand(node, demand) };
         if !effective::has_grants(&call.parameters) {
-            return self.demand(node, &demand);
+            return self.demand(node, demand);
         }
         let resource = effective::resource_of(&call.service, &call.parameters);
         if call.operation != "promote" {
             self.tell_grants(LeaderEvent::Want { resource, node: None });
-            return self.demand(node, &demand);
+            return self.demand(node, demand);
         }
         self.tell_grants(LeaderEvent::Want { resource: resource.clone(), node: Some(node.clone()) });
         if let Some(lead) = &mut self.lead {
             let asked = lead.turns.iter().position(|turn| turn.demand.ticket == demand.ticket);
             let until = match asked.map(|asked| lead.turns.remove(asked)) {
                 Some(earlier) => earlier.until,
-                None => clock::now() + GRANT_PATIENCE,
+                None => self.now + GRANT_PATIENCE,
             };
             lead.turns.push(Turn { service: call.service.clone(), resource, node, demand, until });
         }
@@ -403,124 +386,58 @@ impl Member {
             let record = self.state.grants.record(resource).zip(self.state.start_of(node));
             record.is_some_and(|(record, start)| record.is_held_by(node, start))
         };
-        let now = clock::now();
+        let now = self.now;
         let (due, left): (Vec<_>, Vec<_>) =
             std::mem::take(&mut lead.turns).into_iter().partition(|turn| holds(&turn.resource, &turn.node));
         let (late, left): (Vec<_>, _) = left.into_iter().partition(|turn| turn.until <= now);
         lead.turns = left;
         for Turn { resource, node, demand, .. } in due {
             self.tell_grants(LeaderEvent::Want { resource, node: None });
-            self.demand(node, &demand);
+            self.demand(node, demand);
         }
         late.into_iter().for_each(|turn| self.give_up_turn(turn));
     }
 
     fn give_up_turn(&mut self, Turn { service, resource, node, demand, .. }: Turn) {
         let reason = format!("{resource} was not granted to {node}");
-        tracing::warn!("{reason}; another plan is made");
+        self.log(Level::Warn, format!("{reason}; another plan is made"));
         // Who was granted it for a plan that has ended early serves, and no plan would demote it. A probe tells them.
         let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
         let is_there = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
         if let Some(holder) = holder.map(|it| it.node.clone()).filter(is_there) {
-            self.insist(Entry::Report(Report::Cleanup { service: Some(service), node: Some(holder) }), || None);
+            self.report(Report::Cleanup { service: Some(service), node: Some(holder) });
         }
         self.tell_grants(LeaderEvent::Want { resource, node: None });
         self.tell_round(round::Event::Declined { ticket: demand.ticket, reason });
     }
 
-    pub(super) fn on_declined(&mut self, call: Call) {
-        match message::decode::<message::Declined>(&call.body) {
-            Ok(message::Declined { ticket, reason }) => {
-                call.answer(Vec::new());
-                self.tell_round(round::Event::Declined { ticket, reason });
-            }
-            Err(why) => call.refuse(why),
-        }
-    }
-
-    pub(super) fn on_renewal(&mut self, call: Call) {
-        if self.lead.is_none() {
-            return call.refuse("this node does not lead");
-        }
-        match message::decode::<Renewal>(&call.body) {
-            Ok(renewal) => {
-                self.renewing.insert(renewal.node.clone(), call);
-                self.tell_grants(LeaderEvent::Renewal(renewal));
-            }
-            Err(why) => call.refuse(why),
-        }
-    }
-
-    pub(super) fn on_force(&mut self, call: Call) {
-        if self.lead.is_none() {
-            return call.refuse("this node does not lead");
-        }
-        match message::decode::<message::Force>(&call.body) {
-            Ok(message::Force { resource, node, lost, found }) => {
-                self.tell_grants(LeaderEvent::Force { resource, node, lost, found });
-                call.answer(Vec::new());
-            }
-            Err(why) => call.refuse(why),
-        }
-    }
-
-    fn tell_grants(&mut self, event: LeaderEvent) {
+    pub(super) fn tell_grants(&mut self, event: LeaderEvent) {
         let mut actions = Vec::new();
         if let Some(lead) = &mut self.lead {
-            lead.grants.handle(clock::now(), &self.state, event, &mut actions);
+            lead.grants.handle(self.now, &self.state, event, &mut actions);
         }
         for action in actions {
             match action {
-                LeaderAction::Confirm { round } => self.confirm(round),
-                LeaderAction::Answer { node, answer } => {
-                    if let Some(call) = self.renewing.remove(&node) {
-                        call.answer(message::encode(&answer));
-                    }
-                }
-                LeaderAction::Propose { resource, entry } => self.propose_grant(resource, entry),
+                LeaderAction::Confirm { round } => self.actions.push(Action::Confirm(round)),
+                LeaderAction::Answer { node, answer } => self.actions.push(Action::Answer { node, answer }),
+                LeaderAction::Propose { resource, entry } => self.actions.push(Action::Grant { resource, entry }),
                 LeaderAction::Refuse { resource } => {
-                    tracing::warn!(
-                        resource,
-                        "nothing is forced: the holder lives, and has to release the resource first"
+                    self.log(
+                        Level::Warn,
+                        format!(
+                            "{resource}: nothing is forced: the holder lives, and has to release the resource first"
+                        ),
                     );
                 }
             }
         }
     }
 
-    fn confirm(&self, round: u64) {
-        let (consensus, events, patience) = (self.consensus.clone(), self.events.clone(), self.timing.renewal());
-        tokio::spawn(async move {
-            let is_confirmed = consensus.confirm(patience).await.is_ok();
-            let _ = events.send(Event::Confirmed { round, is_confirmed });
-        });
-    }
-
     pub(super) fn on_confirmed(&mut self, round: u64, is_confirmed: bool) {
         self.tell_grants(match is_confirmed {
-            true => LeaderEvent::Confirmed { round, applied: u64::MAX },
+            true => LeaderEvent::Confirmed { round },
             false => LeaderEvent::Unconfirmed { round },
         });
-    }
-
-    /// What rests on this leader's clock is written by this leader, or by nobody.
-    fn propose_grant(&self, resource: String, entry: crate::cluster::grants::Entry) {
-        tracing::info!(resource, "a grant is due");
-        let (consensus, events) = (self.consensus.clone(), self.events.clone());
-        tokio::spawn(async move {
-            let entry = Entry::Grant { resource: resource.clone(), entry };
-            match consensus.propose_here(entry).await {
-                Ok(Ok(())) => tracing::info!(resource, "granted"),
-                Ok(Err(refusal)) => tracing::info!(resource, "not granted: {refusal}"),
-                // It may still be followed: until this reign ends nobody is answered who holds it.
-                Err(error) => return tracing::warn!(resource, "it is not known whether a grant was written: {error}"),
-            }
-            let _ = events.send(Event::Decided { resource });
-        });
-    }
-
-    pub(super) fn on_decided(&mut self, resource: String) {
-        self.tell_grants(LeaderEvent::Decided { resource });
     }
 }
 
@@ -530,17 +447,4 @@ fn in_words(plan: &Plan) -> String {
     words.truncate(8);
     let more = if left > 0 { format!(", and {left} more") } else { String::new() };
     format!("{}{more}", words.join(", "))
-}
-
-/// Changes the configuration as it follows from what has happened. If somebody else changes it at the same time, it follows again.
-fn configure(consensus: &Consensus, from: u64, by: &str, change: Change) {
-    let Change { configuration, sentence, .. } = change;
-    let at = outlook::now();
-    let revision = Revision { number: 0, at, by: by.to_owned(), sentence, configuration };
-    let consensus = consensus.clone();
-    tokio::spawn(async move {
-        if let Err(error) = consensus.propose(Entry::Configure { from, revision }).await {
-            tracing::debug!("the configuration stays as it is: {error}");
-        }
-    });
 }

@@ -1,22 +1,9 @@
-//! What the manager wants of replicated resources, and hears of them. Whoever runs them is at the other end of both channels.
+//! What the manager wants of replicated resources, and hears of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tokio::sync::oneshot;
-
 use crate::cluster::grants::{Permit, Record};
 use crate::model::member::{Incarnation, Introduction};
-
-/// Something to do with a resource.
-#[derive(Debug)]
-pub struct Errand {
-    /// Which.
-    pub resource: String,
-    /// What.
-    pub order: Order,
-    /// Told when it is done, or why it cannot be.
-    pub done: oneshot::Sender<Result<(), String>>,
-}
 
 /// What can be done with a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]

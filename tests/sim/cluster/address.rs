@@ -1,0 +1,37 @@
+//! The one service beside the volume: an address that follows its promotion, and that the kernel forgets unless it is prolonged.
+//!
+//! Not here: the product's own keeper of addresses, with its probes on the wire (`tests/address`).
+
+use shimai::cluster::agent::{Answer, Call};
+use shimai::cluster::controller::Event;
+use shimai::cluster::status::code;
+
+use super::process::{Input, Process};
+use super::world::{NAMES, World};
+use crate::profile::MILLISECOND;
+
+const LIFETIME: u64 = 1125 * MILLISECOND;
+
+impl Process {
+    pub(crate) fn run_address(&self, world: &mut World, number: i64, call: &Call) {
+        let (host, now) = (self.host, world.now);
+        let mut answer = Answer::of(code::OK);
+        match call.operation.as_str() {
+            "start" if !world.laws.has_served[host] => {
+                world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[host]));
+            }
+            "start" => world.hosts[host].address_until = now + LIFETIME,
+            "stop" => world.hosts[host].address_until = now,
+            _ if world.hosts[host].address_until <= now => answer = Answer::of(code::NOT_RUNNING),
+            _ => {}
+        }
+        let delay = world.rng.spread(MILLISECOND, 100 * MILLISECOND);
+        world.send_input(host, delay, Input::Event(Event::Ended { number, answer }));
+    }
+
+    pub(crate) fn prolong_address(&self, world: &mut World) {
+        if world.hosts[self.host].address_until > world.now && (self.has_quorum || self.freezes(world)) {
+            world.hosts[self.host].address_until = world.now + LIFETIME;
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Witnesses, beside the applications of the pair: each writes blocks of its own with FUA and reads everybody's, one request at a time,
+//! at whichever node calls itself Primary. One that loses patience goes elsewhere, and nobody knows whether its write happened.
+
+use bytes::Bytes;
+use shimai::model::ids::RequestId;
+use shimai::model::state::Role;
+
+use super::history::Kind;
+use super::world::{DATA, Happening, HostId, NAMES, World};
+use crate::contents::BLOCK;
+use crate::oracle::{Seen, look};
+use crate::profile::MILLISECOND;
+
+const CLIENTS: usize = 2;
+/// The first ones of the volume; nobody else writes there.
+pub(crate) const BLOCKS: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    request: RequestId,
+    /// Its name in the history.
+    operation: u64,
+    sector: u64,
+    since: u64,
+    tenure: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Client {
+    pending: Option<Pending>,
+    pub(crate) answered_at: u64,
+}
+
+pub(crate) fn begin(world: &mut World) {
+    for client in 0..CLIENTS {
+        world.clients.push(Client::default());
+        world.schedule(world.now, Happening::Client(client));
+    }
+}
+
+pub(crate) fn act(world: &mut World, client: usize) {
+    if world.is_over {
+        return;
+    }
+    let next = world.now + world.rng.spread(10 * MILLISECOND, world.profile.gap);
+    world.schedule(next, Happening::Client(client));
+    let host = world.rng.below(DATA as u64) as HostId;
+    let waits = world.clients[client].pending.is_some_and(|it| world.now < it.since + world.profile.patience);
+    let Some(process) =
+        world.pair.nodes[host].process.as_ref().filter(|it| !waits && it.resource.role() == Role::Primary)
+    else {
+        return;
+    };
+    let tenure = process.resource.tenure().filter(|_| !world.is_paused(host));
+    let (request, is_read) = (world.pair.client.next_request(), world.rng.below(3) == 0);
+    let any = world.rng.below(BLOCKS as u64) as usize;
+    let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
+    let sector = block as u64 * BLOCK;
+    let (operation, kind) = if is_read {
+        world.pair.read(host, 0, (sector, sector + 1));
+        (!request.0, Kind::Read)
+    } else {
+        let id = world.pair.write(host, 0, (sector, sector + 1), true);
+        (id, Kind::Write(id))
+    };
+    world.history.begin(operation, kind, block, world.order);
+    world.clients[client].pending = Some(Pending { request, operation, sector, since: world.now, tenure });
+}
+
+/// Any reply of a replica, with what it has read if it is no error.
+pub(crate) fn on_reply(world: &mut World, host: HostId, request: RequestId, parts: Option<Vec<Bytes>>) {
+    let asker = world.clients.iter().position(|client| client.pending.is_some_and(|it| it.request == request));
+    let pending = asker.and_then(|client| world.clients[client].pending.take());
+    let Some(parts) = parts else { return };
+    let tenure = world.check_reply(host);
+    let Some((client, pending)) = asker.zip(pending) else { return };
+    if let Some(asked) = pending.tenure.filter(|asked| *asked != tenure) {
+        world.fail("C10", format_args!("{} answers a request of tenure {asked} in tenure {tenure}", NAMES[host]));
+    }
+    let value = match look(pending.sector, parts.first().map(|bytes| &bytes[..])) {
+        Seen::Write(id) => id,
+        Seen::Zeroes | Seen::Garbage => 0,
+    };
+    world.clients[client].answered_at = world.now;
+    world.history.end(pending.operation, value, world.order, world.is_reliable(host));
+}

@@ -1,0 +1,211 @@
+//! What must hold besides the laws of the pair. Numbers are those of the cluster's laws in `docs/grants.md`.
+//!
+//! The truth is the log as far as anybody has committed it: it knows more than any member.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use shimai::cluster::grants::Record;
+use shimai::cluster::history::Report;
+use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai::model::state::Role;
+
+use super::clients::BLOCKS;
+use super::operator::Wishes;
+use super::raft::{self, Payload, Raft, Slot, Store};
+use super::replica::RESOURCE;
+use super::world::{DATA, HostId, NAMES, World, host_of};
+use crate::profile::SECOND;
+
+#[derive(Default)]
+pub(crate) struct Laws {
+    log: Vec<Rc<Slot>>,
+    /// The state after each entry, and whether that has changed it. Members share these: applying knows nothing but the log.
+    states: Vec<(Arc<ClusterState>, bool)>,
+    /// Which host and start has answered under each grant.
+    served: BTreeMap<u64, (HostId, u64)>,
+    /// Whether each replica has ever been Primary.
+    pub(crate) has_served: [bool; DATA],
+}
+
+impl Laws {
+    /// Of a cluster that is founded and configured.
+    pub(crate) fn new(hosts: usize, wishes: Wishes) -> Self {
+        let (mut laws, slot) = (Self::default(), |payload| Rc::new(Slot { by: LeaderId::default(), payload }));
+        laws.follow(slot(Payload::Voters((0..hosts).collect())));
+        laws.follow(slot(Payload::Command(Entry::Found {
+            name: "demo".into(),
+            charter: Charter { number: 1, random: 1 },
+        })));
+        for (host, node) in NAMES[..hosts].iter().enumerate() {
+            let kind = if host < DATA { MemberKind::Node } else { MemberKind::Arbiter };
+            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
+            laws.follow(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
+        }
+        laws.follow(slot(Payload::Command(wishes.entry(laws.state()))));
+        laws
+    }
+
+    /// Of a member that has all of it.
+    pub(crate) fn store(&self) -> Store {
+        Store { log: self.log.clone(), committed: self.log.len(), charter: self.state().charter, ..Store::default() }
+    }
+
+    pub(crate) fn state(&self) -> &ClusterState {
+        &self.states.last().expect("the log has a beginning").0
+    }
+
+    pub(crate) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
+        self.states[index].clone()
+    }
+
+    pub(crate) fn committed(&self) -> usize {
+        self.log.len()
+    }
+
+    pub(crate) fn record(&self) -> Option<&Record> {
+        self.state().grants.record(RESOURCE)
+    }
+
+    fn follow(&mut self, slot: Rc<Slot>) -> bool {
+        let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
+        let is_news =
+            matches!(&slot.payload, Payload::Command(entry) if Arc::make_mut(&mut state).apply(slot.by, entry).is_ok());
+        self.log.push(slot);
+        self.states.push((state, is_news));
+        is_news
+    }
+}
+
+impl World {
+    /// Nobody goes on alone without everything that was committed before.
+    pub(crate) fn on_rewritten(&mut self, store: &Store) {
+        let log = &self.laws.log;
+        if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
+            self.fail("C11", "the voters were rewritten without what their charter had committed");
+        }
+    }
+
+    /// Somebody may have committed more of the log.
+    pub(crate) fn on_committed(&mut self, raft: &Raft) {
+        let (known, committed) = (self.laws.log.len(), raft.committed);
+        if (1..=known).contains(&committed)
+            && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.laws.log[committed - 1])
+        {
+            self.fail("C11", format_args!("two histories at entry {committed}"));
+        }
+        for slot in raft.store.log.iter().take(committed).skip(known) {
+            let before = self.laws.record().cloned().unwrap_or_default();
+            let (true, Payload::Command(entry)) = (self.laws.follow(slot.clone()), &slot.payload) else { continue };
+            self.tell(|| format!("LOG {}", brief(entry)));
+            match entry {
+                Entry::Arm { .. } if raft::voters(&self.laws.log).len() != 2 => {
+                    self.fail("C11", "a node without a vote may go on alone")
+                }
+                Entry::Grant { .. } => self.check_record(&before),
+                _ => {}
+            }
+        }
+    }
+
+    /// C8: only counted ones are granted, epochs grow by one. C1: not before the last lease has ended.
+    fn check_record(&mut self, before: &Record) {
+        let after = self.laws.record().cloned().unwrap_or_default();
+        if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
+            self.pair.count("grants");
+            let other = 1 - host_of(&holder.node);
+            if after.forced.len() > before.forced.len() {
+                self.history.forced.push(self.order);
+            } else if !before.counted.contains_key(&holder.node) {
+                self.fail("C8", format_args!("{} was granted and did not count", holder.node));
+            }
+            if after.epoch != before.epoch + 1 {
+                self.fail("C8", format_args!("grant {} follows {}", after.epoch, before.epoch));
+            }
+            let permit = self.hosts[other].replica.permit.as_ref().filter(|permit| permit.epoch == before.epoch);
+            if before.holder.is_some()
+                && permit.is_some_and(|it| self.clock(other) < it.ends)
+                && self.is_reliable(other)
+            {
+                self.fail("C1", format_args!("{} is followed while its lease lives", NAMES[other]));
+            }
+        }
+        self.check_counted();
+    }
+
+    /// C7: no copy has an acknowledged write that a counted one lacks.
+    fn check_counted(&mut self) {
+        let counts = |host: &HostId| self.laws.record().is_some_and(|record| record.counted.contains_key(NAMES[*host]));
+        let lacks = |(host, volume): (HostId, usize)| {
+            let views = [0, 1].map(|on| &self.pair.nodes[on].disks[volume].view);
+            let is_given_up = self.pair.oracle.copies[volume][1 - host].given_up;
+            Some((host, *self.pair.oracle.exclusive(volume, 1 - host, views).first().filter(|_| !is_given_up)?))
+        };
+        let mut copies = (0..DATA).filter(counts).flat_map(|host| (0..self.pair.volumes()).map(move |it| (host, it)));
+        if let Some((host, (sector, id))) = copies.find_map(lacks) {
+            self.fail("C7", format_args!("{} counts, and lacks w{id} in sector {sector}", NAMES[host]));
+        }
+    }
+
+    /// A replica answers with success; in which tenure. C1: under a live lease of the last grant. C8: nobody else under that one.
+    pub(crate) fn check_reply(&mut self, host: HostId) -> u64 {
+        self.pair.count("requests answered");
+        let (name, by) = (NAMES[host], (host, self.hosts[host].starts));
+        let permit = self.hosts[host].replica.permit.as_ref().filter(|permit| self.clock(host) < permit.ends);
+        let Some((epoch, tenure)) = permit.map(|permit| (permit.epoch, permit.tenure)) else {
+            self.fail("C1", format_args!("{name} answers without a lease"));
+            return 0;
+        };
+        if *self.laws.served.entry(epoch).or_insert(by) != by {
+            self.fail("C8", format_args!("{name} serves under grant {epoch} of another"));
+        }
+        if self.laws.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
+            self.fail("C1", format_args!("{name} answers under grant {epoch}, which has a successor"));
+        }
+        self.check_counted();
+        tenure
+    }
+
+    /// C12: what is missing for peace. One node serves and has the address, both count, and everybody is answered.
+    pub(crate) fn unrest(&self) -> Option<&'static str> {
+        let Some(record) = self.laws.record() else { return Some("nobody was ever granted") };
+        let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else { return Some("nobody holds") };
+        let serves = |host| self.pair.facts(host, 0).is_some_and(|facts| facts.role == Role::Primary);
+        let has_address = |host: HostId| self.hosts[host].address_until > self.now;
+        let is_in_sync = |volume| self.pair.facts(holder, volume).is_some_and(|facts| facts.is_in_sync());
+        let is_idle =
+            |host: &super::world::Host| host.process.as_ref().is_some_and(|it| it.controller.work().doing.is_empty());
+        let laws = [
+            (serves(holder), "the holder does not serve"),
+            (!serves(1 - holder), "both are Primary"),
+            (self.clients.iter().all(|it| self.now < it.answered_at + 2 * SECOND), "clients wait"),
+            ((0..self.pair.volumes()).all(is_in_sync), "the copies are not in sync"),
+            (record.counted.len() == DATA, "not everybody counts"),
+            (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
+            (self.wishes.hold(self.laws.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
+        ];
+        laws.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
+    }
+
+    pub(crate) fn check_history(&mut self) {
+        if let Err(what) = (0..BLOCKS).try_for_each(|block| self.history.judge(block)) {
+            self.fail("linearizability", what);
+        }
+    }
+}
+
+fn brief(entry: &Entry) -> String {
+    match entry {
+        Entry::Configure { revision, .. } => revision.sentence.clone(),
+        Entry::Report(Report::Operation { node, service, record, .. }) => {
+            format!(
+                "{} {:?} of {service} on {node}: {} for {}",
+                record.operation, record.interval, record.code, record.expected
+            )
+        }
+        Entry::Grant { entry, .. } => format!("{entry:X?}"),
+        _ => format!("{entry:?}"),
+    }
+}

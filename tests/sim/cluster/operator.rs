@@ -1,0 +1,78 @@
+//! What people do. They never promote, connect or clean up: a cluster that needs that after a fault has failed.
+
+use shimai::cluster::effective;
+use shimai::cluster::state::{ClusterState, Entry, Revision};
+use shimai::cluster::status::Moment;
+use shimai::cluster::words::{self, Change};
+use shimai::model::state::DiskState;
+use shimai::replica::event::Command;
+
+use super::process::Input;
+use super::replica::Then;
+use super::world::{DATA, Happening, HostId, NAMES, World};
+use crate::profile::MILLISECOND;
+
+const SERVICES: &str = "\
+resource create data volume promotable
+resource create address vip address=192.0.2.1/24 op monitor interval=2s
+constraint colocation add address with Promoted data-clone
+constraint order promote data-clone then start address
+";
+
+/// What people have asked for besides the services.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wishes {
+    pub(crate) fences: bool,
+    pub(crate) promoted: Option<HostId>,
+    pub(crate) standby: Option<HostId>,
+}
+
+impl Wishes {
+    /// The entry that makes them the configuration.
+    pub(crate) fn entry(self, state: &ClusterState) -> Entry {
+        let mut text = format!("property set stonith-enabled={}\n{SERVICES}", self.fences);
+        text.extend(self.promoted.map(|host| {
+            format!("constraint location data-clone rule role=Promoted score=500 '#uname' eq {}\n", NAMES[host])
+        }));
+        text.extend(self.standby.map(|host| format!("node standby {}\n", NAMES[host])));
+        let bare = effective::written(&ClusterState { members: state.members.clone(), ..ClusterState::default() });
+        let Change { configuration, .. } = words::load(&bare, &text).unwrap_or_else(|error| panic!("{error}"));
+        let revision =
+            Revision { number: 0, at: Moment(0), by: "root".into(), sentence: format!("{self:?}"), configuration };
+        Entry::Configure { from: state.revision(), revision }
+    }
+
+    pub(crate) fn hold(self, state: &ClusterState) -> bool {
+        state.revisions.last().is_some_and(|revision| revision.sentence == format!("{self:?}"))
+    }
+}
+
+/// Somebody looks in now and then: names the first Primary, types what is wanted until it holds, and puts disks back.
+pub(crate) fn visit(world: &mut World) {
+    let next = world.now + world.rng.spread(20 * MILLISECOND, 1000 * MILLISECOND);
+    world.schedule(next, Happening::Visit);
+    if world.laws.record().is_none() {
+        return force(world, 0);
+    }
+    type_wishes(world);
+    for host in 0..DATA {
+        if !world.is_paused(host) && !world.hosts[host].replica.is_stopping() {
+            (0..world.pair.volumes()).for_each(|volume| world.pair.attach(host, volume));
+        }
+    }
+}
+
+pub(crate) fn type_wishes(world: &mut World) {
+    if !world.wishes.hold(world.laws.state()) {
+        let (host, entry) = (world.rng.below(DATA as u64) as HostId, world.wishes.entry(world.laws.state()));
+        world.send_input(host, 0, Input::Typed(entry));
+    }
+}
+
+/// `shimai primary --force`.
+pub(crate) fn force(world: &mut World, host: HostId) {
+    let has_disk = |volume| world.pair.facts(host, volume).is_some_and(|facts| facts.disk >= DiskState::Inconsistent);
+    if (0..world.pair.volumes()).all(has_disk) {
+        world.command(host, Command::Primary { force: true }, Then::Force);
+    }
+}

@@ -1,0 +1,430 @@
+//! One start of the daemon: the product's controller, and what the shell around it would do.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Reign, Sight};
+use shimai::cluster::execution::Ticket;
+use shimai::cluster::grants::{Mark, Means, Pair, PairEvent, Timing};
+use shimai::cluster::history::Report;
+use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
+use shimai::cluster::status::Moment;
+use shimai::model::time::Instant;
+
+use super::duel;
+use super::raft::{Message, Payload, Raft};
+use super::replica::Errand;
+use super::world::{Happening, HostId, Mend, NAMES, Shot, World, host_of};
+use crate::profile::{MILLISECOND, SECOND};
+
+const TICK: u64 = 50 * MILLISECOND;
+/// After how long an entry that is not followed yet is proposed again.
+const INSIST: u64 = 400 * MILLISECOND;
+
+/// What reaches a process.
+#[derive(Debug)]
+pub(crate) enum Input {
+    Letter {
+        from: HostId,
+        start: Incarnation,
+        charter: Charter,
+        letter: Letter,
+    },
+    Shot(Shot),
+    /// A power switch says that it has done what a plan wanted.
+    Fenced(Report),
+    Marked(Option<Mark>),
+    /// From an agent, or from the replica.
+    Event(Event<'static>),
+    /// To the replica.
+    Errand(Errand),
+    /// An operator has typed something.
+    Typed(Entry),
+    Force,
+    Tick,
+    Wake,
+}
+
+/// What members say to each other on the control network.
+#[derive(Clone, Debug)]
+pub(crate) enum Letter {
+    Raft(Message),
+    /// A pair shows that it is there, whether raft runs or not.
+    Hello(Incarnation),
+    /// To the leader; `by` is set on what only that leader may write.
+    Propose {
+        entry: Entry,
+        by: Option<LeaderId>,
+    },
+    /// From controller to controller.
+    Event(Event<'static>),
+    /// What is under way there?
+    Inquiry,
+    /// It goes over the connection that has asked, so no later daemon gets it.
+    Answer(Incarnation, Event<'static>),
+}
+
+pub(crate) struct Process {
+    pub(crate) host: HostId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) raft: Raft,
+    pub(crate) state: Arc<ClusterState>,
+    applied: usize,
+    /// How much was applied before this start: the controller does not hear of that.
+    replayed: usize,
+    /// Until when the log is not followed.
+    pub(crate) stalled_until: u64,
+    pub(crate) controller: Controller,
+    /// The controller has heard something since it has looked around.
+    is_stirred: bool,
+    pub(crate) has_quorum: bool,
+    pub(crate) contacts: BTreeMap<HostId, Contact>,
+    pub(crate) reign: Option<LeaderId>,
+    reigns: u64,
+    /// The end of the log when the reign began.
+    inherited: usize,
+    /// Of two voters without a third.
+    pub(crate) pair: Option<Pair>,
+    /// Whether raft is stopped.
+    pub(crate) is_out: bool,
+    /// As committed.
+    pub(crate) voters: BTreeSet<String>,
+    /// When the peer was last heard, and whether its silence was told.
+    pub(crate) peer_heard: (Instant, bool),
+    pub(crate) shot_at: Option<Instant>,
+    /// Own grants by index, until they are applied.
+    open: BTreeMap<usize, String>,
+    /// Entries that are not followed yet, each with when it is proposed next and the end of the log before it.
+    insisted: Vec<(Entry, u64, usize)>,
+    /// Rounds that wait until enough is applied.
+    rounds: Vec<(u64, usize)>,
+    /// Nodes that a plan has fenced, for its answer.
+    fenced: BTreeMap<String, Ticket>,
+    /// Who waits for the answer to a renewal.
+    renewing: BTreeMap<String, Incarnation>,
+    /// The clock as read for what is being handled.
+    pub(crate) clock: Instant,
+    pub(crate) renewed_at: Instant,
+    wake_at: Option<u64>,
+}
+
+impl Process {
+    pub(crate) fn start(world: &mut World, host: HostId, incarnation: Incarnation) -> Self {
+        let mut store = std::mem::take(&mut world.hosts[host].store);
+        store.starts.push(incarnation);
+        let (clock, node, replayed) = (world.clock(host), NAMES[host].to_owned(), store.committed);
+        Self {
+            host,
+            incarnation,
+            raft: Raft::start(host, world.hosts.len(), store, clock.as_nanos(), &mut world.rng),
+            state: Arc::default(),
+            applied: 0,
+            replayed,
+            stalled_until: 0,
+            controller: Controller::new(node.clone(), incarnation, Timing::ORDINARY, !world.hosts[host].is_touched),
+            is_stirred: true,
+            has_quorum: false,
+            contacts: BTreeMap::new(),
+            reign: None,
+            reigns: 0,
+            inherited: 0,
+            pair: world.profile.means.map(|_| duel::start(host, incarnation)),
+            is_out: world.doubtful == Some(host),
+            voters: BTreeSet::new(),
+            peer_heard: (clock, false),
+            shot_at: None,
+            open: BTreeMap::new(),
+            insisted: vec![(Entry::Start { node, incarnation }, 0, 0)],
+            rounds: Vec::new(),
+            fenced: BTreeMap::new(),
+            renewing: BTreeMap::new(),
+            clock,
+            renewed_at: clock,
+            wake_at: None,
+        }
+    }
+
+    pub(crate) fn handle(&mut self, world: &mut World, input: Input) {
+        self.clock = world.clock(self.host);
+        self.follow_raft(world);
+        match input {
+            Input::Letter { from, start, charter, letter } => self.on_envelope(world, (from, start), charter, letter),
+            Input::Shot(Shot { request, is_confirmed, .. }) => {
+                self.duel(world, PairEvent::Fenced { request, is_confirmed })
+            }
+            Input::Fenced(report) => self.insist(world, Entry::Report(report)),
+            Input::Marked(other) => self.duel(world, PairEvent::Marked { other }),
+            Input::Event(event) => self.tell(world, event),
+            Input::Errand(errand) => world.carry_out(self.host, errand),
+            Input::Typed(entry) => self.propose(world, entry),
+            Input::Force => self.force(world),
+            Input::Tick => self.on_tick(world),
+            Input::Wake if self.wake_at.take_if(|at| *at <= world.now).is_some() => {
+                self.is_stirred = true;
+                self.duel(world, PairEvent::Tick);
+            }
+            Input::Wake => {}
+        }
+        self.follow_raft(world);
+        self.look(world);
+        self.plan_wake(world);
+    }
+
+    fn on_tick(&mut self, world: &mut World) {
+        world.send_input(self.host, TICK, Input::Tick);
+        if !self.is_out {
+            let mut out = Vec::new();
+            self.raft.tick(self.clock.as_nanos(), &mut world.rng, &mut out);
+            if world.rng.below(10) == 0 {
+                self.raft.tend_voters(world.doubtful, self.clock.as_nanos(), &mut out);
+            }
+            self.send_raft(world, out);
+            self.replace_member(world);
+        }
+        self.watch_peer(world);
+        self.propose_again(world);
+        self.prolong_address(world);
+        world.go_on_starting(self.host);
+    }
+
+    /// A member whose store is doubtful begins anew once it has no vote any more.
+    fn replace_member(&mut self, world: &mut World) {
+        let has_no_vote = |host: &mut HostId| !self.voters.contains(NAMES[*host]);
+        if self.reign.is_some()
+            && self.applied == self.raft.committed
+            && let Some(host) = world.doubtful.take_if(has_no_vote)
+        {
+            let charter = self.raft.store.charter;
+            world.schedule(world.now, Happening::Mend(Mend::Wipe { host, charter, is_doubtful: true }));
+        }
+    }
+
+    pub(crate) fn on_letter(&mut self, world: &mut World, (from, start): (HostId, Incarnation), letter: Letter) {
+        self.contacts.insert(from, Contact { heard: self.clock, start: Some(start) });
+        match letter {
+            Letter::Hello(incarnation) => self.duel(world, PairEvent::Heard { incarnation }),
+            Letter::Raft(_) if self.is_out => {}
+            Letter::Raft(message) => {
+                let mut out = Vec::new();
+                self.raft.receive(from, message, self.clock.as_nanos(), &mut out);
+                self.send_raft(world, out);
+            }
+            Letter::Propose { entry, by } => match self.raft.leader {
+                // Nobody should forward what rests on a clock; the log has to see to it that this does no harm.
+                Some(leader) if leader != self.host && world.rng.coin() => {
+                    self.send(world, leader, Letter::Propose { entry, by }, 0)
+                }
+                _ => self.write(world, entry, by),
+            },
+            Letter::Event(event) => {
+                if let Event::Renewal(renewal) = &event {
+                    self.renewing.insert(renewal.node.clone(), start);
+                }
+                self.tell(world, event);
+            }
+            Letter::Inquiry => {
+                let (node, in_flight) = (NAMES[self.host].to_owned(), self.controller.in_flight(self.clock));
+                self.send(world, from, Letter::Answer(start, Event::InFlight { node, in_flight }), 0);
+            }
+            Letter::Answer(to, event) if to == self.incarnation => self.tell(world, event),
+            Letter::Answer(..) => {}
+        }
+    }
+
+    pub(crate) fn send(&self, world: &mut World, to: HostId, letter: Letter, delay: u64) {
+        let (from, start, charter) = (self.host, self.incarnation, self.raft.store.charter);
+        world.send_letter(from, to, delay, Input::Letter { from, start, charter, letter });
+    }
+
+    fn send_to_leader(&self, world: &mut World, letter: Letter, delay: u64) {
+        if let Some(leader) = self.raft.leader {
+            self.send(world, leader, letter, delay);
+        }
+    }
+
+    fn send_raft(&mut self, world: &mut World, out: Vec<(HostId, Message)>) {
+        out.into_iter().for_each(|(to, message)| self.send(world, to, Letter::Raft(message), 0));
+    }
+
+    /// Writes an entry if this process leads.
+    pub(crate) fn write(&mut self, world: &mut World, entry: Entry, by: Option<LeaderId>) {
+        let mut out = Vec::new();
+        let resource = if let Entry::Grant { resource, .. } = &entry { Some(resource.clone()) } else { None };
+        let index = self.raft.propose(Payload::Command(entry), self.clock.as_nanos(), &mut out);
+        if let (Some(index), Some(resource), true) = (index, resource, by.is_some() && by == self.reign) {
+            self.open.insert(index, resource);
+        }
+        self.send_raft(world, out);
+    }
+
+    fn propose(&self, world: &mut World, entry: Entry) {
+        let delay = world.detour(30, 4 * SECOND);
+        self.send_to_leader(world, Letter::Propose { entry, by: None }, delay);
+    }
+
+    fn insist(&mut self, world: &mut World, entry: Entry) {
+        self.insisted.push((entry, 0, world.laws.committed()));
+        self.propose_again(world);
+    }
+
+    fn propose_again(&mut self, world: &mut World) {
+        for index in 0..self.insisted.len() {
+            if self.raft.leader.is_some() && self.insisted[index].1 <= world.now {
+                self.insisted[index].1 = world.now + INSIST;
+                self.propose(world, self.insisted[index].0.clone());
+            }
+        }
+    }
+
+    fn force(&self, world: &mut World) {
+        if let Some(force) = self.controller.force(super::replica::RESOURCE) {
+            self.send_to_leader(world, Letter::Event(Event::Force(force)), 0);
+        }
+    }
+
+    /// Follows the log, and tells the machines what has changed.
+    fn follow_raft(&mut self, world: &mut World) {
+        world.on_committed(&self.raft);
+        while self.applied < self.replayed {
+            self.apply(world);
+        }
+        let leads = self.raft.leader_id().filter(|_| !self.is_out);
+        if std::mem::replace(&mut self.reign, leads) != leads {
+            (self.open, self.rounds) = Default::default();
+            (self.reigns, self.inherited) = (self.reigns + 1, self.raft.store.log.len());
+            let reign =
+                leads.map(|id| Reign { number: self.reigns, id, since: self.shot_at.take().unwrap_or(self.clock) });
+            self.tell(world, Event::Reign(reign));
+        }
+        let before = self.applied;
+        while self.applied < self.raft.committed && world.now >= self.stalled_until {
+            self.apply(world);
+        }
+        if self.applied > before {
+            self.duel(world, PairEvent::Tick);
+        }
+        self.rounds.append(&mut self.raft.confirmed);
+        let is_done = |(_, index): &mut (u64, usize)| self.inherited.max(*index) <= self.applied;
+        for (round, _) in self.rounds.extract_if(.., is_done).collect::<Vec<_>>() {
+            self.tell(world, Event::Confirmed { round, is_confirmed: true });
+        }
+    }
+
+    fn apply(&mut self, world: &mut World) {
+        let slot = self.raft.store.log[self.applied].clone();
+        let is_news;
+        (self.state, is_news) = world.laws.after(self.applied);
+        self.applied += 1;
+        match &slot.payload {
+            Payload::Voters(voters) => self.voters = voters.iter().map(|host| NAMES[*host].to_owned()).collect(),
+            Payload::Command(entry) if self.applied > self.replayed => self.on_entry(world, entry, is_news),
+            Payload::Command(_) | Payload::Blank => {}
+        }
+        if let Some(resource) = self.open.remove(&self.applied) {
+            self.tell(world, Event::Decided(resource));
+        }
+    }
+
+    fn on_entry(&mut self, world: &mut World, entry: &Entry, is_news: bool) {
+        let is_ours =
+            self.insisted.extract_if(.., |(own, _, before)| own == entry && *before < self.applied).count() > 0;
+        self.tell(world, Event::Followed { entry, is_news });
+        if is_ours {
+            self.tell(world, Event::Written(entry));
+        }
+        if let Entry::Report(Report::Fenced { node, .. }) = entry
+            && let Some(ticket) = self.fenced.remove(node)
+        {
+            self.tell(world, Event::Declined(Declined { ticket, reason: "it has started again meanwhile".into() }));
+        }
+    }
+
+    pub(crate) fn freezes(&self, world: &World) -> bool {
+        world.profile.means == Some(Means::Fencing)
+    }
+
+    fn look(&mut self, world: &mut World) {
+        let has_quorum = !self.is_out && self.raft.has_quorum(self.clock.as_nanos());
+        if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.is_stirred {
+            return;
+        }
+        self.contacts.insert(self.host, Contact { heard: self.clock, start: Some(self.incarnation) });
+        let contacts = self.contacts.iter().filter(|_| self.reign.is_some());
+        let contacts = contacts.map(|(host, contact)| (NAMES[*host].to_owned(), *contact)).collect();
+        let (charter, freezes) = (self.raft.store.charter, self.freezes(world));
+        self.tell(world, Event::Look(Sight { charter, has_quorum, freezes, is_vetoed: false, contacts }));
+        self.controller.check();
+        self.is_stirred = false;
+    }
+
+    fn tell(&mut self, world: &mut World, event: Event<'_>) {
+        let mut actions = Vec::new();
+        self.is_stirred = true;
+        self.controller.handle((self.clock, world.date()), &self.state, event, &mut actions);
+        actions.into_iter().for_each(|action| self.perform(world, action));
+    }
+
+    fn perform(&mut self, world: &mut World, action: Action) {
+        match action {
+            Action::Insist(entry) => self.insist(world, *entry),
+            Action::Propose(entry) => self.propose(world, *entry),
+            Action::Grant { resource, entry } => {
+                // Between asking and writing some time may go by, and the lead with it.
+                let (entry, delay) = (Entry::Grant { resource, entry }, world.detour(5, 3 * SECOND));
+                self.send(world, self.host, Letter::Propose { entry, by: self.reign }, delay);
+            }
+            Action::Confirm(round) => {
+                let mut out = Vec::new();
+                self.raft.confirm(round, self.clock.as_nanos(), &mut out);
+                self.send_raft(world, out);
+            }
+            Action::Renew(renewal) => {
+                self.renewed_at = self.clock;
+                self.send_to_leader(world, Letter::Event(Event::Renewal(renewal)), 0);
+            }
+            Action::Answer { node, answer } => {
+                if let Some(start) = self.renewing.remove(&node) {
+                    self.send(world, host_of(&node), Letter::Answer(start, Event::Renewed(answer)), 0);
+                }
+            }
+            Action::Demand { node, demand } => {
+                self.send(world, host_of(&node), Letter::Event(Event::Demand(demand)), 0)
+            }
+            Action::Decline(declined) => self.send_to_leader(world, Letter::Event(Event::Declined(declined)), 0),
+            Action::Inquire(node) => self.send(world, host_of(&node), Letter::Inquiry, 0),
+            Action::Fence { node, ticket, .. } => self.fence(world, node, ticket),
+            Action::Touch => world.hosts[self.host].is_touched = true,
+            Action::Run { number, call, .. } => self.run_address(world, number, &call),
+            Action::Order { ticket, order, .. } => self.order(world, Errand { ticket, order }),
+            Action::Log(level, sentence) => {
+                world.tell(|| format!("{}: manager [{level:?}] {sentence}", NAMES[self.host]))
+            }
+            Action::FenceSelf(_) => unreachable!("no world has that policy"),
+            Action::WithdrawFencing | Action::Kill(_) | Action::Result(_) => {}
+        }
+    }
+
+    /// The switch is asked once for each plan, and may lie.
+    fn fence(&mut self, world: &mut World, node: String, ticket: Ticket) {
+        if self.fenced.insert(node.clone(), ticket) == Some(ticket) {
+            return;
+        }
+        let delay = world.rng.spread(10 * MILLISECOND, SECOND);
+        if !world.profile.lies || world.rng.coin() {
+            world.schedule(world.now + delay, Happening::Mend(Mend::Reset(host_of(&node))));
+        }
+        let report = Report::Fenced { daemon: self.state.start_of(&node), node, at: Moment(0) };
+        world.send_input(self.host, 2 * delay, Input::Fenced(report));
+    }
+
+    /// Comes back when a machine wants it.
+    fn plan_wake(&mut self, world: &mut World) {
+        let pair = self.pair.as_ref().and_then(Pair::next_deadline);
+        let deadline = pair.into_iter().fold(self.controller.next_deadline(), Instant::min);
+        let at = world.when(self.host, deadline).max(world.now + MILLISECOND);
+        if self.wake_at.is_none_or(|earlier| at < earlier) {
+            self.wake_at = Some(at);
+            world.send_input(self.host, at - world.now, Input::Wake);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! One world from its beginning to peace, and many of them.
+
+use super::faults::{self, Profile};
+use super::world::World;
+use crate::profile::SECOND;
+use crate::runner::{Outcome, describe, guarded, processor_seconds, run_each, setting};
+
+const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 1000 };
+
+/// How long it may take until all is well: some time-outs of agents, one after the other.
+const HEALING_MAX: u64 = 150 * SECOND;
+
+/// For how long it has to stay so: longer than anything is on its way.
+const CALM: u64 = 5 * SECOND;
+
+/// With the faults that the environment names, if it does.
+pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
+    let words = std::env::var("SHIMAI_GRANTS_FAULTS");
+    let mut world = World::new(words.iter().fold(profile, |profile, words| profile.with_faults(words)), verbose);
+    let panic = guarded(|| live(&mut world));
+    world.pair.events = world.order;
+    Outcome::of(world.pair, panic)
+}
+
+fn live(world: &mut World) {
+    come_to_rest(world, 0);
+    faults::begin(world);
+    world.run(world.profile.horizon);
+    faults::end_all(world);
+    come_to_rest(world, CALM);
+    world.is_over = true;
+    world.run(SECOND);
+    world.pair.check_end();
+    world.check_history();
+}
+
+fn come_to_rest(world: &mut World, calm: u64) {
+    let (deadline, mut since) = (world.now + HEALING_MAX, world.now);
+    while world.pair.failure.is_none() && world.now <= since + calm {
+        world.run(SECOND / 4);
+        let Some(what) = world.unrest() else { continue };
+        since = world.now;
+        if world.now > deadline {
+            let (record, pair) = (world.laws.record().cloned(), describe(&world.pair));
+            world.fail("C12", format_args!("{what}: {pair}; {record:X?}"));
+        }
+    }
+}
+
+/// Prints the timeline of a world; if it fails, also which faults are enough for that.
+fn explain(mut profile: Profile) {
+    let outcome = run(profile.clone(), true);
+    outcome.timeline.iter().for_each(|line| println!("{line}"));
+    println!("{profile:?}\n{:?}", outcome.failure);
+    if outcome.failure.is_some() {
+        for (fault, _) in profile.faults.clone() {
+            let mut smaller = profile.clone();
+            smaller.faults.retain(|(other, _)| *other != fault);
+            profile = if run(smaller.clone(), false).failure.is_some() { smaller } else { profile };
+        }
+        panic!("it still fails with these faults only: {:?}", profile.faults);
+    }
+}
+
+/// As many worlds as the environment says. What `matters` there happens in every tenth at least.
+fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
+    if let Some(seed) = setting("SHIMAI_GRANTS_SEED") {
+        return explain(draw(seed));
+    }
+    let (base, seeds) = (setting("SHIMAI_SIM_BASE").unwrap_or(1), setting("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS));
+    let before = processor_seconds();
+    let totals = run_each(base, seeds, |seed| run(draw(seed), false), 20);
+    totals.report(processor_seconds() - before);
+    if let Some((seed, _)) = totals.failures.first() {
+        panic!("to see it: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
+    }
+    // A few worlds may be quiet ones.
+    let is_busy = totals.count("requests answered") > seeds * 50 && totals.count(matters) * 10 >= seeds;
+    assert!(seeds < 50 || is_busy, "nothing happens in {seeds} worlds");
+}
+
+#[test]
+fn no_law_is_broken_with_an_arbiter() {
+    try_many("with_an_arbiter", Profile::draw, "resyncs");
+}
+
+#[test]
+fn no_law_is_broken_by_a_pair_with_fencing() {
+    try_many("by_a_pair", Profile::pair, "voters rewritten");
+}
+
+#[test]
+fn no_law_is_broken_with_a_quorum_disk() {
+    try_many("quorum_disk", Profile::with_disk, "voters rewritten");
+}
+
+#[test]
+fn a_cluster_runs_the_same_twice() {
+    for seed in 1..=SEEDS / 10 {
+        let [first, second] = [0, 1].map(|_| run(Profile::draw(seed), false));
+        assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
+    }
+}

@@ -1,0 +1,378 @@
+//! The world: one queue of happenings in true time, hosts with clocks of their own, and the network between members, which carries the
+//! log, renewals and proposals, and loses what it cannot deliver. Replicas, their disks and their links are a `pair` that runs in step.
+//!
+//! Not here: what a process does (`process`, `replica`), what may go wrong when (`faults`).
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use shimai::cluster::grants::Mark;
+use shimai::cluster::state::{Charter, Incarnation};
+use shimai::cluster::status::Moment;
+use shimai::model::time::Instant;
+
+use super::clients::{self, Client};
+use super::faults::{self, Fault, Profile};
+use super::history::History;
+use super::laws::Laws;
+use super::operator::{self, Wishes};
+use super::process::{Input, Process};
+use super::raft::Store;
+use super::replica::Replica;
+use crate::clock::Clock;
+use crate::profile::{MILLISECOND, SECOND};
+use crate::rng::{Rng, mix};
+
+/// A place in `NAMES`.
+pub(crate) type HostId = usize;
+/// The last one is the arbiter, if there are three.
+pub(crate) const NAMES: [&str; 3] = ["alice", "bob", "carol"];
+/// Hosts with a replica.
+pub(crate) const DATA: usize = 2;
+
+pub(crate) fn host_of(node: &str) -> HostId {
+    NAMES.iter().position(|name| *name == node).expect("it is a member")
+}
+
+#[derive(Debug)]
+pub(crate) enum Happening {
+    /// For one start of a host's daemon, or for whichever runs then.
+    Input {
+        host: HostId,
+        start: Option<u64>,
+        input: Box<Input>,
+    },
+    Client(usize),
+    Visit,
+    Fault(Fault),
+    Mend(Mend),
+    /// A mark reaches the shared disk, be its writer dead by now.
+    Mark {
+        host: HostId,
+        start: u64,
+        mark: Mark,
+    },
+    /// The other one's is read after it.
+    Look {
+        host: HostId,
+        start: u64,
+    },
+}
+
+/// What one of two voters has asked a power switch for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shot {
+    pub(crate) by: HostId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) request: u64,
+    pub(crate) victim: HostId,
+    /// Whether the switch will say for sure that the victim was off.
+    pub(crate) is_confirmed: bool,
+}
+
+/// The end of something that went wrong.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Mend {
+    Control {
+        from: HostId,
+        to: HostId,
+    },
+    Data {
+        from: HostId,
+    },
+    Resume(HostId),
+    Start(HostId),
+    Unstandby,
+    /// A power switch does what it was told to: by one of two voters, or by a plan.
+    Shot(Shot),
+    Reset(HostId),
+    /// A member that missed a new charter forgets the old one, and begins to follow.
+    Wipe {
+        host: HostId,
+        charter: Charter,
+        is_doubtful: bool,
+    },
+}
+
+#[derive(Default)]
+pub(crate) struct Host {
+    pub(crate) process: Option<Box<Process>>,
+    pub(crate) replica: Replica,
+    /// What reaches a process that stands still.
+    backlog: Option<Vec<Input>>,
+    pub(crate) store: Store,
+    /// As it was when the daemon started last.
+    pub(crate) copy: Store,
+    pub(crate) starts: u64,
+    pub(crate) began: Vec<Incarnation>,
+    /// Whether an agent was called since the power came.
+    pub(crate) is_touched: bool,
+    /// Its block of the shared disk, and when the last write lands there.
+    mark: (Option<Mark>, u64),
+    /// Until when the kernel keeps the address.
+    pub(crate) address_until: u64,
+    /// The clock stood still: until then nothing is promised that rests on it.
+    unreliable_until: u64,
+}
+
+pub(crate) struct World {
+    pub(crate) now: u64,
+    /// Grows with every happening: a time without ties.
+    pub(crate) order: u64,
+    queue: BTreeMap<(u64, u64), Happening>,
+    queued: u64,
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) pair: crate::world::World,
+    /// How many events the replicas had handled when they were last listened to.
+    pub(crate) heard: u64,
+    arbiter_clock: Clock,
+    pub(crate) control_cut: [[bool; 3]; 3],
+    pub(crate) clients: Vec<Client>,
+    pub(crate) rng: Rng,
+    pub(crate) profile: Profile,
+    pub(crate) laws: Laws,
+    pub(crate) history: History,
+    pub(crate) wishes: Wishes,
+    /// Whose store of the log is not to be trusted, until it is replaced.
+    pub(crate) doubtful: Option<HostId>,
+    /// Whether a store was taken from a copy: once is what a majority survives.
+    pub(crate) has_rolled_back: bool,
+    /// Whether things go wrong.
+    pub(crate) is_troubled: bool,
+    /// Whether clients begin nothing new.
+    pub(crate) is_over: bool,
+}
+
+impl World {
+    pub(crate) fn new(profile: Profile, verbose: bool) -> Self {
+        let mut rng = Rng::new(profile.seed);
+        let wishes = Wishes { fences: profile.fences, ..Wishes::default() };
+        let members = if profile.means.is_some() { DATA } else { NAMES.len() };
+        let laws = Laws::new(members, wishes);
+        let mut world = Self {
+            now: 0,
+            order: 0,
+            queue: BTreeMap::new(),
+            queued: 0,
+            hosts: (0..members).map(|_| Host { store: laws.store(), ..Host::default() }).collect(),
+            pair: crate::world::World::new(profile.of_the_pair(), verbose),
+            heard: 0,
+            arbiter_clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
+            control_cut: Default::default(),
+            clients: Vec::new(),
+            rng,
+            profile,
+            laws,
+            history: History::default(),
+            wishes,
+            doubtful: None,
+            has_rolled_back: false,
+            is_troubled: false,
+            is_over: false,
+        };
+        (0..members).for_each(|host| world.start(host));
+        world.schedule(0, Happening::Visit);
+        clients::begin(&mut world);
+        world
+    }
+
+    /// Everything for so long, or until a law is broken.
+    pub(crate) fn run(&mut self, duration: u64) {
+        let end = self.now + duration;
+        while self.pair.failure.is_none() {
+            let next = self.queue.first_key_value().map_or(end, |((at, _), _)| end.min(*at));
+            self.order += 1;
+            if self.pair.step(next) {
+                self.now = self.pair.now;
+            } else {
+                (self.now, self.pair.now) = (next, next);
+                let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 < end) else { return };
+                let happening = entry.remove();
+                self.pair.hash = mix(self.pair.hash ^ next);
+                self.happen(happening);
+            }
+            self.hear_replicas();
+        }
+    }
+
+    fn happen(&mut self, happening: Happening) {
+        match happening {
+            Happening::Input { host, start, input } => self.deliver(host, start, *input),
+            Happening::Client(client) => clients::act(self, client),
+            Happening::Visit => operator::visit(self),
+            Happening::Fault(fault) => faults::strike(self, fault),
+            Happening::Mend(mend) => faults::mend(self, mend),
+            Happening::Mark { host, start, mark } => {
+                self.hosts[host].mark.0 = Some(mark);
+                let at = self.now + self.shared_latency();
+                self.schedule(at, Happening::Look { host, start });
+            }
+            Happening::Look { host, start } => {
+                let has_failed = self.rng.below(20) == 0;
+                self.deliver(host, Some(start), Input::Marked(self.hosts[1 - host].mark.0.filter(|_| !has_failed)));
+            }
+        }
+    }
+
+    pub(crate) fn schedule(&mut self, at: u64, happening: Happening) {
+        self.queued += 1;
+        self.queue.insert((at.max(self.now), self.queued), happening);
+    }
+
+    /// To the daemon that runs there now.
+    pub(crate) fn send_input(&mut self, host: HostId, delay: u64, input: Input) {
+        self.schedule(
+            self.now + delay,
+            Happening::Input { host, start: Some(self.hosts[host].starts), input: Box::new(input) },
+        );
+    }
+
+    /// In troubled times one of so many takes a long way.
+    pub(crate) fn detour(&mut self, one_of: u64, longest: u64) -> u64 {
+        if self.is_troubled && self.rng.below(one_of) == 0 { self.rng.spread(longest / 400, longest) } else { 0 }
+    }
+
+    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
+        self.pair.note(line);
+    }
+
+    pub(crate) fn fail(&mut self, law: &'static str, what: impl Display) {
+        self.pair.fail(law, what.to_string());
+    }
+
+    // Hosts.
+
+    fn clock_of(&self, host: HostId) -> &Clock {
+        self.pair.nodes.get(host).map_or(&self.arbiter_clock, |node| &node.clock)
+    }
+
+    fn set_clock_still(&mut self, host: HostId, is_still: bool) {
+        let clock = self.pair.nodes.get_mut(host).map_or(&mut self.arbiter_clock, |node| &mut node.clock);
+        if clock.is_still {
+            self.hosts[host].unreliable_until = self.now + 2 * SECOND;
+        }
+        clock.set_still(self.now, is_still);
+    }
+
+    pub(crate) fn clock(&self, host: HostId) -> Instant {
+        self.clock_of(host).read(self.now)
+    }
+
+    /// The true time at which a host's clock shows this.
+    pub(crate) fn when(&self, host: HostId, reading: Instant) -> u64 {
+        self.clock_of(host).when(reading)
+    }
+
+    pub(crate) fn is_reliable(&self, host: HostId) -> bool {
+        !self.clock_of(host).is_still && self.now >= self.hosts[host].unreliable_until
+    }
+
+    pub(crate) fn date(&self) -> Moment {
+        Moment(1_800_000_000 + self.now / SECOND)
+    }
+
+    /// The store there is no part of this history any more; an operator has it replaced.
+    pub(crate) fn doubt(&mut self, host: HostId) {
+        if self.doubtful.is_none() {
+            self.tell(|| format!("{}'s store has forgotten something", NAMES[host]));
+            self.doubtful = Some(host);
+        }
+    }
+
+    pub(crate) fn is_paused(&self, host: HostId) -> bool {
+        self.hosts[host].backlog.is_some()
+    }
+
+    pub(crate) fn start(&mut self, host: HostId) {
+        if self.hosts[host].process.is_some() {
+            return;
+        }
+        self.hosts[host].starts += 1;
+        let incarnation = Incarnation { counter: self.hosts[host].starts, random: self.rng.next() };
+        self.tell(|| format!("{}: daemon {incarnation} starts", NAMES[host]));
+        self.hosts[host].began.push(incarnation);
+        self.hosts[host].copy = self.hosts[host].store.clone();
+        self.hosts[host].process = Some(Box::new(Process::start(self, host, incarnation)));
+        self.send_input(host, 0, Input::Tick);
+    }
+
+    /// Ends a process; what it has handed to the kernel goes on unless power is lost.
+    pub(crate) fn kill(&mut self, host: HostId, is_power_lost: bool) {
+        let Some(process) = self.hosts[host].process.take() else { return };
+        self.tell(|| format!("{}: the daemon is gone", NAMES[host]));
+        self.set_clock_still(host, false);
+        let state = &mut self.hosts[host];
+        (state.store, state.backlog, state.replica) = (process.raft.store, None, Replica::default());
+        if is_power_lost {
+            (state.address_until, state.is_touched) = (self.now, false);
+        }
+        match is_power_lost {
+            _ if host >= DATA => {}
+            true => self.pair.lose_power(host, None),
+            false => self.pair.kill(host, None),
+        }
+    }
+
+    /// A process stands still, with its clock or without.
+    pub(crate) fn pause(&mut self, host: HostId, is_clock_still: bool) {
+        if self.hosts[host].process.is_none() || self.is_paused(host) {
+            return;
+        }
+        self.tell(|| format!("{} stands still{}", NAMES[host], if is_clock_still { " with its clock" } else { "" }));
+        self.hosts[host].backlog = Some(Vec::new());
+        self.set_clock_still(host, is_clock_still);
+        if host < DATA {
+            self.pair.pause(host);
+        }
+    }
+
+    pub(crate) fn resume(&mut self, host: HostId) {
+        let Some(backlog) = self.hosts[host].backlog.take() else { return };
+        self.tell(|| format!("{} goes on with {} events", NAMES[host], backlog.len()));
+        self.set_clock_still(host, false);
+        if host < DATA {
+            self.pair.resume(host);
+        }
+        for input in backlog {
+            self.hear_replicas();
+            self.deliver(host, None, input);
+        }
+    }
+
+    fn deliver(&mut self, host: HostId, start: Option<u64>, input: Input) {
+        let target = &mut self.hosts[host];
+        if start.is_some_and(|start| start != target.starts) {
+            return;
+        }
+        if let Some(backlog) = &mut target.backlog {
+            return backlog.push(input);
+        }
+        if let Some(mut process) = target.process.take() {
+            process.handle(self, input);
+            self.hosts[host].process = Some(process);
+        }
+    }
+
+    pub(crate) fn send_letter(&mut self, from: HostId, to: HostId, delay: u64, input: Input) {
+        if !self.control_cut[from][to] {
+            let at =
+                self.now + delay + self.rng.spread(MILLISECOND / 10, 2 * MILLISECOND) + self.detour(80, 2 * SECOND);
+            self.schedule(at, Happening::Input { host: to, start: None, input: Box::new(input) });
+        }
+    }
+
+    // The shared disk.
+
+    /// A lock keeps the writes of one host in their order, also those of a daemon that was killed.
+    pub(crate) fn put_mark(&mut self, host: HostId, mark: Mark) {
+        let at = self.hosts[host].mark.1.max(self.now) + self.shared_latency();
+        self.hosts[host].mark.1 = at;
+        self.schedule(at, Happening::Mark { host, start: self.hosts[host].starts, mark });
+    }
+
+    /// Often longer than one node spares the other, so that both claim at once.
+    fn shared_latency(&mut self) -> u64 {
+        let slowest = if self.rng.below(4) == 0 { 3 * SECOND / 2 } else { 10 * MILLISECOND };
+        self.rng.within(MILLISECOND / 10, slowest)
+    }
+}
