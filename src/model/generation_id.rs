@@ -39,6 +39,19 @@ impl GenerationId {
         self.masked() == Self::JUST_CREATED.0
     }
 
+    /// What a Secondary under the cluster manager calls its data when the Primary's disk goes, until the record has a name for it. It is
+    /// a little more than this one, so that everybody can tell where it comes from; and another one on each node.
+    #[must_use]
+    pub const fn interim(self, node: usize) -> Self {
+        Self(self.masked().wrapping_add(2 + ((node as u64 + 1) << 9)))
+    }
+
+    /// Whether it comes from `named` by nothing but [`Self::interim`]. Of random ones, one in 2⁴⁰ seems to.
+    #[must_use]
+    pub const fn is_interim_of(self, named: Self) -> bool {
+        matches!(self.masked().wrapping_sub(named.masked()), 1..0x100_0000) && !named.is_none()
+    }
+
     /// Bit 0.
     #[must_use]
     pub const fn primary_flag(self) -> bool {

@@ -96,6 +96,9 @@ impl Resource {
             return;
         }
         let (volume, starved) = (state.volume, state.starved);
+        if self.door.is_managed() && self.is_saved(write) {
+            self.notice_lack(write);
+        }
         let starves = self.suspended_no_data && !self.is_saved(write);
         if starves || !self.gate_is_open(volume) {
             let state = &mut self.writes[write];

@@ -261,9 +261,9 @@ impl Resource {
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
-        // A disk that is being attached is refused by itself; operators and the record decide between nodes that meet.
+        // A disk that is being attached is refused by itself; operators decide between nodes that meet.
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
-        if meets
+        if (meets || [own_disk, theirs.disk].contains(&DiskState::Negotiating))
             && matches!(decision.outcome, Outcome::Target { .. })
             && let Some(why) = self.objection_to_resync(volume, peer, theirs.role)
         {

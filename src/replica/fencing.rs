@@ -127,15 +127,15 @@ impl Resource {
         if self.peers[peer].fence.is_some() || !is_asked {
             return;
         }
-        if self.volumes.iter().all(|volume| volume.disk_state < DiskState::Consistent) {
-            self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
-            return self.thaw("there is nothing here that could be continued");
-        }
         if self.door.is_managed() {
             if !self.tell_loss(peer) {
                 self.on_struck_off(peer);
             }
             return;
+        }
+        if self.volumes.iter().all(|volume| volume.disk_state < DiskState::Consistent) {
+            self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
+            return self.thaw("there is nothing here that could be continued");
         }
         self.peers[peer].fence = self.run_handler(Handler::FencePeer, None, Some(peer));
         if self.peers[peer].fence.is_none() {

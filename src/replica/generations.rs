@@ -269,7 +269,7 @@ impl Resource {
     /// A new generation: durable before any reply leaves.
     pub(super) fn begin_generation(&mut self, volume: usize, peer: usize) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let given = self.volumes[volume].given_generation.take();
+        let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
         let random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -300,7 +300,7 @@ impl Resource {
         tuple.changed_blocks = disk.bitmap.count(disk.slot(node));
         // Frozen, we have begun no generation; what the peer may lack of this one is in our bitmap all the same.
         tuple.crashed_primary = disk.crashed_primary || self.peers[peer].volumes[volume].generation_due;
-        tuple.discard_my_data = self.peers[peer].discard_my_data;
+        tuple.discard_my_data = self.peers[peer].discard_my_data || self.yields_to_record(peer, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
             && self.volumes[volume].remembered == DiskState::Inconsistent
             || self.volumes[volume].disk_state == DiskState::Inconsistent;

@@ -67,7 +67,6 @@ impl Resource {
     fn on_volume_packet(&mut self, volume: usize, peer: usize, packet: Packet) {
         match packet {
             Packet::Data(data) => self.on_data(volume, peer, data),
-            Packet::Generation(generation) => self.on_generation(volume, peer, generation),
             Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
             Packet::Zeroes(zeroes) => self.on_zeroes(volume, peer, &zeroes, false),
             Packet::WriteSame(pattern) => self.on_write_same(volume, peer, &pattern),

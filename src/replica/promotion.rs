@@ -495,8 +495,7 @@ impl Resource {
 
     /// Called at the end of each event: demote when nothing is under way.
     pub(super) fn settle_demotion(&mut self) {
-        // The last copy cannot be struck off, so replies that wait for that wait for ever.
-        let is_stuck = self.own_loss_told && !(0..self.peers.len()).any(|peer| self.door.counts(peer));
+        let is_stuck = self.has_lost_every_copy();
         let has_a_successor = self.door.is_managed() && !self.door.is_over() && (is_stuck || !self.reaches_all_data());
         let left = self.commands.leaving_clients.filter(|_| has_a_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {

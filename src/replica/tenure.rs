@@ -16,17 +16,16 @@ use std::collections::BTreeSet;
 
 use super::Resource;
 use super::action::{Action, LogLevel, RequestError};
+use super::introduction::Precedence;
 use super::permission::Grant;
 use super::refusal::Refusal;
-use super::request::{Local, Write};
+use super::request::{Local, Net, Write};
 use super::state::View;
 use crate::control::refusal::StateRefusal;
-use crate::generation;
+use crate::generation::{self, Tuple};
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::Packet;
 
 /// Whose copy is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +65,7 @@ pub struct VolumeTenure {
     pub peer_disk: DiskState,
     /// Whether that peer is connected, and has been compared with us.
     pub is_connected: bool,
-    /// The durable generation of our disk; without a good one the generation that applications see.
+    /// The durable generation of our disk, if that is consistent.
     pub generation: Option<GenerationId>,
     /// Where that comes from, the youngest first.
     pub ancestors: [GenerationId; 3],
@@ -102,13 +101,10 @@ impl Resource {
 
     /// The record goes on: this is what the data is called from now on.
     pub(super) fn on_advance(&mut self, generations: Vec<GenerationId>) {
-        let goes_on_there = self.own_loss_told;
         let mut told_anew = BTreeSet::new();
         for (volume, generation) in generations.into_iter().enumerate().take(self.volumes.len()) {
             for peer in 0..self.peers.len() {
-                if goes_on_there && self.has_feature(peer, Features::GRANTS) {
-                    self.send(peer, Stream::Data, volume, &Packet::Generation(generation));
-                } else if !goes_on_there && self.volumes[volume].disk_state >= DiskState::Consistent {
+                if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].given_generation = Some(generation);
                     self.begin_generation(volume, peer);
                     let at = &mut self.peers[peer].volumes[volume];
@@ -123,13 +119,17 @@ impl Resource {
         }
     }
 
-    /// A Primary without a good disk names what goes on here.
-    pub(super) fn on_generation(&mut self, volume: usize, peer: usize, generation: GenerationId) {
-        let is_theirs = self.role == Role::Secondary && self.peers[peer].role == Role::Primary;
-        if is_theirs && self.volumes[volume].disk_state == DiskState::UpToDate {
-            self.volumes[volume].given_generation = Some(generation);
-            self.begin_generation(volume, peer);
-        }
+    /// A Secondary begins a generation as soon as the Primary's disk goes, before the record knows of that, and perhaps for nothing.
+    pub(super) fn interim_generation(&self, volume: usize) -> Option<GenerationId> {
+        let is_interim = self.door.is_managed() && self.role == Role::Secondary && !self.is_being_forced(volume);
+        let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
+        Some(disk.superblock.generations.current.interim(self.settings.node_id.index()))
+    }
+
+    /// Nothing is answered under such a generation while the other copy counts: if that has gone on too, it is no split brain.
+    pub(super) fn yields_to_record(&self, peer: usize, own: &Tuple) -> bool {
+        let peer_may_count = self.expected.get(peer).is_some_and(|expected| expected.precedence != Precedence::Own);
+        peer_may_count && self.role == Role::Secondary && own.current.is_interim_of(own.bitmap)
     }
 
     /// Whether the replica here counts, as the record says: a disk of which nobody else knows more is current, or old.
@@ -182,7 +182,26 @@ impl Resource {
     /// Our own disk has fallen behind what applications see: it must not count any more before they see more.
     pub(super) fn notice_own_loss(&mut self, old: View, new: View) {
         let is_lost = old.disk == DiskState::UpToDate && new.disk < DiskState::UpToDate && new.role == Role::Primary;
-        if is_lost && self.door.counts_own() && !self.own_loss_told {
+        if is_lost {
+            self.tell_own_loss();
+        }
+    }
+
+    /// A write is about to be answered with success: whichever copy lacks it must not count any more, though its state says nothing yet.
+    pub(super) fn notice_lack(&mut self, write: usize) {
+        for peer in 0..self.peers.len() {
+            if self.door.counts(peer) && matches!(self.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
+            {
+                self.on_replica_lost(peer);
+            }
+        }
+        if !self.is_saved_here(write) {
+            self.tell_own_loss();
+        }
+    }
+
+    fn tell_own_loss(&mut self) {
+        if self.door.counts_own() && !self.own_loss_told {
             self.door.freeze(true);
             self.own_loss_told = true;
             self.actions.push(Action::TellLoss(LostCopy::Own));
@@ -202,6 +221,12 @@ impl Resource {
     /// Whether the manager has yet to say that a lost copy does not count.
     pub(super) fn awaits_manager(&self) -> bool {
         self.own_loss_told || self.peers.iter().any(|peer| peer.loss_told)
+    }
+
+    /// The last copy cannot be struck off, so replies that wait for that wait for ever.
+    pub(super) fn has_lost_every_copy(&self) -> bool {
+        let is_lost = |peer: usize| self.peers[peer].loss_told || !self.door.counts(peer);
+        self.awaits_manager() && (self.own_loss_told || !self.door.counts_own()) && (0..self.peers.len()).all(is_lost)
     }
 
     /// Ends the tenure: what has not been answered fails, and this node is Secondary as soon as its disks are quiet.
@@ -319,11 +344,9 @@ impl Resource {
         let state = &self.volumes[volume];
         let view = (!self.peers.is_empty()).then(|| self.view(volume, 0));
         let disk = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Consistent);
-        let generation = match disk {
-            // One that is on its way to the disk may never arrive there.
-            Some(disk) => disk.writer.superblock_is_durable().then_some(disk.superblock.generations.current),
-            None => Some(state.exposed).filter(|exposed| !exposed.is_none()),
-        };
+        // One that is on its way to the disk may never arrive there.
+        let durable = disk.filter(|disk| disk.writer.superblock_is_durable());
+        let generation = durable.map(|disk| disk.superblock.generations.current);
         let ancestors = disk.zip(self.peers.first()).map_or([GenerationId::NONE; 3], |(disk, peer)| {
             let place = disk.peer_index(peer.settings.node_id.index());
             let tuple = generation::tuple_of(&disk.superblock.generations, place);

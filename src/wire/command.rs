@@ -228,8 +228,6 @@ commands! {
     0x36 Zeroes "Zeroes" Data 86 WZEROES Body::Exact(28);
     /// What the sender did alone. Ours, far from the numbers that DRBD hands out, and one that may be skipped.
     0x5348 Divergence "Divergence" Data 86 WORDS Body::Between(Divergence::BYTES_MIN, Divergence::BYTES_MAX);
-    /// What the receiver's data is called from now on: the sender is Primary, and has no good disk.
-    0x5349 Generation "Generation" Data 86 GRANTS Body::Exact(8);
     /// Which member of which cluster the sender is, and under which grant it sends data.
     0x534a Introduction "Introduction" Data 86 GRANTS Body::Exact(introduction::BYTES);
     /// First packet on the meta stream.

@@ -53,7 +53,7 @@ impl Features {
     /// one, far from those that DRBD hands out from below; a node that does not know it does not offer it, and then it is not
     /// agreed.
     pub const WORDS: Self = Self(1 << 30);
-    /// Ours alone, and offered under a cluster manager only: `Introduction` follows `Protocol`, and `Generation` may be sent.
+    /// Ours alone, and offered under a cluster manager only: `Introduction` follows `Protocol`.
     pub const GRANTS: Self = Self(1 << 29);
     /// What we offer.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);

@@ -50,8 +50,6 @@ pub enum Packet {
     Uuids(Uuids),
     /// What the sender did to a volume alone.
     Divergence(Divergence),
-    /// The generation that the receiver's data goes on under.
-    Generation(GenerationId),
     /// Who the sender is, and what it may do.
     Introduction(Introduction),
     /// The sender's state.
@@ -205,7 +203,6 @@ impl Packet {
             Self::Sizes(_) => Command::Sizes,
             Self::Uuids(_) => Command::Uuids,
             Self::Divergence(_) => Command::Divergence,
-            Self::Generation(_) => Command::Generation,
             Self::Introduction(_) => Command::Introduction,
             Self::State(_) => Command::State,
             Self::StateChangeRequest(_) => Command::StateChangeRequest,
@@ -327,7 +324,7 @@ impl Packet {
             Self::State(word) => out.put_u32(word.0),
             Self::StateChangeRequest(change) | Self::ConnectionStateChangeRequest(change) => change.encode(out),
             Self::StateChangeReply(code) | Self::ConnectionStateChangeReply(code) => out.put_i32(*code),
-            Self::SyncUuid(id) | Self::Generation(id) => out.put_u64(id.0),
+            Self::SyncUuid(id) => out.put_u64(id.0),
             Self::Introduction(introduction) => introduction::encode(introduction, out),
             Self::Data(data) => data.encode(version, out),
             Self::Trim(trim) | Self::Zeroes(trim) => trim.encode(version, out),
@@ -377,7 +374,6 @@ impl Packet {
             Command::Sizes => Self::Sizes(Sizes::decode(fields, features.contains(Features::WSAME))?),
             Command::Uuids => Self::Uuids(Uuids::decode(fields)?),
             Command::Divergence => Self::Divergence(Divergence::decode(fields)?),
-            Command::Generation => Self::Generation(GenerationId(fields.u64()?)),
             Command::Introduction => Self::Introduction(introduction::decode(fields)?),
             Command::State => Self::State(StateWord(fields.u32()?)),
             Command::StateChangeRequest => Self::StateChangeRequest(StateChange::decode(fields)?),

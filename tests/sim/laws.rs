@@ -15,7 +15,7 @@ use shimai::metadata::superblock::{DeviceFlags, Superblock};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
-use shimai::replica::settings::OnCongestion;
+use shimai::replica::settings::{OnCongestion, OnIoError};
 
 use crate::client::{Asked, Outstanding};
 use crate::contents::SECTOR;
@@ -325,7 +325,10 @@ impl World {
             && outstanding.session == Some(self.watch.sessions);
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
         let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate);
-        if disk_fault && good_peer && still_good && self.operator.weak != Some(1 - node) {
+        // A disk that is kept may have lost a write while it was the only one; the next flush says so, however late.
+        let keeps = self.profile.volume.on_io_error == OnIoError::PassOn && self.operator.weak == Some(node);
+        let is_late_news = keeps && matches!(outstanding.asked, Asked::Flush);
+        if disk_fault && !is_late_news && good_peer && still_good && self.operator.weak != Some(1 - node) {
             self.fail("D9", format!("{} answers {error:?} although its peer is good ({})", name(node), facts.short()));
         }
     }

@@ -13,8 +13,8 @@ use super::volumes::{Acquaintance, Facts, Order, Word};
 use super::{Action, Controller, Force, Level};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::cluster::grants::{self, HolderAction, HolderEvent, Permit, Record, Step, mutant};
-use crate::cluster::state::{Entry, Incarnation};
+use crate::cluster::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Record, Step, mutant};
+use crate::cluster::state::Entry;
 use crate::cluster::status::code;
 use crate::model::ids::Ticket;
 use crate::model::member::Introduction;
@@ -54,8 +54,8 @@ pub(super) struct Seat {
     retry: Option<Instant>,
     /// A step that waits for its disks to say what they carry, and since when.
     looking: Option<(Ticket, Instant)>,
-    /// The grant under which the holder has heard that this start of the other replica is there.
-    met: Option<(u64, (String, Incarnation))>,
+    /// The other replica, while it is connected.
+    met: Option<Grantee>,
     /// The other replica was lost since it was last said how far it is.
     is_outdated: bool,
     /// The own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
@@ -147,7 +147,7 @@ impl Controller {
         // A daemon that is back at once may be connected again before the log tells of the one before it.
         let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
         let has_met =
-            |seat: &Seat| seat.met.as_ref().is_some_and(|(_, (peer, start))| peer == node && Some(*start) == lost);
+            |seat: &Seat| seat.met.as_ref().is_some_and(|met| met.node == node && Some(met.incarnation) == lost);
         for resource in self.resources(|seat| seat.is_serving && has_met(seat)) {
             self.order(&resource, Order::Part { keeps_secondary: false });
         }
@@ -257,8 +257,7 @@ impl Controller {
         let looked = seat.and_then(|seat| seat.looking.take_if(|(_, since)| is_certain(*since)));
         if looked.is_some() && facts.lacks_disk() && record.before_force.is_none() {
             // No disk is not another disk, for which this node would be passed over until it starts again.
-            self.fail_promotions(Some(resource), "it has no disk here");
-            self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
+            self.release_for_want_of_disk(resource);
         } else if let Some((ticket, _)) = looked {
             if carried.as_ref().is_none_or(|carried| !record.fits(carried)) {
                 self.log(
@@ -271,6 +270,11 @@ impl Controller {
             }
             self.tell_holder(HolderEvent::Disk { ticket, carried });
         }
+    }
+
+    fn release_for_want_of_disk(&mut self, resource: &str) {
+        self.fail_promotions(Some(resource), "it has no disk here");
+        self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
     }
 
     /// Calls that wait for one resource to be served, or for any, wait in vain.
@@ -304,7 +308,11 @@ impl Controller {
     }
 
     fn on_facts(&mut self, resource: String, facts: Facts) {
-        self.facts.insert(resource.clone(), facts.clone());
+        let had_data = self.facts.insert(resource.clone(), facts.clone()).is_some_and(|former| !former.lacks_data());
+        if had_data && facts.lacks_data() && !facts.is_serving && self.holder.epoch(&resource).is_some() {
+            // What it was to write before serving may be lost with the disk.
+            self.release_for_want_of_disk(&resource);
+        }
         self.look_at_disks(&resource);
         let seat = self.seats.entry(resource.clone()).or_default();
         seat.is_outdated = false;
@@ -331,26 +339,16 @@ impl Controller {
         let Some(facts) = self.facts.get(resource).filter(|facts| !facts.volumes.is_empty()) else { return };
         let (is_connected, is_mirrored) =
             (facts.volumes.values().all(|volume| volume.is_connected), facts.is_mirrored());
-        let peer = self.other_replica(facts).filter(|_| is_connected);
-        let met = self.holder.epoch(resource).zip(peer);
+        let replica = self.other_replica(facts).filter(|_| is_connected);
         let Some(seat) = self.seats.get_mut(resource).filter(|seat| !seat.is_outdated) else { return };
-        let is_new = seat.met != met;
-        seat.met.clone_from(&met);
-        let Some((_, (node, incarnation))) = met else { return };
-        if is_new {
-            let (resource, node) = (resource.to_owned(), node.clone());
-            self.tell_holder(HolderEvent::Joined { resource, node, incarnation });
-        }
-        if is_mirrored {
-            self.tell_holder(HolderEvent::Current { resource: resource.to_owned(), node, incarnation });
-        }
+        seat.met.clone_from(&replica);
+        self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored });
     }
 
     /// The other node that has a copy, and its latest start.
-    fn other_replica(&self, facts: &Facts) -> Option<(String, Incarnation)> {
-        let name = facts.peer.clone()?;
-        let incarnation = self.state.members.get(&name)?.incarnation?;
-        Some((name, incarnation))
+    fn other_replica(&self, facts: &Facts) -> Option<Grantee> {
+        let node = facts.peer.clone()?;
+        Some(Grantee { incarnation: self.state.start_of(&node)?, node })
     }
 
     /// What the leader is told if an operator calls the data here good; `None` if there is no good disk.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::grants::{Permit, Record};
+use crate::model::generation_id::GenerationId;
 use crate::model::member::{Incarnation, Introduction};
 
 /// What can be done with a resource.
@@ -23,7 +24,7 @@ pub enum Order {
     Permit(Permit),
     /// Fails unless the peer has everything. Asked after the permit that counts it, that is so until its loss is told.
     Vouch,
-    /// Write these generations to every copy that goes on.
+    /// Write these generations to the disks here.
     Advance(BTreeMap<u16, u64>),
     /// End the connection to whoever served before, and let all that came over it reach the disk.
     Part {
@@ -103,7 +104,7 @@ pub struct Volume {
     pub is_mirrored: bool,
     /// Whether the peer is connected, and has a disk.
     pub is_connected: bool,
-    /// The generation that a crash leaves here; without a good disk, the one on the peer's.
+    /// The generation that a crash leaves here, on a consistent disk.
     pub generation: Option<u64>,
     /// Where that comes from, the youngest first; 0 where there is none.
     pub ancestors: [u64; 3],
@@ -130,11 +131,12 @@ impl Facts {
         }
         let named = |(number, id): (u16, u64)| {
             let fork = record.generations.get(&number);
-            let is_known = |ancestor: &&u64| {
-                let names = fork.iter().flat_map(|fork| fork.parents.iter().chain([&fork.current]));
-                **ancestor != 0 && names.into_iter().any(|name| name & !1 == **ancestor & !1)
+            let mut names = fork.iter().flat_map(|fork| [&fork.current].into_iter().chain(&fork.parents)).copied();
+            let is_origin = |name: &u64| {
+                let mut own = self.volumes[&number].ancestors.into_iter().chain([id]).map(GenerationId);
+                own.any(|own| own.same_as(GenerationId(*name)) || own.is_interim_of(GenerationId(*name)))
             };
-            (number, self.volumes[&number].ancestors.iter().find(is_known).copied().unwrap_or(id))
+            (number, names.find(is_origin).map_or(id, |name| name & !1))
         };
         Some(carried.into_iter().map(named).collect())
     }

@@ -9,12 +9,12 @@
 //!
 //! Not here: the data path, services, and the way of a renewal to the leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::lease::{Answer, Permit, Renewal, Timing};
 use super::mutant;
-use super::record::Entry;
+use super::record::{Entry, Grantee};
 use super::seat::{Context, Seat, Step};
 use crate::cluster::state::{ClusterState, Incarnation};
 use crate::model::ids::Ticket;
@@ -45,25 +45,16 @@ pub enum Event {
         /// Whose.
         node: String,
     },
-    /// A replica is connected.
-    Joined {
+    /// Which replica is connected; said again and again.
+    Meets {
         /// Of which resource.
         resource: String,
-        /// Whose.
-        node: String,
-        /// Which start of its daemon.
-        incarnation: Incarnation,
+        /// Whose, and which start of its daemon.
+        replica: Option<Grantee>,
+        /// Whether it has everything, and every write is answered only when it has it.
+        is_mirrored: bool,
     },
-    /// A replica that was resynchronised has everything, and every write since is answered only when it has it.
-    Current {
-        /// Of which resource.
-        resource: String,
-        /// Whose.
-        node: String,
-        /// Which start of its daemon.
-        incarnation: Incarnation,
-    },
-    /// Generations are durable on every required replica but the outdated ones.
+    /// Generations are durable on the own disks.
     Durable {
         /// Of which resource.
         resource: String,
@@ -137,15 +128,12 @@ pub enum Action {
         /// What.
         step: Step,
     },
-    /// The record goes on: write these generations to every required replica but the outdated ones, then say `Durable`. This is the answer
-    /// to `fence-peer`.
+    /// The record goes on: write these generations to the own disks, then say `Durable`. This is the answer to `fence-peer`.
     Advance {
         /// Of which resource.
         resource: String,
         /// The new CURRENT of each volume.
         generations: BTreeMap<u16, u64>,
-        /// Nodes whose replicas do not count any more.
-        outdated: BTreeSet<String>,
     },
     /// The lease has been over for long: close sessions with errors and stop services, then say `Stopped`.
     Suspend {
@@ -292,11 +280,10 @@ impl Holder {
                     seat.on_lost(&node, &mut self.seed);
                 }
             }
-            Event::Joined { resource, node, incarnation } => {
-                self.tell(&resource, |seat| seat.on_joined(&node, incarnation))
-            }
-            Event::Current { resource, node, incarnation } => {
-                self.tell(&resource, |seat| seat.on_current(&node, incarnation))
+            Event::Meets { resource, replica, is_mirrored } => {
+                if let Some(seat) = self.seats.get_mut(&resource) {
+                    seat.on_meets(replica, is_mirrored, &mut self.seed);
+                }
             }
             Event::Durable { resource, generations } => self.tell(&resource, |seat| seat.on_durable(&generations)),
             Event::Carries { resource, generations } => self.tell(&resource, |seat| seat.on_carries(generations)),

@@ -106,7 +106,8 @@ pub enum Entry {
         claim: Claim,
         /// Whose replica; its own, if its disk has failed.
         node: String,
-        /// A new generation for each volume.
+        /// A new generation for each volume. None follows the loss of its own: the holder can write to no disk that counts, and the
+        /// other copy has begun an interim one by then.
         generations: BTreeMap<u16, u64>,
     },
     /// A replica has everything again.
@@ -261,7 +262,8 @@ impl Record {
                 }
                 // A node that is not counted may be on its way to be: then the new version refuses that `Count`.
                 self.counted.remove(node);
-                self.fork(generations)
+                let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
+                if is_own { Ok(()) } else { self.fork(generations) }
             }
             Entry::Count { claim, replica } => {
                 self.expect_holder(claim)?;

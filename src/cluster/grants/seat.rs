@@ -51,21 +51,6 @@ enum Stage {
     Unfit,
 }
 
-/// What is known of another replica, or of the own one once its disk has failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Peer {
-    /// It does not get our writes. These generations follow when the record goes on without it.
-    Away(BTreeMap<u16, u64>),
-    /// It is connected, and waits for what it lacks.
-    Joined(Incarnation),
-    /// It gets what it has not confirmed, and then every write.
-    Resumed(Incarnation),
-    /// It gets all that it lacks.
-    Resyncing(Incarnation),
-    /// It has everything.
-    Current(Incarnation),
-}
-
 /// The resource.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seat {
@@ -97,7 +82,11 @@ struct Held {
     /// has to follow.
     carried: Vec<BTreeMap<u16, u64>>,
     required: BTreeSet<String>,
-    peers: BTreeMap<String, Peer>,
+    /// Those of them that have missed a write, or may have, each with the generations that follow when the record goes on without it.
+    /// The data path waits for that, so it is carried through though the replica is back.
+    lost: BTreeMap<String, BTreeMap<u16, u64>>,
+    /// The connected replica, if it has everything.
+    mirror: Option<Grantee>,
     /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
     counting: BTreeMap<String, (Incarnation, u64)>,
     /// The last proposal, and when it was made.
@@ -173,7 +162,8 @@ impl Seat {
             advancing: BTreeMap::new(),
             carried: Vec::new(),
             required: self.record.counted.keys().cloned().collect(),
-            peers: BTreeMap::new(),
+            lost: BTreeMap::new(),
+            mirror: None,
             counting: BTreeMap::new(),
             asked: None,
             told: None,
@@ -216,23 +206,20 @@ impl Seat {
     pub(super) fn on_lost(&mut self, node: &str, seed: &mut u64) {
         let volumes = self.record.generations.keys();
         let Some(held) = &mut self.held else { return };
-        if matches!(held.peers.get(node), Some(Peer::Away(_))) {
-            return;
-        }
-        let generations = volumes.map(|volume| (*volume, next_generation(seed))).collect();
-        held.peers.insert(node.to_owned(), Peer::Away(generations));
+        held.mirror.take_if(|replica| replica.node == node);
+        held.lost
+            .entry(node.to_owned())
+            .or_insert_with(|| volumes.map(|volume| (*volume, next_generation(seed))).collect());
     }
 
-    pub(super) fn on_joined(&mut self, node: &str, incarnation: Incarnation) {
-        if let Some(held) = &mut self.held {
-            held.peers.insert(node.to_owned(), Peer::Joined(incarnation));
-        }
-    }
-
-    pub(super) fn on_current(&mut self, node: &str, incarnation: Incarnation) {
-        let peer = self.held.as_mut().and_then(|held| held.peers.get_mut(node));
-        if let Some(peer) = peer.filter(|peer| **peer == Peer::Resyncing(incarnation)) {
-            *peer = Peer::Current(incarnation);
+    pub(super) fn on_meets(&mut self, replica: Option<Grantee>, is_mirrored: bool, seed: &mut u64) {
+        let Some(held) = &mut self.held else { return };
+        let has_restarted =
+            |it: &Grantee| held.counted_start(&self.record, &it.node).is_some_and(|start| start != it.incarnation);
+        match replica {
+            // Its cache is gone: the record goes on without it before it is counted again.
+            Some(replica) if has_restarted(&replica) => self.on_lost(&replica.node, seed),
+            replica => held.mirror = replica.filter(|_| is_mirrored),
         }
     }
 
@@ -313,7 +300,6 @@ impl Seat {
             context.actions.push(Action::Kill { resource: context.resource.to_owned() });
         }
         if let Some(held) = &mut self.held {
-            held.follow_peers(&self.record);
             held.propose(&self.record, context);
             held.climb(&self.record, self.stopping.is_none(), context);
         }
@@ -357,16 +343,6 @@ impl Held {
             self.durable = record.current();
             self.carried.drain(..=adopted);
         }
-        for (node, peer) in &mut self.peers {
-            match peer {
-                // It was dropped although it is there again: it gets what it lacks.
-                Peer::Resumed(incarnation) if !record.counted.contains_key(node) => *peer = Peer::Joined(*incarnation),
-                Peer::Current(incarnation) if record.counted.get(node) == Some(incarnation) => {
-                    *peer = Peer::Resumed(*incarnation);
-                }
-                _ => {}
-            }
-        }
     }
 
     /// When sessions end, unless the lease is renewed before.
@@ -381,29 +357,6 @@ impl Held {
     fn has_judged_disk(&self) -> bool {
         !matches!(self.stage, Stage::Ready(step) | Stage::Doing(step, _) if step <= Step::Disk)
             && self.stage != Stage::Unfit
-    }
-
-    /// How each connected peer goes on. The replicas compare themselves, and send what is lacking, unasked.
-    fn follow_peers(&mut self, record: &Record) {
-        if !self.has_judged_disk() {
-            return;
-        }
-        let is_settled = self.durable == record.current();
-        let joined = self.peers.iter().filter_map(|(node, peer)| match peer {
-            Peer::Joined(incarnation) => Some((node.clone(), *incarnation)),
-            _ => None,
-        });
-        for (node, incarnation) in joined.collect::<Vec<_>>() {
-            let counted = self.counted_start(record, &node);
-            let peer = self.peers.get_mut(&node).expect("it has just been seen");
-            match counted {
-                Some(counted) if counted == incarnation => *peer = Peer::Resumed(incarnation),
-                // Its cache is gone: the record goes on without it before it is counted again.
-                Some(_) => {}
-                None if is_settled => *peer = Peer::Resyncing(incarnation),
-                None => {}
-            }
-        }
     }
 
     /// The start of a node's daemon that counts, or may do so before the next version is read.
@@ -429,13 +382,13 @@ impl Held {
         }
         self.asked = Some((entry.clone(), context.now));
         if let (Entry::Drop { generations, .. }, true) = (&entry, mutant(103)) {
-            let (resource, outdated) = (context.resource.to_owned(), BTreeSet::new());
-            context.actions.push(Action::Advance { resource, generations: generations.clone(), outdated });
+            let resource = context.resource.to_owned();
+            context.actions.push(Action::Advance { resource, generations: generations.clone() });
         }
         context.actions.push(Action::Propose { resource: context.resource.to_owned(), entry });
     }
 
-    fn wanted(&self, record: &Record, context: &mut Context<'_>) -> Option<Entry> {
+    fn wanted(&self, record: &Record, context: &Context<'_>) -> Option<Entry> {
         record.holder.as_ref()?;
         let claim = Claim { epoch: self.epoch, incarnation: context.incarnation, version: record.version };
         match self.stage {
@@ -444,24 +397,16 @@ impl Held {
             _ if !self.has_judged_disk() => return None,
             _ => {}
         }
-        for (node, peer) in self.peers.iter().filter(|_| !mutant(101)) {
-            let Some(counted) = self.counted_start(record, node) else { continue };
-            match peer {
-                Peer::Away(_) if node == context.node && mutant(117) => {}
-                Peer::Away(generations) => {
-                    return Some(Entry::Drop { claim, node: node.clone(), generations: generations.clone() });
-                }
-                Peer::Joined(incarnation) if *incarnation != counted => {
-                    let name = |volume: &u16| (*volume, next_generation(context.seed));
-                    let former = self.asked.as_ref().and_then(|(entry, _)| match entry {
-                        Entry::Drop { node: other, generations, .. } if other == node => Some(generations.clone()),
-                        _ => None,
-                    });
-                    let generations = former.unwrap_or_else(|| record.generations.keys().map(name).collect());
-                    return Some(Entry::Drop { claim, node: node.clone(), generations });
-                }
-                _ => {}
-            }
+        let can_go = |node: &String| {
+            let is_overlooked = mutant(101) || mutant(117) && node == context.node;
+            self.counted_start(record, node).is_some()
+                && record.counted.keys().any(|other| other != node)
+                && !is_overlooked
+        };
+        // If both are lost, a disk that has failed is worth less than one that is not heard.
+        let lost = self.lost.iter().filter(|(node, _)| can_go(node)).max_by_key(|(node, _)| *node == context.node);
+        if let Some((node, generations)) = lost {
+            return Some(Entry::Drop { claim, node: node.clone(), generations: generations.clone() });
         }
         if self.durable != record.current() {
             return None;
@@ -469,16 +414,10 @@ impl Held {
         if let Some(carried) = self.carried.last().filter(|_| self.required.iter().eq([context.node])) {
             return Some(Entry::Adopt { claim, generations: carried.clone() });
         }
-        for (node, peer) in &self.peers {
-            // One that was lost and is back while its proposal is open has everything, too.
-            if let Peer::Current(incarnation) | Peer::Resumed(incarnation) = peer
-                && !record.counted.contains_key(node)
-            {
-                return Some(Entry::Count {
-                    claim,
-                    replica: Grantee { node: node.clone(), incarnation: *incarnation },
-                });
-            }
+        let is_new =
+            |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.lost.contains_key(&replica.node);
+        if let Some(replica) = self.mirror.clone().filter(is_new) {
+            return Some(Entry::Count { claim, replica });
         }
         let has_parents = record.generations.values().any(|fork| !fork.parents.is_empty());
         has_parents.then_some(Entry::Bumped { claim })
@@ -491,18 +430,14 @@ impl Held {
         let mut target: BTreeSet<String> = record.counted.keys().chain(self.counting.keys()).cloned().collect();
         if self.has_judged_disk() && self.durable != current && self.advancing != current {
             self.advancing.clone_from(&current);
-            let outdated = self.required.difference(&target).cloned().collect();
-            context.actions.push(Action::Advance { resource: resource(), generations: current.clone(), outdated });
+            context.actions.push(Action::Advance { resource: resource(), generations: current.clone() });
         }
         if self.durable != current {
             target.append(&mut self.required);
         }
-        let is_given_up = |(node, peer): (&String, &Peer)| {
-            matches!(peer, Peer::Away(_)) && (mutant(101) || mutant(102) || mutant(117) && node == context.node)
-        };
-        for (node, _) in self.peers.iter().filter(|(node, peer)| is_given_up((node, peer))) {
-            target.remove(node);
-        }
+        let is_overlooked = |node: &String| mutant(101) || mutant(102) || mutant(117) && node == context.node;
+        self.lost.retain(|node, _| target.contains(node));
+        target.retain(|node| !(self.lost.contains_key(node) && is_overlooked(node)));
         self.required = target;
         let may_serve = self.has_judged_disk() && record.holder.is_some();
         if let Some(ends) = self.lease.filter(|_| may_serve) {

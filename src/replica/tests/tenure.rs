@@ -155,13 +155,11 @@ fn a_peer_whose_disk_fails_stops_counting_although_it_is_connected() {
 }
 
 #[test]
-fn a_disk_of_ours_that_fails_stops_counting_and_the_peer_hears_how_it_goes_on() {
+fn a_disk_of_ours_that_fails_stops_counting_before_anything_is_answered() {
     let mut scene = primary();
     scene.lose_disk();
     assert_eq!(scene.lost, [LostCopy::Own]);
     let write = scene.write(3, 1);
-    scene.event(Event::Advance(vec![NEXT]));
-    assert!(scene.said.contains(&Packet::Generation(NEXT)));
     assert_eq!(replied(&scene, write), None);
     permit(&mut scene, false, true);
     scene.say_uuids(&Theirs { current: NEXT, bitmap: COMMON, ..EQUAL });

@@ -1,16 +1,18 @@
-//! What people do. They never promote, connect or clean up: a cluster that needs that after a fault has failed.
+//! What people do. They never promote, clean up or solve a split brain: a cluster that needs that after a fault has failed.
 
 use shimai::cluster::effective;
 use shimai::cluster::state::{ClusterState, Entry, Revision};
 use shimai::cluster::status::Moment;
 use shimai::cluster::words::{self, Change};
-use shimai::model::state::DiskState;
+use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::Command;
+use shimai::replica::settings::OnIoError;
 
 use super::process::Input;
 use super::replica::Then;
 use super::world::{DATA, Happening, HostId, NAMES, World};
-use crate::profile::MILLISECOND;
+use crate::machine::Facts;
+use crate::profile::{Fault, MILLISECOND};
 
 const SERVICES: &str = "\
 resource create data volume promotable
@@ -58,7 +60,20 @@ pub(crate) fn visit(world: &mut World) {
     for host in 0..DATA {
         if !world.is_paused(host) && !world.hosts[host].replica.is_stopping() {
             (0..world.pair.volumes()).for_each(|volume| world.pair.attach(host, volume));
+            reconnect_spoiled(world, host);
         }
+    }
+}
+
+/// A disk that has failed a write and is kept (`on-io-error pass_on`) is synced at the next connection, as with DRBD.
+fn reconnect_spoiled(world: &mut World, host: HostId) {
+    let is_spoiled = |facts: Facts| {
+        (facts.disk, facts.connection, facts.role)
+            == (DiskState::Inconsistent, ConnectionState::Connected, Role::Secondary)
+    };
+    let keeps = world.pair.profile.volume.on_io_error == OnIoError::PassOn;
+    if keeps && (0..world.pair.volumes()).any(|volume| world.pair.facts(host, volume).is_some_and(is_spoiled)) {
+        world.pair.cut(Fault::Cut);
     }
 }
 

@@ -1,7 +1,9 @@
 //! A node that holds a resource: up, through losses, and down again.
 
+use std::collections::BTreeSet;
+
 use super::*;
-use crate::cluster::grants::{Claim, Grantee};
+use crate::cluster::grants::Claim;
 use crate::cluster::state::{self, LeaderId, Member, MemberKind};
 
 const LEADER: LeaderId = LeaderId { term: 1, member: 3 };
@@ -13,6 +15,10 @@ fn at(milliseconds: u64) -> Instant {
 
 fn nodes(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+fn meets(incarnation: Incarnation, is_mirrored: bool) -> Event {
+    Event::Meets { resource: "data".into(), replica: Some(Grantee { node: "b".into(), incarnation }), is_mirrored }
 }
 
 struct Table {
@@ -45,8 +51,8 @@ impl Table {
             "{actions:?}"
         );
         table.follow_proposal(&actions);
-        table.handle(90, Event::Joined { resource: "data".into(), node: "b".into(), incarnation: START });
-        let current = Event::Current { resource: "data".into(), node: "b".into(), incarnation: START };
+        table.handle(90, meets(START, false));
+        let current = meets(START, true);
         let actions = table.handle(95, current);
         table.follow_proposal(&actions);
         table.handle(100, Event::Tick);
@@ -127,7 +133,7 @@ fn a_new_holder_seals_itself_before_it_serves() {
     let carried = Some(BTreeMap::from([(0, 5)]));
     let actions = table.handle(2, Event::Disk { ticket: begun(&actions), carried });
     let generations = BTreeMap::from([(0, 8)]);
-    let advance = Action::Advance { resource: "data".into(), generations: generations.clone(), outdated: nodes(&[]) };
+    let advance = Action::Advance { resource: "data".into(), generations: generations.clone() };
     assert_eq!(actions, [advance], "nothing is served before the generation is durable");
     let actions = table.handle(3, Event::Durable { resource: "data".into(), generations });
     assert_eq!(steps(&actions), [], "there is no lease yet");
@@ -153,8 +159,7 @@ fn a_lost_replica_is_waited_for_until_the_record_and_the_disk_go_on_without_it()
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { node, .. }, .. }] if node == "b"));
     table.follow_proposal(&actions);
     let actions = table.handle(210, Event::Tick);
-    let [Action::Advance { generations, outdated, .. }] = actions.as_slice() else { panic!("{actions:?}") };
-    assert_eq!(*outdated, nodes(&["b"]));
+    let [Action::Advance { generations, .. }] = actions.as_slice() else { panic!("{actions:?}") };
     let actions = table.handle(220, Event::Durable { resource: "data".into(), generations: generations.clone() });
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["a"])));
     assert!(matches!(actions.last(), Some(Action::Propose { entry: Entry::Bumped { .. }, .. })));
@@ -170,9 +175,9 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
     let durable = Event::Durable { resource: "data".into(), generations: generations.clone() };
     let actions = table.handle(220, durable);
     table.follow_proposal(&actions);
-    let actions = table.handle(230, Event::Joined { resource: "data".into(), node: "b".into(), incarnation: START });
+    let actions = table.handle(230, meets(START, false));
     assert_eq!(actions, [], "it lacks something yet");
-    let actions = table.handle(240, Event::Current { resource: "data".into(), node: "b".into(), incarnation: START });
+    let actions = table.handle(240, meets(START, true));
     let [Action::Permit { permit: wide, .. }, Action::Propose { entry: late, .. }] = actions.as_slice() else {
         panic!("{actions:?}")
     };
@@ -185,25 +190,20 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");
 }
 
+/// The data path holds its replies until the record has gone on.
 #[test]
-fn a_drop_stands_though_the_peer_is_back() {
+fn a_drop_is_carried_through_though_the_peer_is_there() {
     let mut table = Table::serving();
-    let actions = table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
-    let joined = |counter| {
-        let incarnation = Incarnation { counter, random: counter };
-        Event::Joined { resource: "data".into(), node: "b".into(), incarnation }
-    };
-    let mut other = Table { holder: table.holder.clone(), state: table.state.clone() };
-    assert_eq!(table.handle(210, joined(1)), []);
-    // The record may go on without it all the same.
-    table.follow_proposal(&actions);
-    assert!(matches!(table.handle(220, Event::Tick).as_slice(), [Action::Advance { .. }]));
-    // Another process has not what the old one had in its cache: the drop is carried through.
-    other.handle(210, joined(2));
-    assert!(matches!(
-        other.handle(600, Event::Tick).as_slice(),
-        [Action::Propose { entry: Entry::Drop { .. }, .. }, ..]
-    ));
+    table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
+    assert_eq!(table.handle(210, meets(START, true)), []);
+    let actions = table.handle(600, Event::Tick);
+    assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }, ..]), "{actions:?}");
+}
+
+#[test]
+fn a_peer_that_has_started_again_is_dropped_before_it_counts() {
+    let actions = Table::serving().handle(200, meets(Incarnation { counter: 2, random: 2 }, true));
+    assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");
 }
 
 #[test]
@@ -288,11 +288,7 @@ fn a_failed_disk_drops_its_own_node() {
     let actions = table.handle(200, Event::Lost { resource: "data".into(), node: "a".into() });
     table.follow_proposal(&actions);
     let actions = table.handle(210, Event::Tick);
-    let Some(Action::Advance { generations, .. }) = actions.iter().find(|it| matches!(it, Action::Advance { .. }))
-    else {
-        panic!("{actions:?}")
-    };
-    let actions = table.handle(220, Event::Durable { resource: "data".into(), generations: generations.clone() });
+    assert_eq!(actions.iter().find(|it| matches!(it, Action::Advance { .. })), None, "no disk here counts");
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["b"])));
 }
 
