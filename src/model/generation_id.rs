@@ -14,6 +14,8 @@ impl GenerationId {
     pub const JUST_CREATED: Self = Self(4);
     /// What a sync source adds to its bitmap UUID to name the resync.
     pub const SYNC_OFFSET: u64 = 0x0001_0000_0000_0000;
+    /// Far below that, and large enough that two nodes do not draw the same.
+    const INTERIM_STEP: u64 = 1 << 26;
 
     /// The value without the Primary flag; what comparisons look at.
     #[must_use]
@@ -39,17 +41,28 @@ impl GenerationId {
         self.masked() == Self::JUST_CREATED.0
     }
 
-    /// What a Secondary under the cluster manager calls its data when the Primary's disk goes, until the record has a name for it. It is
-    /// a little more than this one, so that everybody can tell where it comes from; and another one on each node.
+    /// What follows this one if a node under the cluster manager begins a generation that the record has not named. It is a little
+    /// more, so that its origin is known when the history has long forgotten it; how little tells whether a Primary has begun it.
     #[must_use]
-    pub const fn interim(self, node: usize) -> Self {
-        Self(self.masked().wrapping_add(2 + ((node as u64 + 1) << 9)))
+    pub const fn interim(self, random: u64, is_primary: bool) -> Self {
+        let step = (random % Self::INTERIM_STEP) & !1 | 2;
+        Self(self.masked().wrapping_add(if is_primary { Self::INTERIM_STEP + step } else { step }))
     }
 
-    /// Whether it comes from `named` by nothing but [`Self::interim`]. Of random ones, one in 2⁴⁰ seems to.
+    /// Whether it comes from `origin` by [`Self::interim`], up to 128 times. Of random ones, one in 2³⁰ seems to.
     #[must_use]
-    pub const fn is_interim_of(self, named: Self) -> bool {
-        matches!(self.masked().wrapping_sub(named.masked()), 1..0x100_0000) && !named.is_none()
+    pub const fn is_interim_of(self, origin: Self) -> bool {
+        self.is_above(origin, Self::INTERIM_STEP << 8)
+    }
+
+    /// The same, and no Primary had a part in that.
+    #[must_use]
+    pub const fn is_secondarys_interim_of(self, origin: Self) -> bool {
+        self.is_above(origin, Self::INTERIM_STEP)
+    }
+
+    const fn is_above(self, origin: Self, by_less_than: u64) -> bool {
+        !origin.is_none() && !self.same_as(origin) && self.masked().wrapping_sub(origin.masked()) < by_less_than
     }
 
     /// Bit 0.

@@ -235,6 +235,10 @@ impl Resource {
 
     /// The rules; what they say is made ready (repairs, all bits set) and the connection state returned.
     fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
+        if self.peers[peer].loss_told {
+            // It must stay whole as long as it counts.
+            return Err(NoWay::AgainstRecord("its disk is back, and is compared when the cluster knows of its loss"));
+        }
         let mut own = self.own_tuple(volume, peer).expect("asked only with a disk");
         // Both must judge by the same numbers: applications may have written since ours was told.
         own.changed_blocks = self.peers[peer].volumes[volume].told_blocks.unwrap_or(own.changed_blocks);
@@ -407,7 +411,7 @@ impl Resource {
             self.send_state(volume, peer);
             return;
         }
-        let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect;
+        let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.door.is_managed();
         if reason == RefuseReason::PrimaryWouldBecomeTarget && retries {
             return self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
         }
@@ -451,13 +455,13 @@ impl Resource {
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // It did not ask, or did not wait for the answer.
             let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
-            return self.stand_alone(peer, &sentence);
+            return self.refuse_as_we_are(peer, &sentence);
         }
         let openers = std::mem::take(&mut self.volumes[volume].openers);
         let changed = self.change(volume, peer, new, origin);
         self.volumes[volume].openers = openers;
         if let Err(refusal) = changed {
-            return self.stand_alone(peer, &format!("{refusal}: the two nodes' states do not go together"));
+            return self.refuse_as_we_are(peer, &format!("{refusal}: the two nodes' states do not go together"));
         }
         if old.conn < C::Connected {
             self.peers[peer].reason = None;

@@ -374,7 +374,7 @@ impl Resource {
             if !exposed.is_none() && !exposed.same_as(current) && !has_gone_on && view.conn < ConnectionState::Connected
             {
                 let sentence = format!("Can only connect to data with current UUID={exposed}");
-                return self.stand_alone(peer, &sentence);
+                return self.refuse_as_we_are(peer, &sentence);
             }
         }
         if view.disk < DiskState::Inconsistent && !self.is_old_to_us(volume, peer) {

@@ -217,6 +217,11 @@ impl Resource {
         }
     }
 
+    /// The two do not go together as they are. Without a manager it takes an operator to change that, and to connect them again.
+    pub(super) fn refuse_as_we_are(&mut self, peer: usize, reason: &str) {
+        if self.door.is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
+    }
+
     /// Ends a connection for what the log says now; it may say something else soon.
     pub(super) fn turn_away(&mut self, peer: usize, reason: &str) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);

@@ -249,10 +249,14 @@ impl Resource {
 
     pub(super) fn on_local_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
         let (read, piece) = (key >> 12, key & 0xfff);
+        let (volume, range) = (self.reads[read].volume, self.reads[read].pieces[piece].0);
         match result {
+            // A flush that has failed meanwhile may have taken answered writes with it.
+            Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
+                self.start_piece(read, piece)
+            }
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
-                let (volume, range) = (self.reads[read].volume, self.reads[read].pieces[piece].0);
                 self.reads[read].pieces[piece].2 = true;
                 self.mark_out_of_sync(volume, range);
                 self.on_data_error(volume, &error, Attempt::Read);
@@ -358,7 +362,9 @@ impl Resource {
     }
 
     /// Nothing is answered any more: the tenure is over.
-    pub(super) fn fail_late_reads(&mut self) {
+    pub(super) fn fail_reads(&mut self) {
+        // A disk may take until the next one.
+        self.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
         for read in std::mem::take(&mut self.late_reads) {
             self.reply(read.id, Err(RequestError::NotPrimary));
         }

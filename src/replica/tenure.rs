@@ -119,17 +119,18 @@ impl Resource {
         }
     }
 
-    /// A Secondary begins a generation as soon as the Primary's disk goes, before the record knows of that, and perhaps for nothing.
-    pub(super) fn interim_generation(&self, volume: usize) -> Option<GenerationId> {
-        let is_interim = self.door.is_managed() && self.role == Role::Secondary && !self.is_being_forced(volume);
+    /// The name of a generation that DRBD's own rules ask for. The record may hear of it late, or never.
+    pub(super) fn interim_generation(&mut self, volume: usize) -> Option<GenerationId> {
+        let is_interim = self.door.is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
-        Some(disk.superblock.generations.current.interim(self.settings.node_id.index()))
+        Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
     }
 
-    /// Nothing is answered under such a generation while the other copy counts: if that has gone on too, it is no split brain.
+    /// A Secondary begins a generation as soon as the Primary's disk goes, and nothing is answered under it while that disk counts. If
+    /// the record has gone on there after all, it is no split brain.
     pub(super) fn yields_to_record(&self, peer: usize, own: &Tuple) -> bool {
         let peer_may_count = self.expected.get(peer).is_some_and(|expected| expected.precedence != Precedence::Own);
-        peer_may_count && self.role == Role::Secondary && own.current.is_interim_of(own.bitmap)
+        peer_may_count && self.role == Role::Secondary && own.current.is_secondarys_interim_of(own.bitmap)
     }
 
     /// Whether the replica here counts, as the record says: a disk of which nobody else knows more is current, or old.
@@ -266,7 +267,7 @@ impl Resource {
 
     /// What waits for its beginning or its answer belongs to a tenure that is over.
     fn fail_what_waits(&mut self) {
-        self.fail_late_reads();
+        self.fail_reads();
         for (id, result) in std::mem::take(&mut self.held_replies) {
             self.reply(id, result);
         }

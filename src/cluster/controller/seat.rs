@@ -31,6 +31,9 @@ const SETTLING: Duration = Duration::from_secs(1);
 /// somebody else, and a call that waited on would keep every leader from making plans.
 const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
 
+/// How long a replica that was promoted by force waits for its grant: for a lease that somebody else may have, and a few elections.
+const FORCE_PATIENCE: Duration = Duration::from_secs(10);
+
 /// What is known here about a resource of this node.
 #[derive(Debug, Default)]
 pub(super) struct Seat {
@@ -40,6 +43,8 @@ pub(super) struct Seat {
     watched: Option<String>,
     /// Whether everything has been done to serve.
     is_serving: bool,
+    /// Since when it is Primary without a grant.
+    ungranted: Option<Instant>,
     /// What it is to know, for when it comes up.
     standing: Option<bool>,
     permit: Option<Permit>,
@@ -285,6 +290,18 @@ impl Controller {
         }
     }
 
+    /// The leader has refused it, or has not heard of it. Such a Primary answers nothing, and keeps its peer away.
+    fn end_vain_force(&mut self, resource: &str) {
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        let is_primary = seat.watched.is_none() && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
+        seat.ungranted =
+            (is_primary && self.holder.epoch(resource).is_none()).then(|| seat.ungranted.unwrap_or(self.now));
+        if seat.ungranted.take_if(|since| self.now.since(*since) >= FORCE_PATIENCE).is_some() {
+            self.log(Level::Warn, format!("{resource}: it is Primary here and was not granted: it steps down"));
+            self.abdicate(resource.to_owned());
+        }
+    }
+
     fn abdicate(&mut self, resource: String) {
         let seat = self.seats.entry(resource.clone()).or_default();
         (seat.permit, seat.step, seat.looking) = (None, None, None);
@@ -444,6 +461,7 @@ impl Controller {
         }
         for resource in self.resources(|_| true) {
             self.retry_step(&resource);
+            self.end_vain_force(&resource);
             self.look_at_disks(&resource);
             self.follow_peer(&resource);
         }

@@ -84,7 +84,7 @@ struct Held {
     required: BTreeSet<String>,
     /// Those of them that have missed a write, or may have, each with the generations that follow when the record goes on without it.
     /// The data path waits for that, so it is carried through though the replica is back.
-    lost: BTreeMap<String, BTreeMap<u16, u64>>,
+    lost: Vec<(String, BTreeMap<u16, u64>)>,
     /// The connected replica, if it has everything.
     mirror: Option<Grantee>,
     /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
@@ -162,7 +162,7 @@ impl Seat {
             advancing: BTreeMap::new(),
             carried: Vec::new(),
             required: self.record.counted.keys().cloned().collect(),
-            lost: BTreeMap::new(),
+            lost: Vec::new(),
             mirror: None,
             counting: BTreeMap::new(),
             asked: None,
@@ -207,9 +207,9 @@ impl Seat {
         let volumes = self.record.generations.keys();
         let Some(held) = &mut self.held else { return };
         held.mirror.take_if(|replica| replica.node == node);
-        held.lost
-            .entry(node.to_owned())
-            .or_insert_with(|| volumes.map(|volume| (*volume, next_generation(seed))).collect());
+        if !held.has_lost(node) {
+            held.lost.push((node.to_owned(), volumes.map(|volume| (*volume, next_generation(seed))).collect()));
+        }
     }
 
     pub(super) fn on_meets(&mut self, replica: Option<Grantee>, is_mirrored: bool, seed: &mut u64) {
@@ -350,6 +350,10 @@ impl Held {
         self.lease.filter(|_| self.is_open && !settings.freezes).map(|ends| ends + settings.timing.lease())
     }
 
+    fn has_lost(&self, node: &str) -> bool {
+        self.lost.iter().any(|(lost, _)| lost == node)
+    }
+
     fn is_unfit(&self) -> bool {
         self.stage == Stage::Unfit
     }
@@ -403,9 +407,8 @@ impl Held {
                 && record.counted.keys().any(|other| other != node)
                 && !is_overlooked
         };
-        // If both are lost, a disk that has failed is worth less than one that is not heard.
-        let lost = self.lost.iter().filter(|(node, _)| can_go(node)).max_by_key(|(node, _)| *node == context.node);
-        if let Some((node, generations)) = lost {
+        // If both are lost, the one stays that was good for longer.
+        if let Some((node, generations)) = self.lost.iter().find(|(node, _)| can_go(node)) {
             return Some(Entry::Drop { claim, node: node.clone(), generations: generations.clone() });
         }
         if self.durable != record.current() {
@@ -414,8 +417,7 @@ impl Held {
         if let Some(carried) = self.carried.last().filter(|_| self.required.iter().eq([context.node])) {
             return Some(Entry::Adopt { claim, generations: carried.clone() });
         }
-        let is_new =
-            |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.lost.contains_key(&replica.node);
+        let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
         if let Some(replica) = self.mirror.clone().filter(is_new) {
             return Some(Entry::Count { claim, replica });
         }
@@ -436,8 +438,8 @@ impl Held {
             target.append(&mut self.required);
         }
         let is_overlooked = |node: &String| mutant(101) || mutant(102) || mutant(117) && node == context.node;
-        self.lost.retain(|node, _| target.contains(node));
-        target.retain(|node| !(self.lost.contains_key(node) && is_overlooked(node)));
+        self.lost.retain(|(node, _)| target.contains(node));
+        target.retain(|node| !(self.has_lost(node) && is_overlooked(node)));
         self.required = target;
         let may_serve = self.has_judged_disk() && record.holder.is_some();
         if let Some(ends) = self.lease.filter(|_| may_serve) {

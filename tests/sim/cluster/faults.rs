@@ -36,6 +36,8 @@ pub(crate) enum Fault {
     Move,
     /// An operator empties a node for a while.
     Standby,
+    /// An operator gives data up, be the holder dead or not.
+    Force,
     /// The store of a member's log is taken from a copy.
     RollBack,
 }
@@ -112,7 +114,7 @@ impl Profile {
     pub(crate) fn with_faults(self, words: &str) -> Self {
         let parse = |word: &str| {
             let (name, gap) = word.split_once(':')?;
-            let fault = ORDINARY.into_iter().find(|fault| format!("{fault:?}") == name)?;
+            let fault = ORDINARY.into_iter().chain([Fault::Force]).find(|fault| format!("{fault:?}") == name)?;
             Some((fault, gap.parse::<u64>().ok()? * MILLISECOND))
         };
         let parse = |word| parse(word).unwrap_or_else(|| panic!("{word:?} is not a fault like Kill:500"));
@@ -131,6 +133,11 @@ impl Profile {
     /// Two voters, and a shared disk as their third vote.
     pub(crate) fn with_disk(seed: u64) -> Self {
         Self { means: Some(Means::Register), ..Self::pair(seed) }
+    }
+
+    /// An operator forces a resource to wherever it is not.
+    pub(crate) fn forced(seed: u64) -> Self {
+        Self::draw(seed).with_faults("Isolate:2500,Kill:3000,Force:2000")
     }
 
     /// Disks, links, settings and applications as the seed has them without a manager, but small, and with protocol C.
@@ -216,6 +223,7 @@ pub(crate) fn strike(world: &mut World, fault: Fault) {
             world.wishes.promoted = Some(with_data);
             operator::type_wishes(world);
         }
+        Fault::Force => operator::give_up_data(world, with_data),
         Fault::Standby => {
             world.wishes.standby = Some(with_data);
             operator::type_wishes(world);

@@ -69,6 +69,10 @@ impl Laws {
         self.state().grants.record(RESOURCE)
     }
 
+    pub(crate) fn counts(&self, host: HostId) -> bool {
+        self.record().is_some_and(|record| record.counted.contains_key(NAMES[host]))
+    }
+
     fn follow(&mut self, slot: Rc<Slot>) -> bool {
         let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
         let is_news =
@@ -118,6 +122,7 @@ impl World {
             let other = 1 - host_of(&holder.node);
             if after.forced.len() > before.forced.len() {
                 self.history.forced.push(self.order);
+                self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].given_up = before.epoch > 0);
             } else if !before.counted.contains_key(&holder.node) {
                 self.fail("C8", format_args!("{} was granted and did not count", holder.node));
             }
@@ -137,7 +142,7 @@ impl World {
 
     /// C7: no copy has an acknowledged write that a counted one lacks.
     fn check_counted(&mut self) {
-        let counts = |host: &HostId| self.laws.record().is_some_and(|record| record.counted.contains_key(NAMES[*host]));
+        let counts = |host: &HostId| self.laws.counts(*host);
         let lacks = |(host, volume): (HostId, usize)| {
             let views = [0, 1].map(|on| &self.pair.nodes[on].disks[volume].view);
             let is_given_up = self.pair.oracle.copies[volume][1 - host].given_up;

@@ -1,4 +1,4 @@
-//! What people do. They never promote, clean up or solve a split brain: a cluster that needs that after a fault has failed.
+//! What people do. They never promote, clean up, or solve a split brain that they have not made: a cluster that needs that after a fault has failed.
 
 use shimai::cluster::effective;
 use shimai::cluster::state::{ClusterState, Entry, Revision};
@@ -61,6 +61,7 @@ pub(crate) fn visit(world: &mut World) {
         if !world.is_paused(host) && !world.hosts[host].replica.is_stopping() {
             (0..world.pair.volumes()).for_each(|volume| world.pair.attach(host, volume));
             reconnect_spoiled(world, host);
+            resolve(world, host);
         }
     }
 }
@@ -84,8 +85,28 @@ pub(crate) fn type_wishes(world: &mut World) {
     }
 }
 
+/// On a node whose copy does not count, and that does not see the other.
+pub(crate) fn give_up_data(world: &mut World, host: HostId) {
+    let is_old = |facts: Facts| facts.disk == DiskState::Outdated && !facts.is_connected();
+    if !world.laws.counts(host)
+        && (0..world.pair.volumes()).all(|volume| world.pair.facts(host, volume).is_some_and(is_old))
+    {
+        world.pair.count("data given up");
+        (world.pair.operator.gave_up_data, world.pair.watch.forced) = (true, true);
+        force(world, host);
+    }
+}
+
+/// After that, the copy that does not count is discarded.
+fn resolve(world: &mut World, host: HostId) {
+    let stands_alone = world.pair.facts(host, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone);
+    if stands_alone && world.pair.operator.gave_up_data {
+        world.pair.command(host, Command::Connect { discard_my_data: !world.laws.counts(host), without_undo: false });
+    }
+}
+
 /// `shimai primary --force`.
-pub(crate) fn force(world: &mut World, host: HostId) {
+fn force(world: &mut World, host: HostId) {
     let has_disk = |volume| world.pair.facts(host, volume).is_some_and(|facts| facts.disk >= DiskState::Inconsistent);
     if (0..world.pair.volumes()).all(has_disk) {
         world.command(host, Command::Primary { force: true }, Then::Force);

@@ -95,6 +95,11 @@ fn no_law_is_broken_with_a_quorum_disk() {
 }
 
 #[test]
+fn no_law_is_broken_when_an_operator_gives_data_up() {
+    try_many("gives_data_up", Profile::forced, "data given up");
+}
+
+#[test]
 fn a_cluster_runs_the_same_twice() {
     for seed in 1..=SEEDS / 10 {
         let [first, second] = [0, 1].map(|_| run(Profile::draw(seed), false));
