@@ -34,9 +34,11 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use crate::cluster::controller::FORCE_PATIENCE;
 use crate::cluster::controller::volumes::{Order, Word};
-use crate::cluster::grants::Timing;
+use crate::cluster::grants::{Grantee, Timing};
 use crate::cluster::quorum::Readiness;
+use crate::cluster::state::ClusterState;
 use crate::io::urgent::UrgentThread;
 use agents::Host;
 use consensus::{Consensus, StartError};
@@ -132,8 +134,26 @@ impl Manager {
     /// Declares the data of a replicated resource good that this node has; other copies are given up.
     ///
     /// # Errors
-    /// There is no leader, or no good disk here.
+    /// There is no leader, or no good disk here; or it is not granted, as while its holder lives.
     pub async fn force(&self, resource: &str) -> Result<(), DeskError> {
+        self.ask_to_force(resource).await?;
+        let holder = |state: &ClusterState| state.grants.record(resource)?.holder.clone();
+        let own = Grantee { node: self.consensus.node().to_owned(), incarnation: self.consensus.incarnation() };
+        let mut states = self.consensus.state();
+        let granted = states.wait_for(|state| holder(state).as_ref() == Some(&own));
+        if matches!(tokio::time::timeout(FORCE_PATIENCE, granted).await, Ok(Ok(_))) {
+            return Ok(());
+        }
+        let why = match holder(&self.consensus.latest()) {
+            Some(Grantee { node, .. }) => {
+                format!("{node} holds it, and nothing is forced before `shimai node standby {node}`")
+            }
+            None => "the leader was lost meanwhile; try again".into(),
+        };
+        Err(DeskError::Unfit(format!("{resource} was not granted here: {why}")))
+    }
+
+    async fn ask_to_force(&self, resource: &str) -> Result<(), DeskError> {
         let mut tries = 0;
         loop {
             let (answer, outcome) = oneshot::channel();

@@ -96,7 +96,7 @@ impl Resource {
             return;
         }
         let (volume, starved) = (state.volume, state.starved);
-        if self.door.is_managed() && self.is_saved(write) {
+        if self.door.is_managed() && self.is_saved(write) && !mutant(128) {
             self.notice_lack(write);
         }
         let starves = self.suspended_no_data && !self.is_saved(write);

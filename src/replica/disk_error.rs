@@ -151,6 +151,8 @@ impl Resource {
             OnIoError::Detach | OnIoError::CallHandler => self.fail_disk(volume),
             // The copy that others are made from must not miss a write.
             OnIoError::PassOn if attempt != Attempt::Read && source => self.fail_disk(volume),
+            // The record may have no other copy, or come to have none: a disk that has gone can be back as what it was.
+            OnIoError::PassOn if self.door.is_managed() && !alone => self.fail_disk(volume),
             OnIoError::PassOn if self.volumes[volume].disk_state == DiskState::UpToDate && !alone => {
                 self.set_disk_state(volume, DiskState::Inconsistent);
                 // What only the peer has is answered when the disk says so itself.

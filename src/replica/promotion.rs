@@ -528,6 +528,10 @@ impl Resource {
     fn demote(&mut self, id: CommandId) {
         self.thaw_for_demotion();
         for volume in 0..self.volumes.len() {
+            if self.door.is_over() {
+                // Writes that waited for the log or for each other have reached this disk since, and no other.
+                self.mark_unanswered(volume);
+            }
             if let Some(disk) = self.volumes[volume].disk.as_mut() {
                 generation::become_secondary(&mut disk.superblock.generations);
             }

@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use super::Resource;
 use super::action::{Action, LogLevel, RequestError};
 use super::introduction::Precedence;
+use super::mutant;
 use super::permission::Grant;
 use super::refusal::Refusal;
 use super::request::{Local, Net, Write};
@@ -162,7 +163,7 @@ impl Resource {
             // Nobody goes on here: a generation of ours beside the successor's would be a split brain.
             return OnLoss::Wait;
         }
-        if self.role == Role::Primary && self.door.counts(peer) {
+        if self.role == Role::Primary && self.door.counts(peer) && !mutant(21) {
             self.freeze_for_fencing(peer);
             self.begin_fence(peer);
         }
@@ -296,7 +297,7 @@ impl Resource {
     }
 
     /// Nobody knows on which disks an unanswered write is: whoever goes on compares them.
-    fn mark_unanswered(&mut self, volume: usize) {
+    pub(super) fn mark_unanswered(&mut self, volume: usize) {
         let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
         let in_doubt = self.writes.iter().filter(|(_, write)| is_in_doubt(write));
         let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();

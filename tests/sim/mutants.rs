@@ -5,14 +5,14 @@
 
 use std::process::Command;
 
+use crate::cluster::{self, faults::Profile as Cluster};
 use crate::profile::{DiskManner, Fault, MILLISECOND, Profile, SECOND};
-use crate::runner::{explain, run, run_many, setting};
+use crate::runner::{Outcome, run, run_each, setting};
 
-/// The kind of worlds in which a bug is looked for.
-type Draw = fn(u64) -> Profile;
+/// Number, planted bug, seeds within which it is found, and in what kind of worlds.
+type Planted<World> = (u32, &'static str, u64, fn(u64) -> World);
 
-/// Number, planted bug, seeds within which it is found, and where.
-const PLANTED: &[(u32, &str, u64, Draw)] = &[
+const PLANTED: &[Planted<Profile>] = &[
     (1, "write without activity record", 20, Profile::draw),
     (2, "activity record not flushed", 51, Profile::draw),
     (3, "extent evicted before its bitmap page is durable", 20, Profile::draw),
@@ -47,6 +47,61 @@ const PLANTED: &[(u32, &str, u64, Draw)] = &[
     (34, "loser of a split brain overwritten without a snapshot", 500, crash_after_loss),
     (35, "overwritten before the snapshot is durable", 500, crash_after_loss),
 ];
+
+/// The same for the manager, and for what the replica does under it.
+const MANAGED: &[Planted<Cluster>] = &[
+    (21, "a Primary goes on alone without asking anybody", 200, Cluster::draw),
+    (22, "promotion before the predecessor's lease has ended", 200, |seed| with(seed, "Isolate:1500")),
+    (101, "replies without the record going on", 200, Cluster::draw),
+    (102, "replies before the record goes on", 200, Cluster::draw),
+    (103, "new generation before the record goes on", 200, Cluster::draw),
+    (104, "entries of any version", 1000, Cluster::draw),
+    (105, "a replica that may count is not waited for", 500, |seed| {
+        with(seed, "CutData:200,Pair(DiskStall):1000,Kill:800")
+    }),
+    (106, "any replica is granted", 500, Cluster::draw),
+    (107, "a successor does not seal itself", 200, |seed| with(seed, "CutData:500,Isolate:800,Pause:800")),
+    (108, "the seal is forgotten", 200, Cluster::draw),
+    (109, "an old holder's data is taken", 200, |seed| with(seed, "Exclude:900,CutData:400")),
+    (110, "a restarted daemon goes on with its grant", 200, Cluster::draw),
+    (111, "the clock is read before the completions", 200, |seed| with(seed, "Pause:800,Isolate:2000")),
+    (112, "the lease is counted from the answer", 200, |seed| with(seed, "Pause:600")),
+    (113, "renewals answered without a majority", 2000, |seed| with(seed, "Isolate:900")),
+    (114, "a new leader does not wait", 500, Cluster::draw),
+    (115, "another leader's judgement of a clock", 2000, |seed| with(seed, "Isolate:900,Lag:400")),
+    (116, "a lone replica writes without a lease", 200, |seed| with(seed, "CutData:300,Isolate:900")),
+    (117, "the own failed disk still counts", 500, Cluster::draw),
+    (118, "sessions live on in another tenure", 200, |seed| with(seed, "Move:500")),
+    (119, "the voters are rewritten unarmed", 500, duels),
+    (120, "a confirmation outlives its request", 200, duels),
+    (121, "a learner is armed", 200, duels),
+    (122, "the charter is not looked at", 200, duels),
+    (123, "fencing shortens the lease", 500, fenced),
+    (124, "the address before serving", 200, Cluster::draw),
+    (125, "a lock that does not wait for the kernel", 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
+    (126, "the other one's claim on the disk is overlooked", 200, claims),
+    (127, "a fence device is believed without its status", 200, fenced),
+    (128, "a write is answered that a counted copy has refused", 1000, Cluster::bad_disks),
+];
+
+fn with(seed: u64, faults: &str) -> Cluster {
+    Cluster::draw(seed).with_faults(faults)
+}
+
+/// Plans have lost nodes fenced.
+fn fenced(seed: u64) -> Cluster {
+    Cluster { fences: true, ..with(seed, "Isolate:1000") }
+}
+
+/// Two voters with power fencing.
+fn duels(seed: u64) -> Cluster {
+    Cluster::pair(seed).with_faults("Isolate:2500,Kill:3000,CutControl:3000")
+}
+
+/// Two voters with a shared disk.
+fn claims(seed: u64) -> Cluster {
+    Cluster::with_disk(seed).with_faults("Isolate:2000,Pause:1500,CutControl:2000")
+}
 
 /// Crash right after losing the peer, again and again.
 pub(crate) fn crash_after_loss(seed: u64) -> Profile {
@@ -110,32 +165,42 @@ fn search(number: u32) -> Option<(u64, String)> {
     Some((seed.parse().ok()?, law.to_owned()))
 }
 
-#[test]
-fn every_planted_bug_is_found() {
+/// Prints a row for each; the numbers of those that were not found, or by a world that fails without them too.
+fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) -> Vec<u32> {
     let only = setting("SHIMAI_SIM_MUTANT");
     let mut missed = Vec::new();
-    for &(number, what, seeds, draw) in PLANTED.iter().filter(|it| only.is_none_or(|only| only == u64::from(it.0))) {
-        match search(number) {
-            Some((seed, law)) if run(draw(seed), false).failure.is_none() => {
+    for &(number, what, seeds, draw) in planted.iter().filter(|it| only.is_none_or(|only| only == u64::from(it.0))) {
+        match search(number).map(|(seed, law)| (seed, law, run(draw(seed), false).failure)) {
+            Some((seed, law, None)) => {
                 println!("| {number} | {what} | {law} | {seed} | {seeds} |");
                 continue;
             }
-            Some((seed, _)) => {
-                explain(draw(seed), only.is_some());
-                println!("{number} {what}: seed {seed} fails without it, too");
+            Some((seed, _, Some(failure))) => {
+                println!("{number} {what}: seed {seed} fails without it, too: {failure:?}")
             }
             None => println!("{number} {what}: not found in {seeds} seeds"),
         }
         missed.push(number);
     }
+    missed
+}
+
+#[test]
+fn every_planted_bug_is_found() {
+    let missed = [missed(PLANTED, run), missed(MANAGED, cluster::runner::run)].concat();
     assert!(missed.is_empty(), "not as expected: {missed:?}");
+}
+
+fn look_for<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) {
+    let Some(&(.., seeds, draw)) = planted.iter().find(|it| setting("MUTANT") == Some(it.0.into())) else { return };
+    if let Some((seed, failure)) = run_each(1, seeds, |seed| run(draw(seed), false), 1).failures.first() {
+        println!("\nFOUND {seed} {}\n{}", failure.law, failure.what);
+    }
 }
 
 /// Run by `every_planted_bug_is_found`.
 #[test]
 fn one_planted_bug() {
-    let Some(&(.., seeds, draw)) = PLANTED.iter().find(|it| setting("MUTANT") == Some(it.0.into())) else { return };
-    if let Some((seed, failure)) = run_many(1, seeds, draw, 1).failures.first() {
-        println!("\nFOUND {seed} {}\n{}", failure.law, failure.what);
-    }
+    look_for(PLANTED, run);
+    look_for(MANAGED, cluster::runner::run);
 }

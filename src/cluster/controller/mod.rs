@@ -25,6 +25,7 @@ use std::time::Duration;
 
 pub use alone::Rest;
 pub use event::{Action, Contact, Declined, Event, Force, Level, Reign, Sight};
+pub use seat::FORCE_PATIENCE;
 
 use super::agent::{Answer, Call, Class, Native};
 use super::execution::inquiry::InFlight;

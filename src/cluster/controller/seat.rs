@@ -32,7 +32,7 @@ const SETTLING: Duration = Duration::from_secs(1);
 const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// How long a replica that was promoted by force waits for its grant: for a lease that somebody else may have, and a few elections.
-const FORCE_PATIENCE: Duration = Duration::from_secs(10);
+pub const FORCE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// What is known here about a resource of this node.
 #[derive(Debug, Default)]
@@ -95,6 +95,9 @@ impl Controller {
             }
             "stop" => {
                 (seat.is_up, seat.is_serving) = (false, false);
+                if seat.ungranted.take().is_some() {
+                    self.abdicate(resource.clone());
+                }
                 // What the disks said does not hold for the next time.
                 self.facts.remove(&resource);
                 if self.holder.epoch(&resource).is_some() {

@@ -189,6 +189,20 @@ mod tests {
         assert!(!record(90, &[70]).fits(&BTreeMap::from([(0, carried(&record(90, &[70])))])), "another disk");
     }
 
+    /// Resyncs that are begun again and again push everything out of a history of two.
+    #[test]
+    fn an_interim_generation_needs_no_ancestors() {
+        let record =
+            Record { generations: [(0, Fork { current: 1 << 40, parents: Vec::new() })].into(), ..Record::default() };
+        let fits = |generation: GenerationId| {
+            let volume = Volume { is_consistent: true, generation: Some(generation.0), ..Volume::default() };
+            let facts = Facts { volumes: [(0, volume)].into(), ..Facts::default() };
+            facts.carried_as(&record).is_some_and(|carried| record.fits(&carried))
+        };
+        assert!(fits(GenerationId(1 << 40).interim(u64::MAX, true).interim(0, false)));
+        assert!(!fits(GenerationId(2 << 40)) && !fits(GenerationId((1 << 40) - 2)));
+    }
+
     #[test]
     fn a_disk_that_is_being_written_to_is_not_taken_for_another_one() {
         let facts = |generation, is_consistent| {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::device::{Device, Verb};
+use crate::model::mutants::mutant;
 
 /// What is wanted of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +64,7 @@ pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
         let mut add = |task| steps.push_back(Step { device: device.name.clone(), task });
         let verb = shot(device, wish, devices.len() == 1);
         add(Task::Shoot(verb));
-        if device.offers(Verb::Status) {
+        if device.offers(Verb::Status) && !mutant(127) {
             add(Task::Verify { is_off: device.word(verb) == "off" });
         }
     }

@@ -337,7 +337,7 @@ impl Reign {
 
     /// From when on no lease of the present holder can live.
     fn vacant_at(&self, timing: Timing, resource: &str, record: &Record) -> Instant {
-        if record.holder.is_none() {
+        if record.holder.is_none() || mutant(22) {
             return self.since;
         }
         let renewed = self.answered.get(resource).filter(|(epoch, _)| *epoch == record.epoch).map(|(_, at)| *at);

@@ -355,3 +355,79 @@ fn a_copy_that_is_lost_just_before_it_comes_to_count_is_told_of() {
     let write = scene.write(3, 1);
     assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
 }
+
+/// Its state comes over the other stream, later or never; and the peer could be promoted meanwhile.
+#[test]
+fn a_write_that_a_counted_peer_refuses_waits_until_that_does_not_count() {
+    let mut scene = primary();
+    let write = scene.write(3, 1);
+    let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
+    assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
+    scene.event(Event::Advance(vec![NEXT]));
+    permit(&mut scene, true, false);
+    assert_eq!((replied(&scene, write), scene.bits()), (Some(true), vec![3]));
+}
+
+#[test]
+fn a_read_that_ends_in_the_next_tenure_fails() {
+    let mut scene = primary();
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
+    let read = scene.read(3, 1);
+    scene.order(Command::StepDown);
+    permit(&mut scene, true, true);
+    scene.promote();
+    scene.let_go();
+    assert_eq!(replied(&scene, read), Some(false));
+}
+
+/// Between equal generations its bit alone would say nothing.
+#[test]
+fn a_write_that_reaches_the_disk_after_the_tenure_is_compared_later() {
+    let mut scene = primary();
+    scene.holds_back = |operation| !is_data_write(operation);
+    let write = scene.write(3, 1);
+    scene.command(Command::Abdicate);
+    scene.let_go();
+    assert_eq!((replied(&scene, write), scene.bits()), (Some(false), vec![3]));
+    assert!(scene.machine.own_tuple(0, 0).is_some_and(|own| own.crashed_primary));
+}
+
+#[test]
+fn a_copy_is_no_target_while_it_is_being_struck_off() {
+    let mut scene = primary();
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate);
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::UpToDate);
+    assert!(scene.state().conn < ConnectionState::Connected && scene.state().conn != ConnectionState::StandAlone);
+}
+
+#[test]
+fn a_disk_that_fails_a_write_goes_and_is_not_made_inconsistent() {
+    let mut scene = primary();
+    scene.machine.volumes[0].settings.on_io_error = crate::replica::settings::OnIoError::PassOn;
+    scene.holds_back = is_data_write;
+    scene.write(3, 1);
+    scene.fail_held();
+    assert_eq!(scene.state().disk, DiskState::Diskless);
+}
+
+#[test]
+fn a_generation_that_the_record_has_not_named_tells_where_it_comes_from() {
+    let mut scene = primary();
+    permit(&mut scene, true, false);
+    lose(&mut scene);
+    let current = scene.generations().current;
+    assert!(current.is_interim_of(COMMON) && !current.is_secondarys_interim_of(COMMON), "{current}");
+}
+
+#[test]
+fn a_read_that_a_disk_ends_after_it_has_failed_is_asked_of_the_peer() {
+    let mut scene = primary();
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
+    let read = scene.read(3, 1);
+    scene.machine.fail_disk(0);
+    scene.let_go();
+    assert_eq!(replied(&scene, read), None);
+    assert!(scene.said.iter().any(|packet| matches!(packet, Packet::DataRequest(_))));
+}

@@ -75,7 +75,7 @@ pub(crate) struct Profile {
     pub(crate) faults: Vec<(Fault, u64)>,
     /// For how long they happen.
     pub(crate) horizon: u64,
-    /// Whether plans have lost nodes fenced, and whether the switch only says so at times.
+    /// Whether plans have lost nodes fenced, and whether the switch always says that they are off.
     pub(crate) fences: bool,
     pub(crate) lies: bool,
     /// The longest time between two requests of a client.
@@ -135,9 +135,18 @@ impl Profile {
         Self { means: Some(Means::Register), ..Self::pair(seed) }
     }
 
+    /// Disks fail, are taken away and put back, while the resource moves and the log is late.
+    pub(crate) fn bad_disks(seed: u64) -> Self {
+        let others = [
+            "Pair(DiskError):2500,Kill:4000,Lag:4000,Pair(Cut):4000",
+            "Exclude:2000,Pair(DiskStall):3000,CutData:3000",
+        ];
+        Self::draw(seed).with_faults(&format!("Pair(Detach):2000,Move:1500,{}", others[(seed >> 1 & 1) as usize]))
+    }
+
     /// An operator forces a resource to wherever it is not.
     pub(crate) fn forced(seed: u64) -> Self {
-        Self::draw(seed).with_faults("Isolate:2500,Kill:3000,Force:2000")
+        Self { duration: 5 * SECOND, ..Self::draw(seed).with_faults("Isolate:3000,CutData:2000,Kill:4000,Force:1000") }
     }
 
     /// Disks, links, settings and applications as the seed has them without a manager, but small, and with protocol C.
@@ -272,7 +281,7 @@ pub(crate) fn mend(world: &mut World, mend: Mend) {
         Mend::Resume(host) => world.resume(host),
         Mend::Start(host) => world.start(host),
         Mend::Unstandby => world.wishes.standby = None,
-        Mend::Reset(host) => reset(world, host),
+
         Mend::Shot(shot) => shoot(world, shot),
         Mend::Wipe { host, charter, is_doubtful } => {
             let process = world.hosts[host].process.as_ref();

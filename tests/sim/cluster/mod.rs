@@ -2,9 +2,9 @@
 //! at the other end of their orders the product's replicas, in the world of the folder above and under all of its laws.
 //!
 //! ```text
-//! runner ─ seeds and reports        mutants ─ planted bugs must be found
+//! runner ─ seeds and reports        
 //! world ─ queue, hosts, the members' network     faults, operator ─ what goes wrong, what people do     laws, history ─ what must hold
-//! process, duel ─ one daemon: machines and shell     replica, address ─ what it runs     raft ─ the model log     clients ─ programs
+//! process, duel ─ one daemon: machines and shell     replica, address, power ─ what it runs     raft ─ the model log     clients ─ programs
 //! ```
 //!
 //! `SHIMAI_GRANTS_SEEDS=n` runs more worlds, `SHIMAI_GRANTS_SEED=n` one of them, with its timeline.
@@ -14,14 +14,14 @@
 mod address;
 mod clients;
 mod duel;
-mod faults;
+pub(crate) mod faults;
 mod history;
 mod laws;
-#[cfg(feature = "mutants")]
-mod mutants;
+
 mod operator;
+mod power;
 mod process;
 mod raft;
 mod replica;
-mod runner;
+pub(crate) mod runner;
 mod world;

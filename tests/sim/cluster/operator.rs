@@ -60,20 +60,19 @@ pub(crate) fn visit(world: &mut World) {
     for host in 0..DATA {
         if !world.is_paused(host) && !world.hosts[host].replica.is_stopping() {
             (0..world.pair.volumes()).for_each(|volume| world.pair.attach(host, volume));
-            reconnect_spoiled(world, host);
+            reconnect_unfinished(world, host);
             resolve(world, host);
         }
     }
 }
 
-/// A disk that has failed a write and is kept (`on-io-error pass_on`) is synced at the next connection, as with DRBD.
-fn reconnect_spoiled(world: &mut World, host: HostId) {
-    let is_spoiled = |facts: Facts| {
-        (facts.disk, facts.connection, facts.role)
-            == (DiskState::Inconsistent, ConnectionState::Connected, Role::Secondary)
-    };
-    let keeps = world.pair.profile.volume.on_io_error == OnIoError::PassOn;
-    if keeps && (0..world.pair.volumes()).any(|volume| world.pair.facts(host, volume).is_some_and(is_spoiled)) {
+/// What a source that keeps its disk (`on-io-error pass_on`) could not read is tried again at the next connection, as with DRBD.
+fn reconnect_unfinished(world: &mut World, host: HostId) {
+    let is_left =
+        |facts: Facts| (facts.disk, facts.connection) == (DiskState::Inconsistent, ConnectionState::Connected);
+    let keeps =
+        world.pair.profile.volume.on_io_error == OnIoError::PassOn && world.pair.operator.weak == Some(1 - host);
+    if keeps && (0..world.pair.volumes()).any(|volume| world.pair.facts(host, volume).is_some_and(is_left)) {
         world.pair.cut(Fault::Cut);
     }
 }
@@ -87,7 +86,8 @@ pub(crate) fn type_wishes(world: &mut World) {
 
 /// On a node whose copy does not count, and that does not see the other.
 pub(crate) fn give_up_data(world: &mut World, host: HostId) {
-    let is_old = |facts: Facts| facts.disk == DiskState::Outdated && !facts.is_connected();
+    let is_old =
+        |facts: Facts| facts.disk >= DiskState::Outdated && facts.role == Role::Secondary && !facts.is_connected();
     if !world.laws.counts(host)
         && (0..world.pair.volumes()).all(|volume| world.pair.facts(host, volume).is_some_and(is_old))
     {

@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Reign, Sight};
-use shimai::cluster::execution::Ticket;
+use shimai::cluster::controller::{Action, Contact, Controller, Event, Reign, Sight};
+use shimai::cluster::fencing::machine;
 use shimai::cluster::grants::{Mark, Means, Pair, PairEvent, Timing};
-use shimai::cluster::history::Report;
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
-use shimai::cluster::status::Moment;
 use shimai::model::time::Instant;
 
 use super::duel;
+use super::power::Power;
 use super::raft::{Message, Payload, Raft};
 use super::replica::Errand;
 use super::world::{Happening, HostId, Mend, NAMES, Shot, World, host_of};
@@ -31,8 +30,7 @@ pub(crate) enum Input {
         letter: Letter,
     },
     Shot(Shot),
-    /// A power switch says that it has done what a plan wanted.
-    Fenced(Report),
+    Fencing(machine::Event),
     Marked(Option<Mark>),
     /// From an agent, or from the replica.
     Event(Event<'static>),
@@ -98,8 +96,7 @@ pub(crate) struct Process {
     insisted: Vec<(Entry, u64, usize)>,
     /// Rounds that wait until enough is applied.
     rounds: Vec<(u64, usize)>,
-    /// Nodes that a plan has fenced, for its answer.
-    fenced: BTreeMap<String, Ticket>,
+    pub(crate) power: Power,
     /// Who waits for the answer to a renewal.
     renewing: BTreeMap<String, Incarnation>,
     /// The clock as read for what is being handled.
@@ -136,7 +133,7 @@ impl Process {
             open: BTreeMap::new(),
             insisted: vec![(Entry::Start { node, incarnation }, 0, 0)],
             rounds: Vec::new(),
-            fenced: BTreeMap::new(),
+            power: Power::new(clock),
             renewing: BTreeMap::new(),
             clock,
             renewed_at: clock,
@@ -152,7 +149,7 @@ impl Process {
             Input::Shot(Shot { request, is_confirmed, .. }) => {
                 self.duel(world, PairEvent::Fenced { request, is_confirmed })
             }
-            Input::Fenced(report) => self.insist(world, Entry::Report(report)),
+            Input::Fencing(event) => self.tell_fencing(world, event),
             Input::Marked(other) => self.duel(world, PairEvent::Marked { other }),
             Input::Event(event) => self.tell(world, event),
             Input::Errand(errand) => world.carry_out(self.host, errand),
@@ -161,6 +158,7 @@ impl Process {
             Input::Tick => self.on_tick(world),
             Input::Wake if self.wake_at.take_if(|at| *at <= world.now).is_some() => {
                 self.is_stirred = true;
+                self.tell_fencing(world, machine::Event::Timer);
                 self.duel(world, PairEvent::Tick);
             }
             Input::Wake => {}
@@ -262,7 +260,7 @@ impl Process {
         self.send_to_leader(world, Letter::Propose { entry, by: None }, delay);
     }
 
-    fn insist(&mut self, world: &mut World, entry: Entry) {
+    pub(crate) fn insist(&mut self, world: &mut World, entry: Entry) {
         self.insisted.push((entry, 0, world.laws.committed()));
         self.propose_again(world);
     }
@@ -332,11 +330,7 @@ impl Process {
         if is_ours {
             self.tell(world, Event::Written(entry));
         }
-        if let Entry::Report(Report::Fenced { node, .. }) = entry
-            && let Some(ticket) = self.fenced.remove(node)
-        {
-            self.tell(world, Event::Declined(Declined { ticket, reason: "it has started again meanwhile".into() }));
-        }
+        self.fence_after(world, entry, is_news);
     }
 
     pub(crate) fn freezes(&self, world: &World) -> bool {
@@ -392,7 +386,8 @@ impl Process {
             }
             Action::Decline(declined) => self.send_to_leader(world, Letter::Event(Event::Declined(declined)), 0),
             Action::Inquire(node) => self.send(world, host_of(&node), Letter::Inquiry, 0),
-            Action::Fence { node, ticket, .. } => self.fence(world, node, ticket),
+            Action::Fence { node, ticket, delay, .. } => self.fence(world, node, delay, ticket),
+            Action::WithdrawFencing => self.withdraw_fencing(world),
             Action::Touch => world.hosts[self.host].is_touched = true,
             Action::Run { number, call, .. } => self.run_address(world, number, &call),
             Action::Order { ticket, order, .. } => self.order(world, Errand { ticket, order }),
@@ -400,27 +395,17 @@ impl Process {
                 world.tell(|| format!("{}: manager [{level:?}] {sentence}", NAMES[self.host]))
             }
             Action::FenceSelf(_) => unreachable!("no world has that policy"),
-            Action::WithdrawFencing | Action::Kill(_) | Action::Result(_) => {}
+            Action::Kill(_) | Action::Result(_) => {}
         }
-    }
-
-    /// The switch is asked once for each plan, and may lie.
-    fn fence(&mut self, world: &mut World, node: String, ticket: Ticket) {
-        if self.fenced.insert(node.clone(), ticket) == Some(ticket) {
-            return;
-        }
-        let delay = world.rng.spread(10 * MILLISECOND, SECOND);
-        if !world.profile.lies || world.rng.coin() {
-            world.schedule(world.now + delay, Happening::Mend(Mend::Reset(host_of(&node))));
-        }
-        let report = Report::Fenced { daemon: self.state.start_of(&node), node, at: Moment(0) };
-        world.send_input(self.host, 2 * delay, Input::Fenced(report));
     }
 
     /// Comes back when a machine wants it.
     fn plan_wake(&mut self, world: &mut World) {
         let pair = self.pair.as_ref().and_then(Pair::next_deadline);
-        let deadline = pair.into_iter().fold(self.controller.next_deadline(), Instant::min);
+        let deadline = pair
+            .into_iter()
+            .chain(self.power.machine.next_deadline())
+            .fold(self.controller.next_deadline(), Instant::min);
         let at = world.when(self.host, deadline).max(world.now + MILLISECOND);
         if self.wake_at.is_none_or(|earlier| at < earlier) {
             self.wake_at = Some(at);

@@ -5,7 +5,7 @@ use super::world::World;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, describe, guarded, processor_seconds, run_each, setting};
 
-const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 1000 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 10 } else { 1500 };
 
 /// How long it may take until all is well: some time-outs of agents, one after the other.
 const HEALING_MAX: u64 = 150 * SECOND;
@@ -29,7 +29,11 @@ fn live(world: &mut World) {
     faults::end_all(world);
     come_to_rest(world, CALM);
     world.is_over = true;
+    let deadline = world.now + CALM * 2;
     world.run(SECOND);
+    while world.pair.failure.is_none() && !world.pair.is_whole() && world.now < deadline {
+        world.run(SECOND);
+    }
     world.pair.check_end();
     world.check_history();
 }
@@ -82,6 +86,12 @@ fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
 #[test]
 fn no_law_is_broken_with_an_arbiter() {
     try_many("with_an_arbiter", Profile::draw, "resyncs");
+}
+
+/// Most of what was ever wrong between the manager and the replicas has needed these.
+#[test]
+fn no_law_is_broken_by_disks_that_come_and_go() {
+    try_many("come_and_go", Profile::bad_disks, "resyncs");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use shimai::cluster::fencing::call::Call;
 use shimai::cluster::grants::Mark;
 use shimai::cluster::state::{Charter, Incarnation};
 use shimai::cluster::status::Moment;
@@ -16,6 +17,7 @@ use super::faults::{self, Fault, Profile};
 use super::history::History;
 use super::laws::Laws;
 use super::operator::{self, Wishes};
+use super::power;
 use super::process::{Input, Process};
 use super::raft::Store;
 use super::replica::Replica;
@@ -46,6 +48,12 @@ pub(crate) enum Happening {
     Visit,
     Fault(Fault),
     Mend(Mend),
+    /// A call of a fence agent reaches the power switch.
+    Switch {
+        host: HostId,
+        start: u64,
+        call: Box<Call>,
+    },
     /// A mark reaches the shared disk, be its writer dead by now.
     Mark {
         host: HostId,
@@ -83,9 +91,9 @@ pub(crate) enum Mend {
     Resume(HostId),
     Start(HostId),
     Unstandby,
-    /// A power switch does what it was told to: by one of two voters, or by a plan.
+    /// A power switch does what it was told to by one of two voters.
     Shot(Shot),
-    Reset(HostId),
+
     /// A member that missed a new charter forgets the old one, and begins to follow.
     Wipe {
         host: HostId,
@@ -105,6 +113,8 @@ pub(crate) struct Host {
     pub(crate) copy: Store,
     pub(crate) starts: u64,
     pub(crate) began: Vec<Incarnation>,
+    /// Until when its switch is off.
+    pub(crate) off_until: u64,
     /// Whether an agent was called since the power came.
     pub(crate) is_touched: bool,
     /// Its block of the shared disk, and when the last write lands there.
@@ -170,6 +180,8 @@ impl World {
             is_troubled: false,
             is_over: false,
         };
+        // A resync that has no room for what it discards waits for an operator.
+        world.pair.nodes.iter_mut().for_each(|node| node.stores.room = None);
         (0..members).for_each(|host| world.start(host));
         world.schedule(0, Happening::Visit);
         clients::begin(&mut world);
@@ -199,6 +211,7 @@ impl World {
         match happening {
             Happening::Input { host, start, input } => self.deliver(host, start, *input),
             Happening::Client(client) => clients::act(self, client),
+            Happening::Switch { host, start, call } => power::switch(self, host, start, &call),
             Happening::Visit => operator::visit(self),
             Happening::Fault(fault) => faults::strike(self, fault),
             Happening::Mend(mend) => faults::mend(self, mend),
@@ -284,7 +297,7 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, host: HostId) {
-        if self.hosts[host].process.is_some() {
+        if self.hosts[host].process.is_some() || self.now < self.hosts[host].off_until {
             return;
         }
         self.hosts[host].starts += 1;
