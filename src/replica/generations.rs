@@ -78,6 +78,8 @@ impl Resource {
             self.volumes[volume].unnamed_until.iter_mut().for_each(|until| *until = now);
         }
         let gone = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
+        let current = |this: &Self| this.superblock(volume).map(|superblock| superblock.generations.current);
+        let before = current(self);
         if old.conn >= ConnectionState::Connected && old.pdsk > DiskState::Failed && gone {
             self.take_back_unheard_start(volume, peer);
         }
@@ -88,7 +90,8 @@ impl Resource {
             // How this node went down the last time matters until it has its peer again.
             self.peers[peer].volumes[volume].parting = Parting::Ordinary;
         }
-        if lost_a_target(old, new) && !mutant(27) {
+        // A second generation at once would only push the target's out of the history.
+        if lost_a_target(old, new) && current(self) == before && !mutant(27) {
             // It may have come to the end without our knowing, whatever our own bits say (some may be set since). Our current generation may be the target's too, so it must not be ours alone.
             self.peers[peer].volumes[volume].target_may_be_done = true;
             if new.role == Role::Primary {

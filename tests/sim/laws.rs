@@ -302,7 +302,8 @@ impl World {
                 ids.extend(&before[index][1]);
                 ids.extend(self.oracle.legal_for(node, volume, 1 - node, sector));
             }
-            if !self.oracle.is_among(seen, &ids) && !self.oracle.was_under_way(seen, outstanding.order) {
+            if !self.oracle.is_among(seen, &ids) && !self.oracle.was_under_way(volume, sector, seen, outstanding.order)
+            {
                 let text = format!(
                     "read {request} on {} ({}) sees {seen:?} in sector {sector} of volume {volume}; legal is {ids:?}",
                     name(node),

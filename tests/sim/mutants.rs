@@ -51,24 +51,22 @@ const PLANTED: &[Planted<Profile>] = &[
 /// The same for the manager, and for what the replica does under it.
 const MANAGED: &[Planted<Cluster>] = &[
     (21, "a Primary goes on alone without asking anybody", 200, Cluster::draw),
-    (22, "promotion before the predecessor's lease has ended", 200, |seed| with(seed, "Isolate:1500")),
+    (22, "promotion before the predecessor's lease has ended", 200, takeovers),
     (101, "replies without the record going on", 200, Cluster::draw),
     (102, "replies before the record goes on", 200, Cluster::draw),
     (103, "new generation before the record goes on", 200, Cluster::draw),
-    (104, "entries of any version", 1000, Cluster::draw),
-    (105, "a replica that may count is not waited for", 500, |seed| {
-        with(seed, "CutData:200,Pair(DiskStall):1000,Kill:800")
-    }),
-    (106, "any replica is granted", 500, Cluster::draw),
+    (104, "entries of any version", 2000, Cluster::bad_disks),
+    (105, "a replica that may count is not waited for", 500, |seed| with(seed, "Pair(Cut):500,Lag:300")),
+    (106, "any replica is granted", 2000, Cluster::draw),
     (107, "a successor does not seal itself", 200, |seed| with(seed, "CutData:500,Isolate:800,Pause:800")),
-    (108, "the seal is forgotten", 200, Cluster::draw),
-    (109, "an old holder's data is taken", 200, |seed| with(seed, "Exclude:900,CutData:400")),
+    (108, "the seal is forgotten", 200, takeovers),
+    (109, "an old holder's data is taken", 200, takeovers),
     (110, "a restarted daemon goes on with its grant", 200, Cluster::draw),
     (111, "the clock is read before the completions", 200, |seed| with(seed, "Pause:800,Isolate:2000")),
     (112, "the lease is counted from the answer", 200, |seed| with(seed, "Pause:600")),
-    (113, "renewals answered without a majority", 2000, |seed| with(seed, "Isolate:900")),
-    (114, "a new leader does not wait", 500, Cluster::draw),
-    (115, "another leader's judgement of a clock", 2000, |seed| with(seed, "Isolate:900,Lag:400")),
+    (113, "renewals answered without a majority", 500, takeovers),
+    (114, "a new leader does not wait", 500, takeovers),
+    (115, "another leader's judgement of a clock", 2000, takeovers),
     (116, "a lone replica writes without a lease", 200, |seed| with(seed, "CutData:300,Isolate:900")),
     (117, "the own failed disk still counts", 500, Cluster::draw),
     (118, "sessions live on in another tenure", 200, |seed| with(seed, "Move:500")),
@@ -76,21 +74,26 @@ const MANAGED: &[Planted<Cluster>] = &[
     (120, "a confirmation outlives its request", 200, duels),
     (121, "a learner is armed", 200, duels),
     (122, "the charter is not looked at", 200, duels),
-    (123, "fencing shortens the lease", 500, fenced),
+    (123, "fencing shortens the lease", 200, takeovers),
     (124, "the address before serving", 200, Cluster::draw),
     (125, "a lock that does not wait for the kernel", 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
     (126, "the other one's claim on the disk is overlooked", 200, claims),
     (127, "a fence device is believed without its status", 200, fenced),
-    (128, "a write is answered that a counted copy has refused", 1000, Cluster::bad_disks),
+    (128, "a write is answered that a counted copy has refused", 1000, |seed| with(seed, "Pair(DiskError):700")),
 ];
 
 fn with(seed: u64, faults: &str) -> Cluster {
     Cluster::draw(seed).with_faults(faults)
 }
 
+/// Members are without the log for longer than a lease, while the replicas see each other.
+fn takeovers(seed: u64) -> Cluster {
+    Cluster { duration: 5 * SECOND, fences: false, ..with(seed, "Exclude:2000") }
+}
+
 /// Plans have lost nodes fenced.
 fn fenced(seed: u64) -> Cluster {
-    Cluster { fences: true, ..with(seed, "Isolate:1000") }
+    Cluster { fences: true, lies: false, duration: 4 * SECOND, ..with(seed, "Isolate:1000") }
 }
 
 /// Two voters with power fencing.

@@ -334,9 +334,14 @@ impl Oracle {
 
     /// Whether what was seen is a write that had not ended at that point: a read that waited long may have met it, although
     /// others have replaced it since.
-    pub(crate) fn was_under_way(&self, seen: Seen, order: u64) -> bool {
-        let Seen::Write(id) = seen else { return false };
-        self.record(id).is_some_and(|record| record.ended.is_none_or(|ended| ended > order))
+    pub(crate) fn was_under_way(&self, volume: usize, sector: u64, seen: Seen, order: u64) -> bool {
+        let was_open = |record: &Record| record.ended.is_none_or(|ended| ended > order);
+        let zeroes = |it: &&Record| it.zeroes && it.volume == volume && (it.span.0..it.span.1).contains(&sector);
+        match seen {
+            Seen::Write(id) => self.record(id).is_some_and(was_open),
+            Seen::Zeroes => self.records.iter().filter(zeroes).any(was_open),
+            Seen::Garbage => false,
+        }
     }
 
     /// Whether what was seen is one of these ids.

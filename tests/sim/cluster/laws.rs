@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use shimai::cluster::grants::Record;
+use shimai::cluster::grants::{self, Record};
 use shimai::cluster::history::Report;
 use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
-use shimai::model::state::Role;
+use shimai::model::state::{ConnectionState, Role};
 
 use super::clients::BLOCKS;
 use super::operator::Wishes;
@@ -108,6 +108,11 @@ impl World {
                 Entry::Arm { .. } if raft::voters(&self.laws.log).len() != 2 => {
                     self.fail("C11", "a node without a vote may go on alone")
                 }
+                Entry::Grant { entry: grants::Entry::Grant { judged, .. }, .. }
+                    if before.holder.is_some() && *judged != Some(slot.by) =>
+                {
+                    self.fail("C1", "a takeover rests on the clock of a leader that knows nothing of later renewals");
+                }
                 Entry::Grant { .. } => self.check_record(&before),
                 _ => {}
             }
@@ -138,6 +143,21 @@ impl World {
             }
         }
         self.check_counted();
+    }
+
+    /// C1: a replica that knows of a grant lets no holder of an earlier one in.
+    pub(crate) fn check_seal(&mut self) {
+        let states =
+            [0, 1].map(|host| self.pair.facts(host, 0).map_or(ConnectionState::StandAlone, |it| it.connection));
+        for (host, state) in states.into_iter().enumerate() {
+            let ([now, then], (_, floor)) = (self.hosts[host].replica.epochs, self.hosts[1 - host].replica.epochs[1]);
+            if state < ConnectionState::WfReportParams {
+                self.hosts[host].replica.epochs[1] = now;
+            } else if states.iter().all(|it| it.is_connected()) && now == then && now.0.is_some_and(|held| held < floor)
+            {
+                self.fail("C1", format_args!("{} is let in with a grant before {floor}", NAMES[host]));
+            }
+        }
     }
 
     /// C7: no copy has an acknowledged write that a counted one lacks.

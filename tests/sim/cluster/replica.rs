@@ -43,6 +43,8 @@ pub(crate) struct Replica {
     told: Option<TenureFacts>,
     /// The last one that the replica has heard.
     pub(crate) permit: Option<Permit>,
+    /// The grant that it holds and the last one that it knows: as it has heard, and as it had before its connection began.
+    pub(crate) epochs: [(Option<u64>, u64); 2],
     /// When the last message arrives that is on its way there, and back.
     arrivals: [u64; 2],
 }
@@ -84,7 +86,7 @@ impl World {
                     self.tell(|| format!("{}: {order:?}", NAMES[host]));
                 }
             }
-            Order::Acquaint(_) => {}
+            Order::Acquaint(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),
             _ => self.tell(|| format!("{}: order {order:X?}", NAMES[host])),
         }
         match (self.places(host).deed(order), self.pair.is_up(host)) {
@@ -151,6 +153,7 @@ impl World {
                 _ => {}
             }
         }
+        self.check_seal();
         for host in 0..DATA {
             let Some(process) = &self.pair.nodes[host].process else { continue };
             let facts = process.resource.tenure_facts();
