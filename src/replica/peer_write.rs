@@ -49,7 +49,7 @@ pub(super) struct PeerWrite {
     waiting_for_log: bool,
     /// Its connection is gone: nobody wants an acknowledgement.
     pub(super) orphaned: bool,
-    /// Belongs to a resync that this disk has never taken the name of: it must not be written, its range stays different.
+    /// This disk is not compared yet, or has never taken the name of the resync: it must not be written, its range stays different.
     void: bool,
     /// The incarnation of the disk in whose activity log it is pinned.
     pub(super) pin: Option<u64>,
@@ -138,7 +138,8 @@ impl Resource {
             contest: None,
             waiting_for_log: false,
             orphaned: false,
-            void: false,
+            // It was sent to the disk before this one, which may have missed the writes between.
+            void: view.disk == DiskState::Negotiating && view.pdsk == DiskState::UpToDate,
             pin: None,
         });
         self.peers[peer].received_bytes += self.peer_writes[write].content.bytes();
@@ -257,7 +258,7 @@ impl Resource {
             return;
         }
         let obstacle = match self.peer_writes[write].void {
-            true => Some("its resync was given up"),
+            true => Some("the disk does not follow its sender"),
             false => (!self.volumes[volume].has_disk()).then_some("no disk"),
         };
         if let Some(reason) = obstacle {

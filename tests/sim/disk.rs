@@ -279,6 +279,10 @@ impl Disk {
             let torn =
                 self.untorn.is_some_and(|block| change.start < block + 8 && block < change.start + change.sectors);
             if !torn {
+                if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
+                    // It is not begun unless that has worked.
+                    self.stabilise(flight.ended_before);
+                }
                 let mut after = self.view.clone();
                 change.apply_some(&mut after, rng);
                 change.bytes = Some(after.read(change.start, change.sectors)).filter(|bytes| !is_zero(bytes));

@@ -238,7 +238,10 @@ impl World {
             .map(|(&sector, &id)| (sector, id))
             .collect();
         let peer_is_good = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
-        self.check_somewhere([(node, facts.disk == DiskState::UpToDate), (1 - node, peer_is_good)], volume, &due);
+        // With its last reply a node may step down and let disk and peer go.
+        let then = self.watch.last[volume][node].filter(|_| facts.role != Role::Primary).unwrap_or(facts);
+        let was_good = then.is_connected() && then.peer_disk == DiskState::UpToDate;
+        self.check_somewhere([(node, then.disk == DiskState::UpToDate), (1 - node, was_good)], volume, &due);
         if self.watch.losses > outstanding.losses {
             return;
         }

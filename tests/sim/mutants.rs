@@ -79,7 +79,9 @@ const MANAGED: &[Planted<Cluster>] = &[
     (125, "a lock that does not wait for the kernel", 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
     (126, "the other one's claim on the disk is overlooked", 200, claims),
     (127, "a fence device is believed without its status", 200, fenced),
-    (128, "a write is answered that a counted copy has refused", 1000, |seed| with(seed, "Pair(DiskError):700")),
+    (128, "a write is answered that a counted copy has refused", 2000, |seed| {
+        with(seed, "Pair(Detach):400,Pair(DiskDeath):2000")
+    }),
 ];
 
 fn with(seed: u64, faults: &str) -> Cluster {

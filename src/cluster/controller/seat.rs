@@ -13,7 +13,7 @@ use super::volumes::{Acquaintance, Facts, Order, Word};
 use super::{Action, Controller, Force, Level};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::cluster::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Record, Step, mutant};
+use crate::cluster::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Step, mutant};
 use crate::cluster::state::Entry;
 use crate::cluster::status::code;
 use crate::model::ids::Ticket;
@@ -63,8 +63,8 @@ pub(super) struct Seat {
     met: Option<Grantee>,
     /// The other replica was lost since it was last said how far it is.
     is_outdated: bool,
-    /// The own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
-    has_lost_disk: bool,
+    /// When the own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
+    lost_disk: Option<Instant>,
     /// Calls of the agent that wait for it to serve, or to serve no more.
     promoting: Vec<Caller>,
     demoting: Vec<i64>,
@@ -316,7 +316,7 @@ impl Controller {
             Word::Lost { resource, node } => {
                 let seat = self.seats.entry(resource.clone()).or_default();
                 (seat.met, seat.is_outdated) = (None, true);
-                seat.has_lost_disk |= node == self.node;
+                seat.lost_disk = seat.lost_disk.or((node == self.node).then_some(self.now));
                 self.tell_holder(HolderEvent::Lost { resource, node });
             }
             Word::Overtaken { resource, floor } => {
@@ -421,52 +421,54 @@ impl Controller {
 
     /// What agents wait for may have come true.
     pub(super) fn settle_seats(&mut self) {
-        let now = self.now;
-        let (mut answers, mut attributes) = (Vec::new(), Vec::new());
-        for (resource, seat) in &mut self.seats {
-            let record = self.state.grants.record(resource);
-            let is_held = record.is_some_and(|record: &Record| {
-                record
-                    .holder
-                    .as_ref()
-                    .is_some_and(|holder| holder.node == self.node && holder.incarnation == self.incarnation)
-            });
-            let may_serve = is_held || seat.watched.is_some();
-            seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
-            let score = seat.is_serving.then(|| SERVING.to_owned());
-            attributes.extend(seat.watched.as_ref().map(|service| (format!("master-{service}"), score)));
-            // A tenure does not outlive the disk of the last copy; the next one begins when that is back.
-            seat.has_lost_disk &= is_held;
-            let is_last = record.is_some_and(|record| record.counted.keys().eq([&self.node]));
-            let lacks_data = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_data);
-            let is_diskless =
-                if is_held { is_last && seat.has_lost_disk } else { lacks_data && seat.standing == Some(true) };
-            attributes.push((diskless(resource), is_diskless.then(|| "true".to_owned())));
-            if seat.is_serving {
-                answers.extend(seat.promoting.drain(..).map(|call| (call.number, Answer::of(code::OK))));
-            }
-            seat.promoting.retain(|Caller { number, asked, patience }| {
-                if now.since(*asked) < if may_serve { *patience } else { GRANT_LAG_MAX.min(*patience) } {
-                    return true;
-                }
-                answers.push((*number, Answer::none("it was not granted, or does not serve yet")));
-                false
-            });
-            if !is_held || !seat.is_serving {
-                answers.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
-            }
-        }
-        for (name, value) in attributes {
-            self.announce(&name, value);
-        }
-        for (number, answer) in answers {
-            self.end_call(number, answer);
-        }
         for resource in self.resources(|_| true) {
+            self.answer_callers(&resource);
+            self.tell_of_disk(&resource);
             self.retry_step(&resource);
             self.end_vain_force(&resource);
             self.look_at_disks(&resource);
             self.follow_peer(&resource);
         }
+    }
+
+    fn holds(&self, resource: &str) -> bool {
+        self.state.grants.record(resource).is_some_and(|record| record.is_held_by(&self.node, self.incarnation))
+    }
+
+    fn answer_callers(&mut self, resource: &str) {
+        let is_held = self.holds(resource);
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        let may_serve = is_held || seat.watched.is_some();
+        seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
+        if seat.is_serving {
+            self.ended.extend(seat.promoting.drain(..).map(|call| (call.number, Answer::of(code::OK))));
+        }
+        let limit = if may_serve { Duration::MAX } else { GRANT_LAG_MAX };
+        let late = seat.promoting.extract_if(.., |call| self.now.since(call.asked) >= call.patience.min(limit));
+        self.ended.extend(late.map(|call| (call.number, Answer::none("it was not granted, or does not serve yet"))));
+        if !is_held || !seat.is_serving {
+            self.ended.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
+        }
+        if let Some(service) = &seat.watched {
+            let (name, score) = (format!("master-{service}"), seat.is_serving.then(|| SERVING.to_owned()));
+            self.announce(&name, score);
+        }
+    }
+
+    /// A tenure does not outlive the disk of the last copy; the next one begins when that is back.
+    fn tell_of_disk(&mut self, resource: &str) {
+        let is_held = self.holds(resource);
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        seat.lost_disk.take_if(|_| !is_held);
+        let is_last = self.state.grants.record(resource).is_some_and(|record| record.counted.keys().eq([&self.node]));
+        let lacks_data = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_data);
+        let is_diskless =
+            if is_held { is_last && seat.lost_disk.is_some() } else { lacks_data && seat.standing == Some(true) };
+        // The plan demotes it in order, if it knows of the promotion. It may not.
+        let is_overdue = |since: Instant| is_last && self.now.since(since) >= self.timing.lease() * 2;
+        if seat.lost_disk.is_some_and(|since| !seat.is_serving || is_overdue(since)) {
+            self.release_for_want_of_disk(resource);
+        }
+        self.announce(&diskless(resource), is_diskless.then(|| "true".to_owned()));
     }
 }

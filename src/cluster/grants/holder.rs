@@ -313,7 +313,6 @@ impl Holder {
             node: &self.node,
             incarnation: self.incarnation,
             settings: &self.settings,
-            seed: &mut self.seed,
             tickets: &mut self.tickets,
             actions,
         };

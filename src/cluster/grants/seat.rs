@@ -101,7 +101,6 @@ pub(super) struct Context<'a> {
     pub(super) node: &'a str,
     pub(super) incarnation: Incarnation,
     pub(super) settings: &'a Settings,
-    pub(super) seed: &'a mut u64,
     pub(super) tickets: &'a mut u64,
     pub(super) actions: &'a mut Vec<Action>,
 }
@@ -358,9 +357,9 @@ impl Held {
         self.stage == Stage::Unfit
     }
 
+    /// Whether the disk was found to be the one that counts. No other may get a generation of the record.
     fn has_judged_disk(&self) -> bool {
-        !matches!(self.stage, Stage::Ready(step) | Stage::Doing(step, _) if step <= Step::Disk)
-            && self.stage != Stage::Unfit
+        !self.durable.is_empty()
     }
 
     /// The start of a node's daemon that counts, or may do so before the next version is read.

@@ -431,3 +431,16 @@ fn a_read_that_a_disk_ends_after_it_has_failed_is_asked_of_the_peer() {
     assert_eq!(replied(&scene, read), None);
     assert!(scene.said.iter().any(|packet| matches!(packet, Packet::DataRequest(_))));
 }
+
+#[test]
+fn a_disk_that_is_not_compared_yet_takes_no_write() {
+    let mut sender = primary();
+    sender.write(3, 1);
+    let mut scene = Scene::begin_with(managed());
+    scene.shake_hands(&EQUAL);
+    scene.lose_disk();
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    assert_eq!(scene.state().disk, DiskState::Negotiating);
+    scene.say(Stream::Data, &Packet::Data(sender.heard(data_of)));
+    assert_eq!((scene.block_on_disk(3), scene.bits()), (0, vec![3]));
+}

@@ -309,3 +309,11 @@ fn generations_have_names_of_their_own() {
     }
     assert_eq!(names.len(), 1, "the same history gives the same names");
 }
+
+#[test]
+fn a_disk_that_was_not_looked_at_gets_no_generation_on_the_way_down() {
+    let mut table = Table::new();
+    table.handle(0, Event::Tick);
+    let actions = table.handle(1, Event::Release { resource: "data".into() });
+    assert!(matches!(actions.as_slice(), [Action::Begin { step: Step::Quiesce, .. }]), "{actions:?}");
+}
