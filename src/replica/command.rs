@@ -451,7 +451,8 @@ impl Resource {
 
     fn begin_down(&mut self, id: CommandId) {
         // The manager has had this node step down before. Whoever is not gone yet belongs to a tenure that is over.
-        let has_stepped_down = self.door.is_managed() && self.role == Role::Secondary;
+        let has_stepped_down =
+            self.door.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
         if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
             return self.answer(id, Err(refusal));
         }

@@ -185,7 +185,7 @@ impl Resource {
         let failure =
             (!saved).then(|| if self.volumes[volume].has_disk() { RequestError::Disk } else { RequestError::NoData });
         self.finish_piece(parent, failure);
-        self.answer_late_reads(write);
+        self.answer_late_reads(write, failure);
     }
 
     /// The peer alone has what applications see now. A disk of ours that is kept has it marked; one that went does not know.

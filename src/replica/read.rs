@@ -350,14 +350,17 @@ impl Resource {
         writes.filter(|write| self.writes[*write].local != Local::Waiting).collect()
     }
 
-    /// A piece of a write is answered.
-    pub(super) fn answer_late_reads(&mut self, write: usize) {
+    /// A piece of a write is answered. One that has failed may be on no copy that goes on, and is shown to nobody.
+    pub(super) fn answer_late_reads(&mut self, write: usize, failure: Option<RequestError>) {
         if self.late_reads.is_empty() {
             return;
         }
-        self.late_reads.iter_mut().for_each(|read| read.seen.retain(|seen| *seen != write));
-        for read in self.late_reads.extract_if(.., |read| read.seen.is_empty()).collect::<Vec<_>>() {
-            self.reply(read.id, Ok(read.bytes));
+        let is_due = |read: &mut LateRead| {
+            let has_seen = read.seen.extract_if(.., |seen| *seen == write).count() > 0;
+            has_seen && (read.seen.is_empty() || failure.is_some())
+        };
+        for read in self.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.reply(read.id, failure.map_or(Ok(read.bytes), Err));
         }
     }
 

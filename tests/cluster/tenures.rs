@@ -28,6 +28,16 @@ fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
 }
 
 #[test]
+fn nothing_is_forced_beside_a_holder_that_lives() {
+    let lab = Lab::new();
+    lab.types(1, "disconnect data");
+    let answer = lab.nodes[1].shimai(&["primary", "--force", "--yes", "data"]);
+    assert!(answer.exit != Some(0) && answer.err.contains("alpha holds it"), "{}", answer.err);
+    lab.wait_to_read(1, "role data", "Secondary");
+    open(&lab, 0, "data@1").and_then(|mut nbd| nbd.write(0, &[1; 4096])).expect("alpha goes on");
+}
+
+#[test]
 fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_says_so() {
     let mut lab = Lab::new();
     lab.wait_to_read(1, "cluster promote data --alone alpha charlie", "a majority is there");

@@ -446,7 +446,8 @@ impl Controller {
         let limit = if may_serve { Duration::MAX } else { GRANT_LAG_MAX };
         let late = seat.promoting.extract_if(.., |call| self.now.since(call.asked) >= call.patience.min(limit));
         self.ended.extend(late.map(|call| (call.number, Answer::none("it was not granted, or does not serve yet"))));
-        if !is_held || !seat.is_serving {
+        // A replica that is not Primary may be about to be.
+        if !is_held || !seat.is_serving && self.holder.epoch(resource).is_none() {
             self.ended.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
         }
         if let Some(service) = &seat.watched {

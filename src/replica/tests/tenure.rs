@@ -444,3 +444,14 @@ fn a_disk_that_is_not_compared_yet_takes_no_write() {
     scene.say(Stream::Data, &Packet::Data(sender.heard(data_of)));
     assert_eq!((scene.block_on_disk(3), scene.bits()), (0, vec![3]));
 }
+
+#[test]
+fn a_read_that_may_have_seen_a_write_fails_with_it() {
+    let mut scene = primary();
+    let (write, read) = (scene.write(3, 1), scene.read(3, 1));
+    let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
+    scene.lose_disk();
+    permit(&mut scene, false, true);
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
+    assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(false); 2]);
+}
