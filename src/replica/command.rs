@@ -62,6 +62,10 @@ impl Commands {
         self.detaching.iter().any(|(_, waiting)| *waiting == id)
     }
 
+    pub(super) fn detaches(&self, volume: usize) -> bool {
+        self.detaching.iter().any(|(meant, _)| *meant == volume)
+    }
+
     /// True if it was still waiting for its answer.
     pub(super) fn forget_detach(&mut self, id: CommandId) -> bool {
         let before = self.detaching.len();

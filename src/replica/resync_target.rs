@@ -662,10 +662,13 @@ impl Resource {
 
     fn finish_target(&mut self, volume: usize, peer: usize) {
         let (now, left) = (self.now, self.bits_left(volume, peer));
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut().filter(|resync| left > resync.failed)
+        // A source that has agreed to our detach goes on alone, and may have told us under which generation before we hear that.
+        let may_be_left = self.commands.detaches(volume);
+        if let Some(resync) =
+            self.peers[peer].volumes[volume].resync.as_mut().filter(|resync| may_be_left || left > resync.failed)
             && let Some(target) = resync.target()
         {
-            // A write of ours has failed here since: once more through the bitmap.
+            // That, or a write of ours has failed here since: once more through the bitmap.
             (target.ending, target.cursor, target.tick_at) = (None, 0, Some(now));
             return;
         }

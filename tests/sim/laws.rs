@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    fn begin_alone(&mut self, volume: usize, node: usize) {
+    pub(crate) fn begin_alone(&mut self, volume: usize, node: usize) {
         if !self.oracle.copies[volume][node].alone {
             let left_behind = self.stable_generation(1 - node, volume);
             self.oracle.begin_alone(volume, node, left_behind);

@@ -95,15 +95,13 @@ impl Controller {
             }
             "stop" => {
                 (seat.is_up, seat.is_serving) = (false, false);
-                if seat.ungranted.take().is_some() {
+                if seat.ungranted.take().is_some() || self.holder.epoch(&resource).is_some() {
+                    // The plan knows of no promotion, or it would have had it step down. It has to be promoted anew when it is back.
                     self.abdicate(resource.clone());
+                    self.tell_holder(HolderEvent::Release { resource: resource.clone() });
                 }
                 // What the disks said does not hold for the next time.
                 self.facts.remove(&resource);
-                if self.holder.epoch(&resource).is_some() {
-                    // Nobody has asked it to step down first. It has to be promoted anew when it is back.
-                    self.tell_holder(HolderEvent::Release { resource: resource.clone() });
-                }
                 self.order_for(Purpose::Call(caller), resource, Order::Stop);
                 None
             }
@@ -253,7 +251,12 @@ impl Controller {
 
     /// The disks say what they carry as soon as they are there.
     fn look_at_disks(&mut self, resource: &str) {
-        if self.seats.get(resource).is_none_or(|seat| !seat.is_up) {
+        let Some(seat) = self.seats.get_mut(resource) else { return };
+        if !seat.is_up {
+            // The grant has come after the stop, and would keep the other node from its own.
+            if seat.looking.take_if(|(_, since)| self.now.since(*since) >= GRANT_LAG_MAX).is_some() {
+                self.release_for_want_of_disk(resource);
+            }
             return;
         }
         // A generation that is on its way to a disk is no reason to call the disk another one.

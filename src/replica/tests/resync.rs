@@ -284,3 +284,19 @@ fn a_target_hears_of_a_new_generation_before_the_resync_has_a_name() {
     let told = first(&|packet| matches!(packet, Packet::Uuids(uuids) if uuids.current.same_as(current)));
     assert!(told < first(&|packet| sync_uuid_of(packet).is_some()), "{:?}", scene.said);
 }
+
+/// The source's agreement and its new generation come over different streams.
+#[test]
+fn a_target_that_asks_to_detach_does_not_end_its_resync() {
+    for (detaches, expected) in [(false, DiskState::UpToDate), (true, DiskState::Inconsistent)] {
+        let mut scene = Scene::begin();
+        scene.become_target(&[3]);
+        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        scene.say(Stream::Data, &reply(3, 1, 0xee));
+        if detaches {
+            scene.command(Command::Detach { volume: 0, force: false });
+        }
+        scene.say(Stream::Meta, &Packet::PingAck);
+        assert_eq!(scene.state().disk, expected);
+    }
+}

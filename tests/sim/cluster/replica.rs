@@ -89,6 +89,9 @@ impl World {
             Order::Acquaint(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),
             _ => self.tell(|| format!("{}: order {order:X?}", NAMES[host])),
         }
+        if matches!(order, Order::Advance(_)) {
+            (0..self.pair.volumes()).for_each(|volume| self.pair.begin_alone(volume, host));
+        }
         match (self.places(host).deed(order), self.pair.is_up(host)) {
             (Deed::Up { .. }, _) => {
                 self.pair.start(host);
