@@ -108,7 +108,7 @@ fn volume(volume: &VolumeTenure) -> Volume {
         has_disk: volume.disk >= DiskState::Inconsistent,
         is_consistent: matches!(volume.disk, DiskState::Consistent | DiskState::UpToDate),
         is_inconsistent: volume.disk == DiskState::Inconsistent,
-        is_current: volume.disk == DiskState::UpToDate,
+
         is_mirrored: volume.is_connected && volume.peer_disk == DiskState::UpToDate,
         // A node without a disk has no copy, though it is there.
         is_connected: volume.is_connected && volume.peer_disk >= DiskState::Inconsistent,

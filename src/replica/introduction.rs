@@ -59,7 +59,7 @@ pub enum Precedence {
 
 /// What follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+enum Verdict {
     /// Go on.
     Accept,
     /// Close the connection and say why.
@@ -70,7 +70,7 @@ pub enum Verdict {
 
 /// Why a connection is not used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Objection {
+enum Objection {
     /// It does not say who it is, or somebody on the way has kept that back.
     Silent,
     /// It talks about another resource, or is another node.
@@ -121,8 +121,7 @@ impl fmt::Display for Objection {
 }
 
 /// Judges what a peer has said of itself; `None` if it said nothing.
-#[must_use]
-pub fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
+fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     let Some(found) = found else {
         return Verdict::Refuse(Objection::Silent);
     };

@@ -99,7 +99,7 @@ use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
 pub use crate::model::mutants::mutant;
-pub use introduction::{Expectation, Objection, Precedence, Verdict, judge};
+pub use introduction::{Expectation, Precedence};
 pub use permission::Grant;
 pub use tenure::{LostCopy, TenureFacts, VolumeTenure};
 

@@ -95,9 +95,9 @@ impl Controller {
             }
             "stop" => {
                 (seat.is_up, seat.is_serving) = (false, false);
-                if seat.ungranted.take().is_some() || self.holder.epoch(&resource).is_some() {
-                    // The plan knows of no promotion, or it would have had it step down. It has to be promoted anew when it is back.
-                    self.abdicate(resource.clone());
+                if seat.watched.is_none() {
+                    // There may be a promotion that the plan knows nothing of. It has to be promoted anew when it is back.
+                    self.order(&resource, Order::Abdicate);
                     self.tell_holder(HolderEvent::Release { resource: resource.clone() });
                 }
                 // What the disks said does not hold for the next time.
@@ -188,7 +188,7 @@ impl Controller {
                 self.order(&resource, Order::Permit(permit));
             }
             HolderAction::Begin { ticket, resource, epoch, step } => self.begin_step(ticket, resource, epoch, step),
-            HolderAction::Advance { resource, generations, .. } => {
+            HolderAction::Advance { resource, generations } => {
                 self.seats.entry(resource.clone()).or_default().advancing = Some(generations.clone());
                 self.order(&resource, Order::Advance(generations));
             }
@@ -205,7 +205,7 @@ impl Controller {
     fn begin_step(&mut self, ticket: Ticket, resource: String, epoch: u64, step: Step) {
         self.log(Level::Info, format!("{resource}: grant {epoch}: {step:?}"));
         let seat = self.seats.entry(resource.clone()).or_default();
-        (seat.step, seat.retry) = (Some((ticket, epoch, step)), None);
+        (seat.step, seat.retry, seat.looking) = (Some((ticket, epoch, step)), None, None);
         let order = match step {
             Step::Disk => {
                 seat.looking = Some((ticket, self.now));

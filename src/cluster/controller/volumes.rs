@@ -98,8 +98,6 @@ pub struct Volume {
     pub is_consistent: bool,
     /// Whether it is known not to: it is blank, or the target of a resync.
     pub is_inconsistent: bool,
-    /// Whether our disk is current, as far as is known here.
-    pub is_current: bool,
     /// Whether the peer is connected, and its disk has everything that we have.
     pub is_mirrored: bool,
     /// Whether the peer is connected, and has a disk.

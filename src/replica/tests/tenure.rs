@@ -5,7 +5,7 @@ use crate::replica::Grant;
 use crate::replica::settings::Fencing;
 
 const LEASE: Duration = Duration::from_secs(2);
-const NEXT: GenerationId = GenerationId(0x7770);
+const NEXT: GenerationId = GenerationId(0x7770 << 40);
 
 fn managed() -> Settings {
     let mut settings = settings();
@@ -454,4 +454,19 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
     permit(&mut scene, false, true);
     scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
     assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(false); 2]);
+}
+
+/// The Primary had lost its disk for a moment only, and the record has gone on with that one.
+#[test]
+fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
+    for (precedence, expected) in
+        [(Precedence::Generations, ConnectionState::WfBitMapT), (Precedence::Own, ConnectionState::StandAlone)]
+    {
+        let mut scene = Scene::begin_with(managed());
+        scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 0) }]));
+        scene.machine.begin_generation(0, 0);
+        scene.event(Event::Timer);
+        scene.shake_hands(&NEWER);
+        assert_eq!(scene.state().conn, expected);
+    }
 }
