@@ -28,6 +28,9 @@ const RECEIVED_BYTES_MIN: u64 = 4 << 20;
 /// Reads that a peer may have asked for and nobody has begun: more than any asks for at once.
 const WISHES_MAX: u64 = 1 << 16;
 
+/// What may wait to be sent on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
+pub(super) const ANSWERS_BYTES_MAX: u64 = 16 << 20;
+
 impl Resource {
     /// Begins to look for the peer.
     pub(super) fn start_connecting(&mut self, peer: usize, pause: Duration) {
@@ -205,6 +208,8 @@ impl Resource {
             // The introduction of a socket that we dialled was sent before anybody counted.
             data_queued: if pair.data_accepted { 0 } else { INTRODUCTION_BYTES },
             data_sent: 0,
+            meta_queued: 0,
+            meta_sent: 0,
             data_progress: now,
             throttled: false,
             replies: std::collections::VecDeque::new(),
@@ -228,6 +233,13 @@ impl Resource {
             let Some(link) = self.peers[peer].link_mut() else { return };
             if stream == Stream::Data && link.early.is_some() {
                 return;
+            }
+            if link.meta_queued > link.meta_sent + ANSWERS_BYTES_MAX {
+                return self.lose_connection(
+                    peer,
+                    ConnectionState::ProtocolError,
+                    "it asks, and does not read the answers",
+                );
             }
             let reader = if stream == Stream::Data { &mut link.data_reader } else { &mut link.meta_reader };
             match reader.next() {
@@ -263,6 +275,8 @@ impl Resource {
                 link.replies.push_back((link.data_queued, bytes));
                 link.reply_bytes += bytes;
             }
+        } else {
+            link.meta_queued += head.len() as u64;
         }
         self.actions.push(Action::Send { socket, head, payload });
         self.regulate(peer);
@@ -279,6 +293,8 @@ impl Resource {
                 link.data_progress = self.now;
             }
             link.data_queued += head.len() as u64;
+        } else {
+            link.meta_queued += head.len() as u64;
         }
         self.actions.push(Action::Send { socket, head, payload: None });
     }
@@ -314,6 +330,9 @@ impl Resource {
     }
 
     pub(super) fn on_sent(&mut self, socket: SocketId, total: u64) {
+        if let Some(link) = self.peers.iter_mut().filter_map(|peer| peer.link_mut()).find(|link| link.meta == socket) {
+            return link.meta_sent = total;
+        }
         let now = self.now;
         let Some(peer) =
             (0..self.peers.len()).find(|peer| self.peers[*peer].link().is_some_and(|link| link.data == socket))

@@ -67,6 +67,9 @@ pub(super) struct Link {
     /// Bytes queued on, and taken by, the data socket.
     pub(super) data_queued: u64,
     pub(super) data_sent: u64,
+    /// The same of the meta stream.
+    pub(super) meta_queued: u64,
+    pub(super) meta_sent: u64,
     pub(super) data_progress: Instant,
     pub(super) throttled: bool,
     /// Replies that the socket has not taken: the place of each in the stream, and its bytes; and their sum.

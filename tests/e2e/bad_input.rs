@@ -19,6 +19,8 @@ fn refusal(options: Options, from: &str, to: &str) -> String {
     crate::harness::wait::until("somebody gives up the connection", LONG, || {
         let statuses = cluster.nodes().map(Node::status);
         assert!(!statuses.iter().any(is_connected), "they must not connect");
+        let logs = cluster.nodes().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default()).concat();
+        assert!(!logs.contains("sesame") && !format!("{statuses:?}").contains("sesame"), "the secret is told");
         let reasons: Vec<String> = statuses.iter().filter_map(|status| peer(status).reason.clone()).collect();
         if statuses.iter().any(is_stand_alone) { Ok(reasons.join("\n")) } else { Err(reasons.join("\n")) }
     })

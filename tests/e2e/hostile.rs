@@ -237,3 +237,24 @@ fn a_payload_that_is_only_announced_takes_no_memory() {
     assert!(grown < 256 << 20, "{} MiB for 100 headers", grown >> 20);
     drop(announcing);
 }
+
+#[test]
+fn ten_thousand_connections_at_each_socket_leave_nothing_behind() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 7, Ledger::default());
+    load.wait_for(200);
+    let descriptors = || std::fs::read_dir(format!("/proc/{}/fd", cluster.a.process())).expect("it runs").count();
+    let (open, resident) = (descriptors(), cluster.a.resident_bytes());
+    for socket in [cluster.a.nbd_socket(), cluster.a.run_dir().join("control.sock")] {
+        (0..10_000).for_each(|_| drop(UnixStream::connect(&socket).expect("the daemon listens")));
+    }
+    let flood = format!("for _ in {{1..10000}}; do exec 3<>/dev/tcp/{}/{PORT} || exit; exec 3>&-; done", address(0));
+    run(inside(&cluster.b.namespace, "/bin/bash").args(["-c", &flood]));
+    until("all are closed", LONG, || {
+        if descriptors() <= open { Ok(()) } else { Err(format!("{} of {open}", descriptors())) }
+    });
+    let grown = cluster.a.resident_bytes().saturating_sub(resident);
+    assert!(grown < 64 << 20, "{} MiB", grown >> 20);
+    load.stop();
+    cluster.assert_in_sync_and_identical();
+}

@@ -12,7 +12,7 @@ use crate::cluster::state::{Entry, Member, MemberKind, Refusal};
 use crate::io::clock;
 use crate::io::random::fill_random;
 use crate::manager::consensus::{Consensus, Inner, ProposeError, Timing};
-use crate::manager::identity::{Authority, IdentityError, fingerprint_of_pem, hexadecimal, key_of};
+use crate::manager::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_of};
 use crate::model::time::Instant;
 
 /// Invitations that are open at a time.
@@ -72,7 +72,8 @@ pub struct Invitation {
     pub lasts: Duration,
 }
 
-/// Open invitations, by secret. They are known to the member that has made them, and forgotten with its daemon.
+/// Open invitations, by the digest of their secret: how long it takes to look one up tells nothing of another. They are known
+/// to the member that has made them, and forgotten with its daemon.
 #[derive(Debug, Default)]
 pub(in crate::manager) struct Invitations(Mutex<BTreeMap<String, Open>>);
 
@@ -93,14 +94,14 @@ impl Invitations {
             return Err(AdmissionError::TooMany);
         }
         let open = Open { node: invitation.node, until: now + invitation.lasts, used_by: None };
-        all.insert(secret.to_owned(), open);
+        all.insert(fingerprint(secret.as_bytes()), open);
         Ok(())
     }
 
     /// Uses an invitation up. Returns whether this one may take the place of a member of its name.
     fn take(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = all.get_mut(secret).filter(|open| open.until > clock::now());
+        let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
         let open = open.filter(|open| open.used_by.as_deref().is_none_or(|used| used == key));
         let open = open.ok_or(AdmissionError::Uninvited)?;
         if let Some(expected) = open.node.as_ref().filter(|expected| *expected != node) {

@@ -12,6 +12,7 @@ mod divergence;
 mod fencing;
 mod flushes;
 mod handlers;
+mod hostile;
 mod options;
 mod patience;
 mod resize;

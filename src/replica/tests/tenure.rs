@@ -459,14 +459,10 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
 /// The Primary had lost its disk for a moment only, and the record has gone on with that one.
 #[test]
 fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
-    for (precedence, expected) in
-        [(Precedence::Generations, ConnectionState::WfBitMapT), (Precedence::Own, ConnectionState::StandAlone)]
-    {
+    for (precedence, yields) in [(Precedence::Generations, true), (Precedence::Own, false)] {
         let mut scene = Scene::begin_with(managed());
         scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 0) }]));
         scene.machine.begin_generation(0, 0);
-        scene.event(Event::Timer);
-        scene.shake_hands(&NEWER);
-        assert_eq!(scene.state().conn, expected);
+        assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields));
     }
 }
