@@ -263,7 +263,7 @@ impl Record {
                 // A node that is not counted may be on its way to be: then the new version refuses that `Count`.
                 self.counted.remove(node);
                 let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
-                if is_own { Ok(()) } else { self.fork(generations) }
+                if is_own && generations.is_empty() { Ok(()) } else { self.fork(generations) }
             }
             Entry::Count { claim, replica } => {
                 self.expect_holder(claim)?;

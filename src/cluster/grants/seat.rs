@@ -408,7 +408,8 @@ impl Held {
         };
         // If both are lost, the one stays that was good for longer.
         if let Some((node, generations)) = self.lost.iter().find(|(node, _)| can_go(node)) {
-            return Some(Entry::Drop { claim, node: node.clone(), generations: generations.clone() });
+            let generations = if node == context.node { BTreeMap::new() } else { generations.clone() };
+            return Some(Entry::Drop { claim, node: node.clone(), generations });
         }
         if self.durable != record.current() {
             return None;

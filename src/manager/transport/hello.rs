@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::cluster::state::{Charter, Incarnation, Member};
 
 /// Of what is spoken behind it.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// What both ends say first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,7 +163,7 @@ mod tests {
         };
         assert_eq!(judge(&|_| (), None), Ok(()));
         let older = judge(&|hello| hello.version = 1, None).unwrap_err();
-        assert_eq!(older.to_string(), "b speaks version 1, and version 2 is spoken here");
+        assert_eq!(older.to_string(), "b speaks version 1, and version 3 is spoken here");
         assert!(!older.ends_the_store(), "another program makes it a member again");
         assert_eq!(directory.judge(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(judge(&|hello| hello.node = "c".into(), None), Err(Rejection::Stranger(_))));
