@@ -216,7 +216,8 @@ fn unnamed<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
 
 #[test]
 fn the_tests_that_a_page_names_exist() {
-    let page = fs::read_to_string(root().join("docs/features.md")).expect("there is one");
+    let read = |page| fs::read_to_string(root().join(page)).expect("there is one");
+    let page = ["docs/features.md", "docs/security.md"].map(read).concat();
     let named = named_tests(&page);
     assert!(named.len() > 30, "{} tests are named", named.len());
     let missing: Vec<&str> = named.into_iter().filter(|name| !exists(name)).collect();

@@ -13,6 +13,7 @@ fn algorithm() -> HmacAlgorithm {
 fn guarded() -> Scene {
     let mut settings = settings();
     settings.peers[0].authentication = Some((algorithm(), SECRET.to_vec()));
+    settings.peers[0].ping_timeout = Duration::from_millis(500);
     Scene::begin_with(settings)
 }
 
