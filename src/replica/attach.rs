@@ -409,6 +409,8 @@ impl Resource {
         {
             (false, _) => DiskState::Inconsistent,
             (true, false) => DiskState::Outdated,
+            // Beside a Primary without a disk nothing is compared, and it would go on from its old data.
+            (true, true) if self.is_counted == Some(false) && self.role == Role::Secondary => DiskState::Outdated,
             // With fencing somebody else is asked whether this copy is current, unless the peer's is known to be old.
             (true, true) if self.needs_fence(volume) => DiskState::Consistent,
             (true, true) => DiskState::UpToDate,

@@ -466,3 +466,15 @@ fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
         assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields));
     }
 }
+
+#[test]
+fn a_disk_that_does_not_count_comes_back_outdated_though_nothing_is_compared() {
+    let mut scene = Scene::begin_with(managed());
+    scene.shake_hands(&EQUAL);
+    scene.lose_disk();
+    scene.event(Event::Standing(false));
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Diskless);
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Negotiating);
+    assert_eq!(scene.state().disk, DiskState::Outdated);
+}
