@@ -256,5 +256,6 @@ fn ten_thousand_connections_at_each_socket_leave_nothing_behind() {
     let grown = cluster.a.resident_bytes().saturating_sub(resident);
     assert!(grown < 64 << 20, "{} MiB", grown >> 20);
     load.stop();
+    cluster.a.assert_alive();
     cluster.assert_in_sync_and_identical();
 }

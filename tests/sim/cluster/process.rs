@@ -207,6 +207,9 @@ impl Process {
                 self.raft.receive(from, message, self.clock.as_nanos(), &mut out);
                 self.send_raft(world, out);
             }
+            // A leader's way to its own log is in its memory: what is not written when it dies, its next start does not write.
+            Letter::Propose { by, .. }
+                if by.is_some() && by == self.reign && from == self.host && start != self.incarnation => {}
             Letter::Propose { entry, by } => match self.raft.leader {
                 // Nobody should forward what rests on a clock; the log has to see to it that this does no harm.
                 Some(leader) if leader != self.host && world.rng.coin() => {
