@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use libfuzzer_sys::fuzz_target;
-use shimai::config::{Config, MemoryFiles, Served};
+use shimai::config::{Config, MemoryFiles, Served, lint_foreign};
 
 /// The main file.
 const FILE: &str = "shimai.conf";
@@ -21,6 +21,7 @@ const NEXT_FILE: &[u8] = b"%%% ";
 const NODE: &str = "alpha";
 
 fuzz_target!(|input: &[u8]| {
+    let _ = lint_foreign(FILE, &String::from_utf8_lossy(input), &[(NODE.into(), [10, 0, 0, 1].into())]);
     let config = match Config::load(FILE, &files(input)) {
         Ok(config) => config,
         Err(errors) => {

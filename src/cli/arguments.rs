@@ -194,7 +194,7 @@ pub enum Command {
     /// Print it as XML, as drbdadm does
     DumpXml(MaybeOn),
     /// Look for mistakes and risks in the configuration
-    Lint(MaybeOn),
+    Lint(Lint),
     /// Print a configuration with every option, its default and its limits, to begin with
     SampleConfig,
     /// Bring what runs in line with the configuration
@@ -525,6 +525,17 @@ pub struct MaybeOn {
     pub target: Target,
 }
 
+/// Options of `lint`.
+#[derive(Args, Clone, Debug)]
+pub struct Lint {
+    /// RESOURCE or all
+    #[arg(default_value = "all")]
+    pub target: Target,
+    /// Look through this instead: a script or runbook, keepalived.conf, corosync.conf, /etc/hosts
+    #[arg(long = "file", value_name = "FILE", conflicts_with = "target")]
+    pub files: Vec<String>,
+}
+
 /// Options of `adjust`.
 #[derive(Args, Clone, Debug)]
 pub struct Adjust {
@@ -683,12 +694,13 @@ impl Command {
             | Self::Status(Status { target, .. })
             | Self::Events(Events { target, .. })
             | Self::Adjust(Adjust { target, .. })
+            | Self::Lint(Lint { target, .. })
             | Self::DumpMd(DumpMd { target, .. })
             | Self::RestoreMd(RestoreMd { target, .. })
             | Self::SetGi(SetGi { target, .. }) => target,
             Self::Detach(forced) | Self::Disconnect(forced) | Self::WipeMd(forced) => &mut forced.target,
             Self::SplitBrain(command) => command.target_mut(),
-            Self::Why(on) | Self::Dump(on) | Self::DumpXml(on) | Self::Lint(on) => &mut on.target,
+            Self::Why(on) | Self::Dump(on) | Self::DumpXml(on) => &mut on.target,
             Self::Up(on)
             | Self::Down(on)
             | Self::Attach(on)

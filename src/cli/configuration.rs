@@ -8,7 +8,9 @@ use anyhow::Context;
 
 use super::arguments::{Common, Target};
 use super::client::{ClientError, manager_says};
-use crate::config::{Config, ConfigError, Files, ResolveError, Resource, Served, Unreadable, default_file};
+use crate::config::{
+    Config, ConfigError, Files, ResolveError, Resource, Served, Unreadable, default_file, lint_foreign,
+};
 use crate::engine::PEERS_MAX;
 use crate::io::{files, interfaces};
 use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
@@ -237,6 +239,16 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let names = config.resources().iter().map(|resource| resource.name.as_str());
     let has_fault = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name)).any(is_fault);
     Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
+}
+
+/// `lint --file`: who has no resources yet can have other files looked through all the same.
+pub(super) fn lint_files(common: &Common, paths: &[String]) -> anyhow::Result<u8> {
+    let hosts = read(common).map(|config| config.hosts()).unwrap_or_default();
+    for path in paths {
+        let bytes = files::read(path).with_context(|| format!("cannot read {path}"))?;
+        lint_foreign(path, &String::from_utf8_lossy(&bytes), &hosts).iter().for_each(|lint| tell!("{lint}"));
+    }
+    Ok(0)
 }
 
 /// The hazards of the cluster, where a daemon runs that belongs to one.

@@ -143,7 +143,8 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
     match &arguments.command {
         Command::Dump(on) => configuration::dump(common, &on.target),
         Command::DumpXml(on) => configuration::dump_xml(common, &on.target),
-        Command::Lint(on) => configuration::lint(common, &on.target),
+        Command::Lint(on) if on.files.is_empty() => configuration::lint(common, &on.target),
+        Command::Lint(on) => configuration::lint_files(common, &on.files),
         Command::SampleConfig => configuration::sample(),
         Command::CreateMd(create) => metadata::create_md(common, create),
         Command::DumpMd(dump) => metadata::dump_md(common, dump),

@@ -3,6 +3,7 @@
 //! Single lines are looked at where they stand; what options mean together (`relations`) also through inheritance. What is
 //! served besides options comes from the caller as plain values ([`Served`]).
 
+pub(super) mod foreign;
 mod relations;
 
 use super::error::Place;
@@ -98,6 +99,9 @@ impl Lints<'_> {
         match (section, name, value) {
             (Section::Handlers, ..) if !line.spec.effect => {
                 self.say(&line.place, format!("handler {name} is not called yet"))
+            }
+            (Section::Handlers, _, command) if command.contains("invalidate-remote") => {
+                self.say(&line.place, format!("BLIND-INVALIDATE: {}", foreign::BLIND_INVALIDATE));
             }
             // Nothing is ever reported, so this is what happens.
             (Section::Global, "usage-count", "no") => {}

@@ -36,6 +36,7 @@ use core::net::IpAddr;
 
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
+pub use lint::foreign::lint_foreign;
 pub use lint::{Lint, Served};
 pub use number::sectors;
 pub use syntax::{Document, ResourceConfig};
@@ -132,6 +133,19 @@ impl Config {
     #[must_use]
     pub fn lint(&self, only: Option<&str>, served: &Served) -> Vec<Lint> {
         lint::document(&self.document, only, served)
+    }
+
+    /// Every name of a host, with each address that a resource gives it.
+    #[must_use]
+    pub fn hosts(&self) -> Vec<(String, IpAddr)> {
+        let mut found = Vec::new();
+        for host in self.document.resources.iter().flat_map(|resource| &resource.hosts) {
+            let address = host.address.as_ref().and_then(|address| address.value.host.parse::<IpAddr>().ok());
+            if let (syntax::HostKind::On(names), Some(address)) = (&host.kind, address) {
+                found.extend(names.iter().map(|name| (name.clone(), address)));
+            }
+        }
+        found
     }
 
     /// Every option the language knows.

@@ -1,0 +1,202 @@
+//! Hazards in the files of other tools, and in scripts and runbooks: what guides for Pacemaker, Corosync and keepalived have people write.
+//!
+//! They are looked through line by line and word by word, and not understood: whatever text is given, nothing is refused. No remark repeats
+//! a secret.
+//!
+//! Not here: the cluster's own configuration (`cluster::words::hazard`).
+
+use core::net::IpAddr;
+
+use super::Lint;
+
+/// VRRP sends so many characters of its password.
+const VRRP_PASSWORD_MAX: usize = 8;
+
+/// A line without its comment.
+struct Line<'a> {
+    number: u32,
+    words: Vec<&'a str>,
+}
+
+impl Line<'_> {
+    /// Whether these words stand in it, one after the other.
+    fn has(&self, words: &[&str]) -> bool {
+        self.words.windows(words.len()).any(|window| window == words)
+    }
+
+    fn after(&self, word: &str) -> Option<&str> {
+        self.words.iter().skip_while(|other| **other != word).nth(1).copied()
+    }
+}
+
+/// All that a rule can ask about.
+struct Text<'a> {
+    lines: Vec<Line<'a>>,
+    /// Hosts of resources, each with an address at which it replicates.
+    hosts: &'a [(String, IpAddr)],
+}
+
+impl Text<'_> {
+    fn has(&self, words: &[&str]) -> bool {
+        self.lines.iter().any(|line| line.has(words))
+    }
+}
+
+struct Rule {
+    code: &'static str,
+    is_broken: fn(&Text<'_>, usize) -> bool,
+    sentence: &'static str,
+}
+
+const RULES: &[Rule] = &[
+    Rule {
+        code: "UNSAFE-2NODE",
+        is_broken: |text, at| text.lines[at].has(&["no-quorum-policy=ignore"]) && text.has(&["stonith-enabled=false"]),
+        sentence: "with stonith-enabled=false every node starts everything when the link breaks; take an arbiter, or fencing",
+    },
+    Rule {
+        code: "BLIND-INVALIDATE",
+        is_broken: |text, at| text.lines[at].has(&["invalidate-remote"]),
+        sentence: BLIND_INVALIDATE,
+    },
+    Rule {
+        code: "VRRP-PASSWORD",
+        is_broken: |text, at| text.lines[at].after("auth_pass").is_some_and(|word| word.len() > VRRP_PASSWORD_MAX),
+        sentence: "only 8 characters of auth_pass count, and they go over the network as they are; a `vip` needs no password",
+    },
+    Rule {
+        code: "VRRP-ONE-SIDED",
+        is_broken: is_silent_backup,
+        sentence: "this backup has no notify_master: it takes the address and starts nothing; give both sides the same scripts",
+    },
+    Rule {
+        code: "SECRET",
+        is_broken: |text, at| has_password(&text.lines[at]),
+        sentence: "a password on a command line is in the shell's history and the list of processes; have it read from a file",
+    },
+    Rule {
+        code: "HOST-ADDRESS",
+        is_broken: is_other_address,
+        sentence: "this name has another address than its host in the resources; correct the one that is wrong",
+    },
+    Rule {
+        code: "NO-AUTH",
+        is_broken: |text, at| [["secauth:", "off"], ["crypto_hash:", "none"]].iter().any(|it| text.lines[at].has(it)),
+        sentence: "whoever reaches Corosync's port is a member; write secauth: on",
+    },
+    Rule {
+        code: "NOT-AT-BOOT",
+        is_broken: |text, at| {
+            text.lines[at].has(&["pcs", "cluster", "start"])
+                && !text.has(&["cluster", "enable"])
+                && !text.has(&["--enable"])
+        },
+        sentence: "the cluster is started, and does not start again after a reboot; add `pcs cluster enable --all`",
+    },
+    Rule {
+        code: "PROC-DRBD",
+        is_broken: |text, at| text.lines[at].words.iter().any(|word| word.contains("/proc/drbd")),
+        sentence: "DRBD 9 has no states in /proc/drbd, and shimai no such file; `shimai proc` prints them as 8.4 did",
+    },
+    Rule {
+        code: "OLD-WORDS",
+        is_broken: |text, at| has_old_words(&text.lines[at]),
+        sentence: "newer versions of pcs say promotable, Promoted and Unpromoted; these words are on their way out",
+    },
+];
+
+/// The same is said of a handler that does it.
+pub(super) const BLIND_INVALIDATE: &str =
+    "invalidate-remote throws the peer's data away, whichever is newer; `shimai why` says what helps";
+
+fn is_silent_backup(text: &Text<'_>, at: usize) -> bool {
+    if !text.lines[at].has(&["state", "BACKUP"]) {
+        return false;
+    }
+    let is_within = |line: &&Line<'_>| !line.has(&["vrrp_instance"]);
+    let (before, after) = text.lines.split_at(at);
+    let mut instance = before.iter().rev().take_while(is_within).chain(after.iter().take_while(is_within));
+    !instance.any(|line| line.has(&["notify_master"]) || line.has(&["notify"]))
+}
+
+fn has_password(line: &Line<'_>) -> bool {
+    let is_written = |word: &&str| {
+        let value = ["passwd=", "password="].iter().find_map(|name| word.strip_prefix(name));
+        value.is_some_and(|value| !value.is_empty() && !value.starts_with('@'))
+    };
+    let is_echoed = line.has(&["echo"]) && line.has(&["passwd", "--stdin"]);
+    is_echoed || (line.has(&["auth"]) && line.after("-p").is_some()) || line.words.iter().any(is_written)
+}
+
+/// A line of `/etc/hosts`. Debian gives a machine's own name an address of the loopback, which says nothing.
+fn is_other_address(text: &Text<'_>, at: usize) -> bool {
+    let Some((first, names)) = text.lines[at].words.split_first() else { return false };
+    let Some(address) = first.parse::<IpAddr>().ok().filter(|address| !address.is_loopback()) else { return false };
+    names.iter().any(|name| {
+        let known = || text.hosts.iter().filter(|(host, known)| host == name && known.is_ipv4() == address.is_ipv4());
+        known().next().is_some() && known().all(|(_, known)| *known != address)
+    })
+}
+
+fn has_old_words(line: &Line<'_>) -> bool {
+    let is_old_role = |word: &&str| word.ends_with("role=Master") || word.ends_with("role=Slave");
+    line.has(&["pcs", "resource", "master"]) || line.words.iter().any(is_old_role)
+}
+
+/// Remarks about a text. `hosts`: those of the resources, with their addresses.
+#[must_use]
+pub fn lint_foreign(file: &str, text: &str, hosts: &[(String, IpAddr)]) -> Vec<Lint> {
+    let lines = (1..).zip(text.lines()).map(|(number, line)| {
+        let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+        Line { number, words: words.map(|word| word.trim_matches(['"', '\'', '`', ';'])).collect() }
+    });
+    let text = Text { lines: lines.collect(), hosts };
+    let mut found = Vec::new();
+    for (at, line) in text.lines.iter().enumerate() {
+        for Rule { code, sentence, .. } in RULES.iter().filter(|rule| (rule.is_broken)(&text, at)) {
+            found.push(Lint {
+                file: file.into(),
+                line: line.number,
+                column: 1,
+                sentence: format!("{code}: {sentence}"),
+            });
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_guides_write_is_named_and_its_cure_is_not() {
+        let hosts = [("ha01".to_owned(), IpAddr::from([10, 10, 10, 1]))];
+        let backup = "vrrp_instance A {\nnotify_master /up\n}\nvrrp_instance B {\nstate BACKUP\n";
+        for (code, line, dangerous, cured) in [
+            (
+                "UNSAFE-2NODE",
+                2,
+                "pcs property set stonith-enabled=false\npcs property set no-quorum-policy=ignore",
+                "# stonith-enabled=false\npcs property set no-quorum-policy=ignore",
+            ),
+            ("BLIND-INVALIDATE", 1, "$ sudo drbdadm invalidate-remote data", "shimai why data"),
+            ("VRRP-PASSWORD", 1, "  auth_pass mypassword", "auth_pass 12345678"),
+            ("VRRP-ONE-SIDED", 5, backup, &format!("{backup}notify_master /up\n}}")),
+            ("SECRET", 1, "[root@ha01 ~]# echo mypassword | passwd --stdin hacluster", "passwd hacluster"),
+            ("SECRET", 1, "pcs cluster auth a b -u hacluster -p mypassword", "pcs host auth a b -u hacluster"),
+            ("SECRET", 2, "pcs stonith create x fence_x \\\n passwd=mypassword", "passwd=@/etc/bmc"),
+            ("HOST-ADDRESS", 1, "10.10.0.1 ha01", "10.10.10.1 ha01\n127.0.1.1 ha01\nfd00::1 ha01\n10.0.0.9 other"),
+            ("NO-AUTH", 2, "totem {\n  secauth: off\n}", "secauth: on"),
+            ("NOT-AT-BOOT", 1, "pcs cluster start --all", "pcs cluster start --all\npcs cluster enable --all"),
+            ("PROC-DRBD", 1, "grep -q UpToDate </proc/drbd", "shimai proc | grep -q UpToDate"),
+            ("OLD-WORDS", 1, "INFINITY with-rsc-role=Master", "INFINITY with-rsc-role=Promoted"),
+        ] {
+            let found = lint_foreign("f", dangerous, &hosts);
+            let [remark] = &found[..] else { panic!("{dangerous}: {found:?}") };
+            let said = remark.to_string();
+            assert!(said.starts_with(&format!("f:{line}:1: {code}: ")) && !said.contains("mypassword"), "{said}");
+            assert_eq!(lint_foreign("f", cured, &hosts), [], "{cured}");
+        }
+    }
+}
