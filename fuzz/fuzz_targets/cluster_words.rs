@@ -1,15 +1,19 @@
-//! Arbitrary bytes as commands of the cluster: what is taken makes sense, and can be shown.
+//! Arbitrary bytes as commands of the cluster, and as the answer of its policy: what is taken makes sense, and can be shown.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::words;
+use shimai::cluster::{policy, words};
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
     let nodes =
         words::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
     let _ = words::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let served = words::load(&nodes, "resource create web Dummy").expect("this is a service").configuration;
+    if let Ok(Some(change)) = policy::follow(&served, input) {
+        assert_eq!(words::check(&change.configuration), Ok(()), "what a policy may want makes sense");
+    }
     if let Ok(change) = words::import(&nodes, &text, false) {
         assert_eq!(words::check(&change.configuration), Ok(()), "what is taken makes sense");
         assert!(!words::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());

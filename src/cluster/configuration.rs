@@ -140,6 +140,9 @@ pub struct Options {
     pub balance: Balance,
     /// How long to wait before the most important node is fenced, if half of the nodes or more are lost: it should win.
     pub priority_fencing_delay: Duration,
+    /// A line for the shell that says where services go.
+    #[serde(default)]
+    pub policy: Option<AbsolutePath>,
 }
 
 impl Default for Options {
@@ -159,6 +162,7 @@ impl Default for Options {
             stops_leftovers: true,
             balance: Balance::Number,
             priority_fencing_delay: Duration::ZERO,
+            policy: None,
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::agent::{Call, Class, Name, Native};
 use super::configuration::{Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind};
 use super::domain;
+use super::fencing::unfencing::NOT_UNFENCED;
 use super::state::{ClusterState, MemberKind};
 use super::status::Status;
 use super::words::draft;
@@ -84,6 +85,9 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     // Who was only just taken in, and has never started, has nothing that would have to be ended.
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();
+    }
+    for node in status.nodes.values_mut().filter(|node| node.attributes.contains_key(NOT_UNFENCED)) {
+        node.attributes.insert("standby".into(), "on".into());
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
@@ -215,7 +219,7 @@ fn is_volume(primitive: &Primitive) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::cluster::history::Report;
     use crate::cluster::state::{Entry, Incarnation, LeaderId, Member, Revision};
@@ -223,7 +227,7 @@ mod tests {
     use crate::cluster::{grants, schedule, words};
 
     /// Two members that take part, and a configuration.
-    fn state(text: &str) -> ClusterState {
+    pub(in crate::cluster) fn state(text: &str) -> ClusterState {
         let mut state = ClusterState::default();
         for (number, node) in [(1, "a"), (2, "b")] {
             let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());

@@ -11,6 +11,7 @@ use super::agent::answer::is_expected;
 use super::configuration::Configuration;
 use super::domain;
 use super::execution::Ticket;
+use super::fencing::unfencing::{self, JUST_JOINED, NOT_UNFENCED};
 use super::score::Score;
 use super::state::Incarnation;
 use super::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
@@ -118,7 +119,9 @@ pub enum Report {
 pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, report: &Report) {
     match report {
         Report::Joined { node, daemon, .. } => {
+            let is_out = configuration.is_some_and(|it| !unfencing::devices(it, node).is_empty());
             let fresh = NodeStatus {
+                attributes: is_out.then(|| (NOT_UNFENCED.into(), JUST_JOINED.into())).into_iter().collect(),
                 // A result from before may still be on its way a second time.
                 calls: status.nodes.get(node).map(|node| node.calls.clone()).unwrap_or_default(),
                 joins: status.nodes.get(node).map_or(0, |node| node.joins) + 1,

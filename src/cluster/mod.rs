@@ -25,6 +25,7 @@ pub mod history;
 pub mod overview;
 pub mod picture;
 pub mod plan;
+pub mod policy;
 pub mod quorum;
 mod round;
 pub mod rule;

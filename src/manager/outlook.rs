@@ -9,6 +9,7 @@ use super::Manager;
 use super::consensus::{MemberStatus, PathState, PathStatus};
 use super::member::message;
 use crate::cluster::configuration::Configuration;
+use crate::cluster::fencing::unfencing;
 use crate::cluster::forecast::{Trouble, forecast};
 use crate::cluster::overview::{MemberLine, Overview, PathLine, Stranger, Work};
 use crate::cluster::plan::Plan;
@@ -57,7 +58,7 @@ impl Manager {
             revision: state.revisions.last().map(|revision| {
                 (revision.number, crate::io::date::date(revision.at.0), revision.by.clone(), revision.sentence.clone())
             }),
-            warnings: self.electorate(&state).warnings(),
+            warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
         };
         match words {
             [] => picture::draw(&heading, &configuration, &state, &plan),

@@ -59,6 +59,28 @@ pub struct Answer {
     pub took: Duration,
 }
 
+/// Runs a line for the shell that an operator has configured, and brings what it prints.
+///
+/// # Errors
+/// How it has ended, in words, unless it has with 0.
+pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec<u8>, String> {
+    let program = Program {
+        path: "/bin/sh".into(),
+        arguments: vec!["-c".into(), line.into()],
+        environment: vec![("PATH".into(), "/usr/sbin:/usr/bin:/sbin:/bin".into())],
+        input,
+    };
+    let how = match run(program, limit).await.map(|answer| (answer.ending, answer.output)) {
+        Ok((Ending::Exited(0), output)) => return Ok(output),
+        Ok((Ending::Exited(127), _)) => "is not installed".to_owned(),
+        Ok((Ending::Exited(code), _)) => format!("has ended with {code}"),
+        Ok((Ending::Signalled(signal), _)) => format!("was ended by signal {signal}"),
+        Ok((Ending::TimedOut, _)) => format!("has not ended within {limit:?}"),
+        Err(error) => format!("cannot be run: {error}"),
+    };
+    Err(format!("`{line}` {how}"))
+}
+
 /// Runs a program, at most for `limit`.
 ///
 /// # Errors

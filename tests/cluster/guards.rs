@@ -5,7 +5,7 @@ use crate::lab::{Lab, PATIENCE};
 use crate::services::Diary;
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -109,24 +109,9 @@ fn what_ran_on_a_node_that_hangs_starts_elsewhere_after_its_watchdog_has_ended_i
     lab.end(writer, witnesses);
 }
 
-/// Stands for the end of a machine: its daemon ends, and it is written down how.
-const END: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
-
-/// A cluster whose members can end themselves, and not the machine that the test runs on.
-fn mortal() -> Lab {
-    let mut lab = Lab::apart();
-    let program = lab.scratch().join("end");
-    fs::write(&program, END).expect("the folder is ours");
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it is ours");
-    for node in &mut lab.nodes {
-        node.daemon_arguments.extend(["--self-fence".into(), program.display().to_string()]);
-    }
-    lab.begun()
-}
-
 #[test]
 fn a_node_without_a_majority_ends_itself_if_the_policy_says_so() {
-    let lab = mortal();
+    let lab = Lab::apart().mortal().begun();
     lab.types(0, "property set stonith-enabled=true no-quorum-policy=suicide");
     lab.network.unplug(0);
     until("it has ended itself", PATIENCE, || fs::read(lab.scratch().join("ended")));
@@ -134,7 +119,7 @@ fn a_node_without_a_majority_ends_itself_if_the_policy_says_so() {
 
 #[test]
 fn a_node_ends_when_a_shared_disk_says_so() {
-    let mut lab = mortal();
+    let mut lab = Lab::apart().mortal().begun();
     let disk = lab.scratch().join("shared").display().to_string();
     lab.nodes[0].ok(&["stonith", "prepare", &disk, "alpha", "bravo"]);
     lab.nodes[0].ok(&["stonith", "create", "pill", "poison-pill", &format!("disk={disk}")]);

@@ -43,7 +43,8 @@ fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
     let _bmc = bmc(&shop.lab);
     let folder = shop.lab.scratch().display();
     let ipmi = "fence_ipmilan ip=10.77.0.254 username=ha lanplus=1 cipher=3 pcmk_host_list=alpha";
-    shop.refuses("stonith create disk fence_scsi --force", "unfencing");
+    shop.types("stonith create disk fence_scsi --disabled");
+    shop.says("resource config disk", "provides=unfencing");
     shop.refuses(&format!("stonith create bmc {ipmi} pasword=x"), "no parameter pasword");
     // A password in the configuration is worth advice, and no failure.
     shop.types(&format!("stonith create bmc {ipmi} password=sesame"));

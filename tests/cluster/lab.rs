@@ -11,6 +11,7 @@ use crate::harness::tools::assert_root;
 use crate::harness::wait::until;
 use crate::harness::{Format, MetaDisk, Node, Options};
 use crate::network::Network;
+use crate::operations::install;
 use crate::witness::Witnesses;
 use crate::writer::{Writer, local};
 use nix::sys::signal::Signal;
@@ -29,6 +30,9 @@ pub(crate) const ARBITER: usize = 2;
 pub(crate) const CLONE: &str = "data-clone";
 /// The longest time for which a holder answers without hearing the leader.
 pub(crate) const LEASE: Duration = Duration::from_millis(1500);
+
+/// Stands for the end of a machine: its daemon ends, and it is written down how.
+const END: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
 
 /// Two nodes and an arbiter.
 pub(crate) struct Lab {
@@ -52,6 +56,16 @@ impl Lab {
         let mut lab = Self::apart();
         lab.pace = Some("--tight");
         lab.begun()
+    }
+
+    /// Its members can end themselves, and not the machine that the test runs on.
+    pub(crate) fn mortal(mut self) -> Self {
+        let program = self.scratch().join("end");
+        install(&program, END);
+        for node in &mut self.nodes {
+            node.daemon_arguments.extend(["--self-fence".into(), program.display().to_string()]);
+        }
+        self
     }
 
     /// The daemons start, and become that cluster.

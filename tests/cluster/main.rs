@@ -31,6 +31,7 @@ mod network;
 mod operations;
 mod pairs;
 mod pauses;
+mod policies;
 mod random;
 mod recipes;
 mod rollouts;

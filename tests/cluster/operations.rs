@@ -34,7 +34,11 @@ pub(crate) struct Shop {
 impl Shop {
     /// It runs on alpha.
     pub(crate) fn open() -> Self {
-        let mut lab = Lab::apart();
+        Self::open_in(Lab::apart())
+    }
+
+    /// The same on nodes that have not begun yet.
+    pub(crate) fn open_in(mut lab: Lab) -> Self {
         install(&lab.scratch().join("resource.d/lab/shop"), AGENT);
         let root = lab.scratch().display().to_string();
         lab.nodes[..ARBITER].iter_mut().for_each(|node| node.environment.push(("OCF_ROOT", root.clone())));

@@ -12,7 +12,8 @@ use thiserror::Error;
 use super::{Class, Metadata, Name, Native};
 use crate::cluster::address::parameters::Parameters;
 use crate::cluster::configuration::{Configuration, Primitive, ServiceKind};
-use crate::cluster::fencing::{self, device::Device};
+use crate::cluster::fencing;
+use crate::cluster::fencing::device::{Device, PROVIDES, UNFENCING};
 use crate::cluster::words::{Change, draft};
 use crate::model::names;
 
@@ -34,11 +35,10 @@ pub enum Description {
 
 /// Why a change is not made.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{service}: {}{}", faults.join("; "), if *may_be_forced { " (--force takes it all the same)" } else { "" })]
+#[error("{service}: {} (--force takes it all the same)", faults.join("; "))]
 pub struct Objection {
     service: String,
     faults: Vec<String>,
-    may_be_forced: bool,
 }
 
 /// A volume has all else from its resource's own configuration.
@@ -73,6 +73,7 @@ pub fn judge(
     change: &mut Change,
     is_forced: bool,
 ) -> Result<(), Objection> {
+    provide_unfencing(catalogue, &mut change.configuration);
     let known = primitives(before);
     for (id, new) in primitives(&change.configuration) {
         let old = known.get(id).filter(|old| old.agent == new.agent);
@@ -86,14 +87,22 @@ pub fn judge(
         let accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
         let mut faults = description.faults(id, &new);
         faults.retain(|fault| !accepted.contains(fault));
-        let may_be_forced = !matches!(description, Description::Device(metadata) if metadata.lets_in());
-        let is_taken = may_be_forced && (is_forced || change.forced.contains(id));
+        let is_taken = is_forced || change.forced.contains(id);
         if !faults.is_empty() && !is_taken {
-            return Err(Objection { service: id.to_owned(), faults, may_be_forced });
+            return Err(Objection { service: id.to_owned(), faults });
         }
         change.hints.extend(faults.iter().map(|fault| format!("{id} is forced: {fault}")));
     }
     Ok(())
+}
+
+/// The leader has to know which devices let nodes in, and need not have their agents.
+fn provide_unfencing(catalogue: &Catalogue, configuration: &mut Configuration) {
+    draft::for_each_primitive(&mut configuration.services, &mut |primitive| {
+        if matches!(catalogue.get(&primitive.agent), Some(Description::Device(metadata)) if metadata.lets_in()) {
+            primitive.parameters.insert(PROVIDES.into(), UNFENCING.into());
+        }
+    });
 }
 
 impl Description {
@@ -225,7 +234,7 @@ mod tests {
             ("resource create x gate port=1 odd=1 --force", false, "x is forced"),
             ("resource create x gate port=1 odd=1 --force; resource update x port=2", false, "port=2"),
             ("resource create x vip adress=192.0.2.1", true, "`adress`"),
-            ("stonith create x fence_x --force", true, "unfencing"),
+            ("stonith create x fence_x", false, "provides=unfencing"),
             ("resource create x shimai:mount", false, "no node could be asked about mount"),
             ("resource create x exec:/opt/shop", false, "stop=/opt/shop stop"),
         ] {

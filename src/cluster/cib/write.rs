@@ -23,7 +23,7 @@ use crate::cluster::words::{META, PROPERTIES, options};
 const SCHEMA: &str = "pacemaker-3.9";
 
 /// Options that only this manager has.
-const OURS: &[&str] = &["service-lock", "quorum-disk", "quorum-ping", "quorum-exec"];
+const OURS: &[&str] = &["service-lock", "quorum-disk", "quorum-ping", "quorum-exec", "policy-exec"];
 
 /// An element that is being written.
 struct Tag {

@@ -11,6 +11,7 @@ use crate::cluster::execution::inquiry::InFlight;
 use crate::cluster::execution::{self, Demand};
 use crate::cluster::grants::{self, Renewal};
 use crate::cluster::history::Report;
+use crate::cluster::policy::Question;
 use crate::cluster::state::{Charter, Entry, Incarnation, LeaderId};
 use crate::model::ids::Ticket;
 use crate::model::time::Instant;
@@ -71,6 +72,8 @@ pub enum Event<'a> {
         /// Or why not.
         result: Result<(), String>,
     },
+    /// The answer to [`Action::Consult`]: what the program has printed, or why that is nothing.
+    Policy(Result<Vec<u8>, String>),
     /// A resource says something.
     Word(Word),
     /// An attribute of this node. The log forgets it whenever the node joins, so it is said again and again.
@@ -143,6 +146,13 @@ pub enum Action {
         call: Call,
         /// In which this node serves the volume that the service is told of.
         tenure: Option<u64>,
+    },
+    /// Run the program of `policy-exec`. [`Event::Policy`] follows in any case.
+    Consult {
+        /// A line for the shell.
+        program: String,
+        /// What it reads.
+        question: Question,
     },
     /// Kill what this stop should have ended long ago.
     Kill(Call),

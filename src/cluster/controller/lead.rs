@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::policy::Consultation;
 use super::{Action, Contact, Controller, Level, Reign};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::execution::inquiry::InFlight;
@@ -27,7 +28,7 @@ use crate::cluster::{domain, doubt, effective};
 use crate::model::time::Instant;
 
 /// How often plans are made although nothing has happened: failures are forgotten after a while.
-const REVIEW: Duration = Duration::from_secs(10);
+pub(super) const REVIEW: Duration = Duration::from_secs(10);
 
 /// Lines about a round that people are shown.
 const LINES_MAX: usize = 40;
@@ -56,6 +57,7 @@ pub(super) struct Lead {
     turns: Vec<Turn>,
     /// Nodes about which something has been proposed.
     judging: BTreeSet<String>,
+    pub(super) policy: Consultation,
 }
 
 /// A promotion that waits for its grant. The grant is wanted that long and no longer: a wish that outlived its plan would be fulfilled for the
@@ -121,6 +123,7 @@ impl Controller {
             reviewed: now,
             turns: Vec::new(),
             judging: BTreeSet::new(),
+            policy: Consultation::default(),
         });
         self.tell_grants(LeaderEvent::Elected { leader: reign.id, since: reign.since });
     }
@@ -156,7 +159,7 @@ impl Controller {
                 "a node is to be fenced, and {} must not: `shimai quorum status` there says why",
                 self.node
             )),
-            None => Work::default(),
+            None => lead.policy.failure.clone().map_or_else(Work::default, idle),
         }
     }
 
@@ -205,7 +208,7 @@ impl Controller {
     }
 
     /// Changes the configuration as it follows from what has happened. If somebody else changes it at the same time, it follows again.
-    fn configure(&mut self, Change { configuration, sentence, .. }: Change) {
+    pub(super) fn configure(&mut self, Change { configuration, sentence, .. }: Change) {
         let revision = Revision { number: 0, at: self.date, by: self.node.clone(), sentence, configuration };
         self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));
     }
@@ -293,6 +296,7 @@ impl Controller {
         lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
         let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
+        let is_busy = is_busy || lead.policy.is_awaited(now, self.state.revision());
         if is_busy || !lead.is_stale || !self.sight.has_quorum {
             return;
         }
@@ -307,6 +311,9 @@ impl Controller {
         lead.is_vetoed = is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
         if lead.is_vetoed {
             return;
+        }
+        if self.consult(&plan) {
+            return self.on_change("what policy-exec wants");
         }
         // Who has moved as an operator wanted is free again.
         let settled = domain::settle(&effective::written(&self.state), &status, date, &plan);

@@ -16,6 +16,7 @@ mod alone;
 mod event;
 mod lead;
 mod orders;
+mod policy;
 mod seat;
 pub mod volumes;
 
@@ -173,6 +174,7 @@ impl Controller {
             }
             Event::Ended { number, answer } => self.on_ended(number, answer),
             Event::Done { ticket, result } => self.on_done(ticket, result),
+            Event::Policy(answer) => self.on_policy(answer),
             Event::Word(word) => self.on_word(word),
             Event::Attribute { name, value } => self.announce(name, value),
         }

@@ -21,6 +21,12 @@ use crate::cluster::cib::values::{boolean, duration};
 use crate::cluster::configuration::{Configuration, Role, Service, ServiceKind};
 use crate::cluster::score::Score;
 
+/// The option that says [`UNFENCING`].
+pub const PROVIDES: &str = "provides";
+
+/// That each node has to be let in by a device first.
+pub const UNFENCING: &str = "unfencing";
+
 /// How often an action is tried within its time.
 const TRIES: u32 = 2;
 
@@ -151,6 +157,9 @@ pub struct Device {
     pub delays: Delays,
     /// Whether it cuts the power, as the operator says.
     pub switches_power: Option<bool>,
+    /// Whether each node has to be let in by it first (`unfencing`).
+    #[serde(default)]
+    pub provides_unfencing: bool,
     /// What its agent says about itself; `None`: it could not be asked.
     pub metadata: Option<Metadata>,
 }
@@ -237,6 +246,9 @@ impl Device {
                 }
             },
             "switches_power" => self.switches_power = Some(boolean(value).ok_or_else(|| wrong("yes or no"))?),
+            PROVIDES => {
+                self.provides_unfencing = (value == UNFENCING).then_some(true).ok_or_else(|| wrong(UNFENCING))?
+            }
             "action" | "option" => {
                 let instead = "pcmk_reboot_action or pcmk_off_action";
                 return Err(DeviceError::Reserved { device: self.name.clone(), name: spelled.into(), instead });
@@ -313,7 +325,11 @@ impl Device {
             .iter()
             .any(|(name, value)| normal(name) == "network_fencing" && boolean(value).unwrap_or(true));
         let is_power = self.switches_power.unwrap_or_else(|| power::is_known(&self.agent));
-        is_power && !cuts_network && !built_in::is_one(&self.agent) && self.offers(Verb::Status)
+        is_power
+            && !cuts_network
+            && !self.provides_unfencing
+            && !built_in::is_one(&self.agent)
+            && self.offers(Verb::Status)
     }
 
     /// What the agent reads from its standard input.
@@ -365,10 +381,10 @@ impl Device {
         known.map_or_else(|| name.to_owned(), |known| known.name.clone())
     }
 
-    /// Whether it keeps a node out only if all others were let in by it before. Nobody lets them in, so its word would be empty.
+    /// Whether it keeps a node out only if all others were let in by it before, and nobody lets them in: its word would be empty.
     #[must_use]
-    pub fn needs_unfencing(&self) -> bool {
-        self.metadata.as_ref().is_some_and(Metadata::lets_in)
+    pub fn lacks_unfencing(&self) -> bool {
+        !self.provides_unfencing && self.metadata.as_ref().is_some_and(Metadata::lets_in)
     }
 
     /// What works, and should be otherwise.
@@ -384,12 +400,8 @@ impl Device {
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
         let Some(metadata) = &self.metadata else { return vec![format!("the agent {} cannot be asked", self.agent)] };
-        if self.needs_unfencing() {
-            let instead = "use a power switch, or poison-pill on the shared disk";
-            return vec![format!(
-                "{} needs every node to be let in first (unfencing), which shimai does not do; {instead}",
-                self.agent
-            )];
+        if self.lacks_unfencing() {
+            return vec![format!("{} needs every node to be let in first; say {PROVIDES}={UNFENCING}", self.agent)];
         }
         let input = self.input(Verb::Off, Some("node"), None);
         let is_there = |name: &str| input.0.keys().any(|said| normal(said) == normal(name));
@@ -471,6 +483,7 @@ mod tests {
         assert!(with(&[], "fence_ipmilan"));
         assert!(!with(&[], "fence_brocade") && !with(&[], "fence_of_our_own"));
         assert!(with(&[("switches-power", "yes")], "fence_of_our_own"));
+        assert!(!with(&[("provides", "unfencing")], "fence_ipmilan"));
         assert!(!with(&[("switches-power", "no")], "fence_ipmilan"));
         assert!(!with(&[("network-fencing", "1")], "fence_azure_arm"));
         assert!(!with(&[("switches-power", "yes")], built_in::POISON_PILL));

@@ -102,7 +102,7 @@ impl Fencing {
             let why = match self.device(name) {
                 None => "there is no such device",
                 Some(device) if device.metadata.is_none() => "its agent could not be asked what it can do",
-                Some(device) if device.needs_unfencing() => "it needs unfencing, which is not done",
+                Some(device) if device.lacks_unfencing() => "it needs provides=unfencing",
                 Some(device) => {
                     devices.push(device);
                     continue;

@@ -19,6 +19,7 @@ pub mod slot;
 mod status;
 pub mod steps;
 pub mod topology;
+pub mod unfencing;
 
 #[cfg(test)]
 mod tests;

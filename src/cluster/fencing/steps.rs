@@ -76,14 +76,15 @@ fn shot(device: &Device, wish: Wish, is_alone: bool) -> Verb {
     let is_told = device.manners.get(&Verb::Reboot).is_some_and(|manner| manner.word.is_some());
     let can_split = device.offers(Verb::Off) && device.offers(Verb::On) && device.offers(Verb::Status);
     match wish {
+        _ if device.provides_unfencing => Verb::Off,
         Wish::Reboot if is_alone && (is_told || !can_split) && device.offers(Verb::Reboot) => Verb::Reboot,
         _ => Verb::Off,
     }
 }
 
-/// Whether a device that has switched a node off is to switch it on again.
+/// Whether a device that has switched a node off is to switch it on again. One that was only put out lets itself in, after a reboot.
 pub(super) fn returns(device: &Device, wish: Wish, verb: Verb) -> bool {
-    wish == Wish::Reboot && verb == Verb::Off && device.offers(Verb::On)
+    wish == Wish::Reboot && verb == Verb::Off && device.offers(Verb::On) && !device.provides_unfencing
 }
 
 #[cfg(test)]
@@ -122,6 +123,13 @@ mod tests {
         check(&[&cycle, &a], Wish::Reboot, "c off, c status, a off, a status");
         check(&[&device("d", &["off", "on", "reboot"], None)], Wish::Reboot, "d reboot");
         check(&[&device("d", &["off"], None)], Wish::Reboot, "d off");
+    }
+
+    #[test]
+    fn who_is_put_out_is_not_let_in_by_others() {
+        let fabric = Device { provides_unfencing: true, ..device("a", &["on", "off", "reboot"], None) };
+        check(&[&fabric], Wish::Reboot, "a off");
+        assert!(!returns(&fabric, Wish::Reboot, Verb::Off));
     }
 
     #[test]

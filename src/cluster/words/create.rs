@@ -18,6 +18,7 @@ use crate::cluster::configuration::{
     Colocation, Configuration, Meta, Operation, Order, OrderedAction, Primitive, Role, Service, ServiceKind,
     TIMEOUT_DEFAULT,
 };
+use crate::cluster::fencing::device::PROVIDES;
 use crate::cluster::score::Score;
 
 /// How often a resource is asked whether it runs if nobody says it: what nobody watches does not recover.
@@ -168,7 +169,7 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         "a program such as fence_ipmilan",
     )?;
     let (is_disabled, is_bare) = (phrase.flag("--disabled"), phrase.flag("--no-default-ops"));
-    let mut body = Body::new(draft, agent.text);
+    let mut body = Body::new(draft, &format!("stonith:{kind}"));
     body.read(phrase)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
@@ -249,12 +250,14 @@ pub(super) struct Body {
     pub(super) meta: Meta,
     /// How long an operation may take that does not say it.
     pub(super) timeouts: Timeouts,
+    /// Whether it is about what fences.
+    pub(super) is_device: bool,
 }
 
 impl Body {
     /// Nothing is said yet.
     pub(super) fn new(draft: &Draft, agent: &str) -> Self {
-        Self { timeouts: Timeouts::new(draft, agent), ..Self::default() }
+        Self { timeouts: Timeouts::new(draft, agent), is_device: agent.starts_with("stonith:"), ..Self::default() }
     }
 
     /// Reads as far as it goes; `meta` begins with what holds.
@@ -264,7 +267,11 @@ impl Body {
             if phrase.follows("op") {
                 self.operations.extend(operations(phrase, &self.timeouts)?);
             } else if phrase.follows("meta") {
-                set_meta(&mut self.meta, &phrase.pairs())?;
+                // Pcs has it among the options; here it is with all else that is said about a device.
+                let (provided, options): (Vec<_>, Vec<_>) =
+                    phrase.pairs().into_iter().partition(|pair| self.is_device && pair.name == PROVIDES);
+                self.take_parameters(&provided)?;
+                set_meta(&mut self.meta, &options)?;
             } else {
                 return Ok(());
             }

@@ -117,6 +117,7 @@ pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.stops_leftovers "stop-orphan-resources" [] "true" "Whether what has left the configuration is stopped.";
     options.balance "placement-strategy" [] "default" "What counts when several nodes are equally good: how many resources they have, or what is free.";
     options.priority_fencing_delay "priority-fencing-delay" [] "0s" "How long the node with the most important resources is spared when half of the nodes or more are lost.";
+    options.policy "policy-exec" [] "none" "A program, with its arguments, that the leader tells how things are, and that answers where services go.";
     options.is_locked "service-lock" [] "false" "Whether nothing is started any more; what runs goes on, and lost nodes are fenced afterwards.";
     pace.fencing "stonith-timeout" [] "1min" "How long fencing a node may take.";
     pace.fencing_attempts_max "stonith-max-attempts" [] "10" "How often fencing a node is tried before the next round of decisions.";

@@ -310,9 +310,8 @@ const RGMANAGER: &str = "
 - When a member fails, it and those that start after it are restarted. What it stands on goes on, unless the service moves.
 - `service enable` without a node goes by the domain and the load, and does not prefer the node where it is typed.
 - `service migrate` is `relocate`: a machine moves while it runs if it has `allow-migrate=true`.
-- There are no event scripts (`central_processing`), nor any other hook that replaces the policy. `why`, `simulate`, `status` and a node
-  that is cut off each work out the plan themselves, and could not say what a script on the leader will decide. Rules over node attributes
-  (`constraint location rule`) place services by what a program finds out, and an alert may type any command.
+- Event scripts (`central_processing`) are any program here: `policy-exec` in [cluster.md](cluster.md#a-policy-of-your-own). It says where
+  services go, and starts nothing itself.
 - `cluster.conf` is not read. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
   `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
 - `service leftovers` knows mounts and addresses by the parameters `directory`, `address` and `ip`, and processes by the environment that an

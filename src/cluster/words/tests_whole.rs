@@ -410,6 +410,7 @@ proptest! {
         (configuration.domains, configuration.policies) = (Vec::new(), BTreeMap::new());
         (configuration.alerts, configuration.pace) = (Vec::new(), Pace::default());
         (configuration.options.is_locked, configuration.options.fences) = (false, false);
+        configuration.options.policy = None;
         configuration.tiebreakers = Configuration::default().tiebreakers;
         configuration.locations.iter_mut().for_each(|location| location.is_temporary = false);
         fn plain(service: &mut Service) {

@@ -88,6 +88,11 @@ impl Agents {
         Self { cluster: Some(cluster.clone()), ..Self::new(cluster.node()) }
     }
 
+    /// Where they run.
+    pub(super) fn node(&self) -> &str {
+        &self.node
+    }
+
     /// The names of all agents, built-in ones among them.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {

@@ -47,17 +47,17 @@ pub(super) async fn check(
     for device in fencing.devices() {
         let mut tell = |is_good, words| findings.push(Finding { subject: device.name.clone(), is_good, words });
         device.faults().into_iter().chain(device.advice()).chain(secrets(device)).for_each(|fault| tell(false, fault));
-        if device.metadata.is_none() || device.needs_unfencing() {
+        if device.metadata.is_none() || device.lacks_unfencing() {
             continue;
         }
-        let answer = ask(agents, device, Verb::Monitor, None, None).await;
+        let answer = ask(agents, device, (Verb::Monitor, PATIENCE), None, None).await;
         if !answer.is_success() {
             tell(false, format!("it does not answer: {answer}"));
             continue;
         }
         tell(true, "it answers".into());
         let listing = match device.offers(Verb::List) {
-            true => match ask(agents, device, Verb::List, None, None).await {
+            true => match ask(agents, device, (Verb::List, PATIENCE), None, None).await {
                 Answer::Ended { code: 0, output, .. } => Some(Listing::read(&output)),
                 _ => None,
             },
@@ -77,7 +77,7 @@ pub(super) async fn check(
                 known.entry(&device.name).or_default().insert(node);
                 continue;
             }
-            let answer = ask(agents, device, Verb::Status, Some(node), listing.as_ref()).await;
+            let answer = ask(agents, device, (Verb::Status, PATIENCE), Some(node), listing.as_ref()).await;
             match answer.power() {
                 Some(power) => {
                     let word = if power == Power::On { "on" } else { "off" };
@@ -99,7 +99,7 @@ pub(super) async fn check(
 /// Whether one device answers; why not. What could be better about it is for [`check`] to say.
 pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration) -> Result<(), String> {
     device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
-    if device.needs_unfencing() {
+    if device.lacks_unfencing() {
         return Err(device.faults().join("; "));
     }
     if !device.offers(Verb::Monitor) {
@@ -107,7 +107,7 @@ pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration
     }
     let timeout = device.timeout(Verb::Monitor, limit).min(limit);
     device.manners.entry(Verb::Monitor).or_default().timeout = Some(timeout);
-    let answer = ask(agents, &device, Verb::Monitor, None, None).await;
+    let answer = ask(agents, &device, (Verb::Monitor, PATIENCE), None, None).await;
     if answer.is_success() { Ok(()) } else { Err(format!("it does not answer: {answer}")) }
 }
 
@@ -134,7 +134,14 @@ fn judge_node(
     Finding { subject: node.to_owned(), is_good: good.len() == ways.len() && !ways.is_empty(), words }
 }
 
-async fn ask(agents: &Agents, device: &Device, verb: Verb, node: Option<&str>, listing: Option<&Listing>) -> Answer {
+/// Tells a device one thing, for which it has that long if it says nothing else.
+pub(super) async fn ask(
+    agents: &Agents,
+    device: &Device,
+    (verb, limit): (Verb, Duration),
+    node: Option<&str>,
+    listing: Option<&Listing>,
+) -> Answer {
     let call = Call {
         ticket: 0,
         device: device.name.clone(),
@@ -142,7 +149,7 @@ async fn ask(agents: &Agents, device: &Device, verb: Verb, node: Option<&str>, l
         verb,
         target: node.map(str::to_owned),
         input: device.input(verb, node, listing),
-        timeout: device.timeout(verb, PATIENCE),
+        timeout: device.timeout(verb, limit),
     };
     agents.run(&call).await
 }

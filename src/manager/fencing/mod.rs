@@ -9,5 +9,6 @@ pub mod check;
 pub mod keeper;
 pub mod pill;
 pub mod service;
+pub(super) mod unfencing;
 pub(super) mod watchdog;
 pub mod watcher;

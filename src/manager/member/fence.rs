@@ -27,6 +27,7 @@ impl Member {
     pub(super) fn equip(&mut self) {
         self.guard.has_news();
         self.look_at_switches();
+        self.find_unfencing_devices();
         let configuration = effective::configuration(&self.state);
         let (devices, errors) = Device::all_of(&configuration, &self.node);
         for error in errors {

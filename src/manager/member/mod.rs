@@ -11,6 +11,7 @@
 //!
 //! Not here: decisions (`cluster`).
 
+mod admission;
 mod duel;
 mod fence;
 mod guard;
@@ -59,6 +60,8 @@ enum Event {
     Looked { begun: Instant, why: Option<String> },
     /// All is known here that was decided while no majority was heard.
     CaughtUp,
+    /// Devices have let this node in, or not.
+    Admission(admission::Attempt),
     /// This node is the only voter now.
     Alone,
     /// This node can be told on that disk to end, or why not.
@@ -122,6 +125,7 @@ pub(super) struct Member {
     renewing: BTreeMap<String, Call>,
     timing: Timing,
     has_quorum: bool,
+    admission: admission::Admission,
     duel: duel::Duel,
     veto: veto::Veto,
     readiness: watch::Sender<Readiness>,
@@ -166,6 +170,7 @@ impl Member {
             renewing: BTreeMap::new(),
             timing,
             has_quorum: false,
+            admission: admission::Admission::default(),
             duel: duel::Duel::new(own),
             veto: veto::Veto::default(),
             readiness,
@@ -210,6 +215,7 @@ impl Member {
         self.follow_configuration();
         self.settle_duel();
         self.settle_veto();
+        self.settle_admission();
         self.prolong();
         self.tell_controller(controller::Event::Look(self.sight()));
         self.stand_guard();
@@ -244,6 +250,7 @@ impl Member {
             Event::Switches { is_possible } => self.on_switches(is_possible),
             Event::Marked { disk, found } => self.on_marked(&disk, found),
             Event::Looked { begun, why } => self.on_looked(begun, why),
+            Event::Admission(attempt) => self.on_admission(attempt),
             Event::Alone => self.on_alone(),
             Event::Listens { disk, watcher } => self.on_listens(disk, watcher),
         }

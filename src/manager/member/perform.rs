@@ -7,10 +7,11 @@ use crate::cluster::controller::volumes::Order;
 use crate::cluster::controller::{self, Action, LOOK, Level};
 use crate::cluster::execution::Demand;
 use crate::cluster::grants::{self, Renewal};
+use crate::cluster::policy::{self, Question};
 use crate::cluster::state::Entry;
 use crate::io::clock;
 use crate::manager::consensus::CallError;
-use crate::manager::{Errand, outlook};
+use crate::manager::{Errand, outlook, program};
 use crate::model::ids::Ticket;
 
 /// How often a demand is offered to a node to which there is no path: one is made within a second of its daemon's start.
@@ -39,6 +40,7 @@ impl Member {
             Action::FenceSelf(why) => self.end_itself(why),
             Action::Touch => self.touch(),
             Action::Run { number, call, tenure } => self.call_agent(number, call, tenure),
+            Action::Consult { program, question } => self.consult(program, &question),
             Action::Kill(call) => self.kill(call),
             Action::Order { ticket, resource, order } => self.order(ticket, resource, order),
             Action::Result(report) => self.tell_of_result(&report),
@@ -139,6 +141,13 @@ impl Member {
         self.come_back_with(async move {
             let answer = consensus.call(&node, message::IN_FLIGHT, Vec::new(), message::PROMPT).await.ok()?;
             Some(controller::Event::InFlight { node, in_flight: message::decode(&answer).ok()? })
+        });
+    }
+
+    fn consult(&self, line: String, question: &Question) {
+        let input = message::encode(question);
+        self.come_back_with(async move {
+            Some(controller::Event::Policy(program::run_line(&line, input, policy::PATIENCE).await))
         });
     }
 

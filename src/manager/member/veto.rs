@@ -12,7 +12,7 @@ use crate::cluster::configuration::Tiebreakers;
 use crate::cluster::effective::VETO;
 use crate::cluster::state::MemberKind;
 use crate::io::clock;
-use crate::manager::program::{self, Ending, Program};
+use crate::manager::program;
 use crate::model::time::Instant;
 
 /// From the beginning of one look to the next.
@@ -98,19 +98,5 @@ async fn exec(wanted: &Tiebreakers) -> Option<String> {
 
 /// How a line for the shell has ended, unless it has with 0.
 async fn failure(line: String) -> Option<String> {
-    let program = Program {
-        path: "/bin/sh".into(),
-        arguments: vec!["-c".into(), line.clone().into()],
-        environment: vec![("PATH".into(), "/usr/sbin:/usr/bin:/sbin:/bin".into())],
-        input: Vec::new(),
-    };
-    let how = match program::run(program, PATIENCE).await.map(|answer| answer.ending) {
-        Ok(Ending::Exited(0)) => return None,
-        Ok(Ending::Exited(127)) => "is not installed".to_owned(),
-        Ok(Ending::Exited(code)) => format!("has ended with {code}"),
-        Ok(Ending::Signalled(signal)) => format!("was ended by signal {signal}"),
-        Ok(Ending::TimedOut) => format!("has not ended within {PATIENCE:?}"),
-        Err(error) => format!("cannot be run: {error}"),
-    };
-    Some(format!("`{line}` {how}"))
+    program::run_line(&line, Vec::new(), PATIENCE).await.err()
 }

@@ -397,7 +397,7 @@ impl Process {
             Action::Log(level, sentence) => {
                 world.tell(|| format!("{}: manager [{level:?}] {sentence}", NAMES[self.host]))
             }
-            Action::FenceSelf(_) => unreachable!("no world has that policy"),
+            Action::FenceSelf(_) | Action::Consult { .. } => unreachable!("no world has that policy"),
             Action::Kill(_) | Action::Result(_) => {}
         }
     }
