@@ -4,9 +4,7 @@
 //! `RESOURCE`, `RESOURCE/VOLUME` or `all`.
 
 use clap::{Args, Parser, Subcommand};
-use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use super::changes::{self, Changes};
@@ -15,6 +13,7 @@ use super::demo::Demo;
 use super::drill::{DRILL, Drill};
 use super::groups::{Group, Words};
 use super::simulate::{SIMULATE, Simulate};
+pub use super::target::Target;
 use crate::control::{Options, Request, Verb};
 
 /// Administers volumes that are replicated between two machines.
@@ -67,45 +66,6 @@ impl Common {
     #[must_use]
     pub fn socket(&self) -> PathBuf {
         self.run_dir.join("control.sock")
-    }
-}
-
-/// What a command is about: `RESOURCE`, `RESOURCE/VOLUME` or `all`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
-    /// `None` is all of them.
-    pub resource: Option<String>,
-    /// `None` is all of the resource's.
-    pub volume: Option<u16>,
-}
-
-impl FromStr for Target {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (name, volume) = match text.split_once('/') {
-            None => (text, None),
-            Some((name, volume)) => {
-                let number = volume.parse().map_err(|_| format!("{volume:?} is no volume number (0 to 65535)"))?;
-                (name, Some(number))
-            }
-        };
-        match name {
-            "" => Err("the name of a resource is missing".into()),
-            "all" if volume.is_some() => Err("`all` has no volumes; name a resource".into()),
-            "all" => Ok(Self { resource: None, volume: None }),
-            name => Ok(Self { resource: Some(name.into()), volume }),
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.resource.as_deref().unwrap_or("all");
-        match self.volume {
-            Some(number) => write!(f, "{name}/{number}"),
-            None => f.write_str(name),
-        }
     }
 }
 

@@ -46,6 +46,7 @@ mod poll;
 pub mod progress;
 mod saved;
 mod simulate;
+mod target;
 mod timeline;
 mod tools;
 
