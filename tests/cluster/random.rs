@@ -1,15 +1,19 @@
 //! Misfortunes at random, one or two at a time, as a seed has it.
 
 use crate::harness::load::Dice;
+use crate::harness::network::inside;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, PATIENCE, telling};
 use crate::pairs::pair;
+use crate::services::Diary;
 use crate::tiebreakers::with_disk;
 use std::process::Child;
 use std::time::Duration;
 
 /// For how long things are broken, at most.
 const TROUBLE_MS: u64 = 6000;
+
+const ADDRESS: &str = "10.77.0.100/24";
 
 pub(crate) fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
@@ -59,10 +63,29 @@ fn operate(lab: &Lab, dice: &mut Dice) -> Option<Child> {
     Some(typed)
 }
 
+/// The service and the address are where the volume is served, and nowhere else. Nobody has cleaned up.
+fn wait_for_services(lab: &mut Lab, service: &Diary) {
+    until("all runs on the node that serves", PATIENCE, || {
+        lab.revive();
+        let has_address = |side: usize| {
+            let listed = inside(&lab.nodes[side].namespace, "ip").args(["-brief", "address"]).output();
+            String::from_utf8_lossy(&listed.expect("there is iproute2").stdout).contains(ADDRESS)
+        };
+        let found = [0, 1].map(|side| [lab.is_primary(side), service.runs(side), has_address(side)]);
+        match found.contains(&[true; 3]) && found.contains(&[false; 3]) {
+            true => Ok(()),
+            false => Err(format!("volume, service, address: {found:?}\n{}", lab.nodes[0].shimai(&["status"]).out)),
+        }
+    });
+}
+
 /// Goes on for `SHIMAI_CLUSTER_ROUNDS` rounds, each with so many misfortunes that overlap. Of a pair only its two members suffer.
 fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
     let seed = variable("SHIMAI_CLUSTER_SEED", 50) + story;
     let mut dice = Dice::new(seed);
+    let service = Diary::begin(&lab);
+    lab.types(0, &format!("resource create address vip address={ADDRESS} --with data"));
+    wait_for_services(&mut lab, &service);
     let (writer, witnesses) = (lab.writer(seed), lab.witnesses());
     for round in 0..variable("SHIMAI_CLUSTER_ROUNDS", 3) {
         println!("round {round}");
@@ -94,6 +117,7 @@ fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
             });
         }
         lab.recover(&writer);
+        wait_for_services(&mut lab, &service);
     }
     println!("{} writes were answered", writer.acknowledged());
     lab.end(writer, witnesses);
