@@ -26,6 +26,9 @@ pub const SERVING: &str = "1010";
 /// What one says whose daemon has started again since it was counted: what nobody had flushed may be missing there.
 const RESTARTED: &str = "10";
 
+/// What the others say beside such a one: no wish for its node counts as much, short of an operator's INFINITY.
+const STEADY: &str = "999000";
+
 /// The attribute by which a node says why it takes no volume over (`quorum-ping`, `quorum-exec`).
 pub const VETO: &str = "#veto";
 
@@ -91,6 +94,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
+        let has_restarted = record.counted.iter().any(|(name, counted)| Some(*counted) != state.start_of(name));
         for (name, node) in &mut status.nodes {
             let latest = state.start_of(name);
             let score = match record.counted.get(name) {
@@ -102,6 +106,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
                 Some(counted) if Some(*counted) == latest => COUNTED,
                 Some(_) => RESTARTED,
             };
+            let score = if has_restarted && [SERVING, COUNTED].contains(&score) { STEADY } else { score };
             node.attributes.insert(format!("master-{service}"), score.into());
         }
     }
@@ -320,7 +325,11 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
         state
             .apply(leader, &Entry::Start { node: "a".into(), incarnation: Incarnation { counter: 2, ..start } })
             .unwrap();
-        assert_eq!(ranks(&state), (RESTARTED.into(), COUNTED.into()));
+        assert_eq!(ranks(&state), (RESTARTED.into(), STEADY.into()));
+        let wish = "constraint remove likes-b\nconstraint location add likes-a data-clone a 900000 role=Promoted";
+        let wishing = words::load(&written(&state), wish).unwrap().configuration;
+        let plan = schedule(&wishing, &status(&state, true), Moment(0));
+        assert!(plan.actions.iter().any(|action| action.to_string() == "promote data on b"), "{plan:#?}");
         let veto = Report::Attribute { node: "b".into(), name: VETO.into(), value: Some("no router".into()) };
         state.apply(leader, &Entry::Report(veto)).unwrap();
         assert_eq!(ranks(&state), (RESTARTED.into(), LACKING.into()));
