@@ -12,6 +12,9 @@ use super::Lint;
 /// VRRP sends so many characters of its password.
 const VRRP_PASSWORD_MAX: usize = 8;
 
+/// Before these a `#` is taken for root's prompt.
+const TOOLS: [&str; 5] = ["pcs ", "crm ", "drbdadm ", "cat ", "echo "];
+
 /// A line without its comment.
 struct Line<'a> {
     number: u32,
@@ -147,7 +150,8 @@ fn has_old_words(line: &Line<'_>) -> bool {
 #[must_use]
 pub fn lint_foreign(file: &str, text: &str, hosts: &[(String, IpAddr)]) -> Vec<Lint> {
     let lines = (1..).zip(text.lines()).map(|(number, line)| {
-        let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+        let typed = line.trim_start().strip_prefix("# ").filter(|rest| TOOLS.iter().any(|tool| rest.starts_with(tool)));
+        let words = typed.unwrap_or(line).split_whitespace().take_while(|word| !word.starts_with('#'));
         Line { number, words: words.map(|word| word.trim_matches(['"', '\'', '`', ';'])).collect() }
     });
     let text = Text { lines: lines.collect(), hosts };
@@ -188,7 +192,7 @@ mod tests {
             ("SECRET", 2, "pcs stonith create x fence_x \\\n passwd=mypassword", "passwd=@/etc/bmc"),
             ("HOST-ADDRESS", 1, "10.10.0.1 ha01", "10.10.10.1 ha01\n127.0.1.1 ha01\nfd00::1 ha01\n10.0.0.9 other"),
             ("NO-AUTH", 2, "totem {\n  secauth: off\n}", "secauth: on"),
-            ("NOT-AT-BOOT", 1, "pcs cluster start --all", "pcs cluster start --all\npcs cluster enable --all"),
+            ("NOT-AT-BOOT", 1, "# pcs cluster start --all", "pcs cluster start --all\npcs cluster enable --all"),
             ("PROC-DRBD", 1, "grep -q UpToDate </proc/drbd", "shimai proc | grep -q UpToDate"),
             ("OLD-WORDS", 1, "INFINITY with-rsc-role=Master", "INFINITY with-rsc-role=Promoted"),
         ] {
