@@ -3,7 +3,9 @@
 
 use libfuzzer_sys::fuzz_target;
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::{policy, words};
+use shimai::cluster::policy::Wishes;
+use shimai::cluster::status::Status;
+use shimai::cluster::words;
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
@@ -11,7 +13,7 @@ fuzz_target!(|input: &[u8]| {
         words::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
     let _ = words::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
     let served = words::load(&nodes, "resource create web Dummy").expect("this is a service").configuration;
-    if let Ok(Some(change)) = policy::follow(&served, input) {
+    if let Some(change) = Wishes::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
         assert_eq!(words::check(&change.configuration), Ok(()), "what a policy may want makes sense");
     }
     if let Ok(change) = words::import(&nodes, &text, false) {

@@ -36,6 +36,17 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     answers(&shop, r#"{"shop": ["alpha"], "data-clone": ["bravo"]}"#);
     shop.does(&["start alpha"]);
 
+    // A configuration from before its answer is not planned by.
+    let saved = folder.join("saved").display().to_string();
+    answers(&shop, r#"{"shop": [], "data-clone": ["bravo"]}"#);
+    shop.does(&["stop alpha"]);
+    let lines = shop.types("config show");
+    let lines = lines.lines().filter(|line| !line.contains("policy-exec-shop"));
+    fs::write(&saved, lines.collect::<Vec<_>>().join("\n")).expect("the folder is ours");
+    shop.types(&format!("config load {saved} --replace"));
+    shop.says("constraint list", "policy-exec-shop");
+    shop.does(&[]);
+
     // One that hangs keeps nobody from taking over.
     shop.lab.wait_in_sync();
     shop.types("property set policy-exec=/usr/bin/yes");
@@ -85,6 +96,12 @@ fn a_node_that_was_put_out_runs_nothing_until_it_has_rebooted_and_let_itself_in(
     shop.types("stonith create disk fence_keys pcmk_host_list=alpha,bravo");
     shop.types("constraint location shop prefers alpha=50");
     shop.types("property set stonith-enabled=true");
+    switched(&["on alpha", "on bravo"]);
+    // Other keys are no reason to think that one was fenced.
+    for node in ["alpha", "bravo"] {
+        fs::remove_file(folder.join(format!("key-{node}"))).expect("it was let in");
+    }
+    shop.types("stonith update disk pcmk_host_map=alpha:1;bravo:2");
     switched(&["on alpha", "on bravo"]);
     shop.does(&[]);
 

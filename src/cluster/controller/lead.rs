@@ -16,6 +16,7 @@ use crate::cluster::configuration::Configuration;
 use crate::cluster::execution::inquiry::InFlight;
 use crate::cluster::execution::round::{self, End, Limits};
 use crate::cluster::execution::{Demand, Inquiry, Round, Wish, node};
+use crate::cluster::fencing::unfencing;
 use crate::cluster::grants::{Leader, LeaderAction, LeaderEvent};
 use crate::cluster::history::Report;
 use crate::cluster::overview::Work;
@@ -36,6 +37,9 @@ const LINES_MAX: usize = 40;
 /// How long a grant is waited for: a lease that somebody else may have, and a few elections.
 const GRANT_PATIENCE: Duration = Duration::from_secs(10);
 
+/// How long plans wait for a node that lets itself in. Afterwards they take it for one in standby, and move away what runs there.
+const UNFENCING_PATIENCE: Duration = Duration::from_secs(5);
+
 /// A time as leader.
 pub(super) struct Lead {
     reign: Reign,
@@ -53,6 +57,8 @@ pub(super) struct Lead {
     /// When the next node is lost, unless it is heard before.
     patience_ends: Option<Instant>,
     reviewed: Instant,
+    /// When a node may have joined last.
+    joined: Instant,
     /// Promotions that wait for their grant.
     turns: Vec<Turn>,
     /// Nodes about which something has been proposed.
@@ -121,6 +127,7 @@ impl Controller {
             doubt_ends: None,
             patience_ends: None,
             reviewed: now,
+            joined: now,
             turns: Vec::new(),
             judging: BTreeSet::new(),
             policy: Consultation::default(),
@@ -183,6 +190,9 @@ impl Controller {
             (&mut self.lead, report)
         {
             lead.inquiry.on_lost(node);
+        }
+        if let (Some(lead), Report::Joined { .. }) = (&mut self.lead, report) {
+            lead.joined = self.now;
         }
         // What was stopped until a node comes or goes may start.
         let is_change = matches!(report, Report::Joined { .. } | Report::Lost { .. } | Report::Left { .. });
@@ -296,7 +306,8 @@ impl Controller {
         lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
         let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
-        let is_busy = is_busy || lead.policy.is_awaited(now, self.state.revision());
+        let is_joining = now.since(lead.joined) < UNFENCING_PATIENCE && unfencing::is_under_way(&self.state.status);
+        let is_busy = is_busy || is_joining || lead.policy.is_awaited(now, self.state.revision());
         if is_busy || !lead.is_stale || !self.sight.has_quorum {
             return;
         }
@@ -312,7 +323,7 @@ impl Controller {
         if lead.is_vetoed {
             return;
         }
-        if self.consult(&plan) {
+        if self.consult(&status, &plan) {
             return self.on_change("what policy-exec wants");
         }
         // Who has moved as an operator wanted is free again.

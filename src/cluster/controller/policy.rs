@@ -1,7 +1,7 @@
 //! When the leader asks the program of `policy-exec`: before a plan, if it would be told something new, or was not asked for a while.
 //!
 //! ```text
-//! Open ─▶ Asking ─▶ Writing (its answer changes the configuration) ─▶ Heard ─▶ one plan ─▶ Open
+//! Open ─▶ Asking ─▶ Heard ─▶ Writing, if the configuration lacks what it wants ─▶ one plan ─▶ Open
 //! ```
 //!
 //! After each answer a plan is made, whatever has changed meanwhile: neither a slow program nor a restless one keeps plans from being made.
@@ -11,7 +11,8 @@ use super::{Action, Controller, Level};
 use crate::cluster::configuration::AbsolutePath;
 use crate::cluster::effective;
 use crate::cluster::plan::Plan;
-use crate::cluster::policy::{self, Question};
+use crate::cluster::policy::{self, Question, Wishes};
+use crate::cluster::status::Status;
 use crate::model::time::Instant;
 
 /// What a leader remembers of the program.
@@ -20,6 +21,8 @@ pub(super) struct Consultation {
     stage: Stage,
     /// Which program was told what last, and when.
     asked: Option<(String, Question, Instant)>,
+    /// Its last good answer. An operator may bring back a configuration that does not have it.
+    wishes: Option<Wishes>,
     /// Why its last answer was not followed.
     pub(super) failure: Option<String>,
 }
@@ -29,12 +32,12 @@ enum Stage {
     #[default]
     Open,
     Asking,
+    Heard,
     /// Until there is another revision than this one; or not at all, if the proposal is lost.
     Writing {
         from: u64,
         until: Instant,
     },
-    Heard,
 }
 
 impl Consultation {
@@ -49,39 +52,49 @@ impl Consultation {
 }
 
 impl Controller {
-    /// Whether this plan has to wait for the program, which is asked then.
-    pub(super) fn consult(&mut self, plan: &Plan) -> bool {
-        let Some(lead) = &mut self.lead else { return false };
-        let Some(AbsolutePath(program)) = self.state.configuration().and_then(|it| it.options.policy.clone()) else {
-            lead.policy = Consultation::default();
-            policy::withdraw(&effective::written(&self.state)).into_iter().for_each(|change| self.configure(change));
+    /// Whether this plan, made from this status, has to wait: the program is asked, or what it wants is written down.
+    pub(super) fn consult(&mut self, status: &Status, plan: &Plan) -> bool {
+        let Some(Consultation { stage, asked, wishes, failure }) = self.lead.as_mut().map(|it| &mut it.policy) else {
             return false;
         };
-        let question = Question::new(&self.state, plan);
-        let asked = lead.policy.asked.as_ref();
-        let is_known =
-            asked.is_some_and(|(whom, what, at)| (whom, what) == (&program, &question) && self.now.since(*at) < REVIEW);
-        if std::mem::take(&mut lead.policy.stage) != Stage::Open || is_known {
+        let (written, before) = (effective::written(&self.state), std::mem::take(stage));
+        match written.options.policy.clone() {
+            None => (*asked, *wishes, *failure) = (None, Some(Wishes::default()), None),
+            Some(AbsolutePath(program)) if before == Stage::Open => {
+                let question = Question::new(&self.state.name, &written, status, plan);
+                let is_known = |(whom, what, at): &(String, Question, Instant)| {
+                    (whom, what) == (&program, &question) && self.now.since(*at) < REVIEW
+                };
+                if !asked.as_ref().is_some_and(is_known) {
+                    (*stage, *asked) = (Stage::Asking, Some((program.clone(), question.clone(), self.now)));
+                    self.actions.push(Action::Consult { program, question });
+                    return true;
+                }
+            }
+            Some(_) => {}
+        }
+        if matches!(before, Stage::Writing { .. }) {
             return false;
         }
-        (lead.policy.stage, lead.policy.asked) = (Stage::Asking, Some((program.clone(), question.clone(), self.now)));
-        self.actions.push(Action::Consult { program, question });
+        let change = wishes.as_ref().map_or_else(|| policy::prune(&written), |it| it.follow(&written, status));
+        let Some(change) = change else { return false };
+        *stage = Stage::Writing { from: self.state.revision(), until: self.now + self.timing.lease() };
+        self.configure(change);
         true
     }
 
     pub(super) fn on_policy(&mut self, answer: Result<Vec<u8>, String>) {
         let Some(lead) = self.lead.as_mut().filter(|lead| lead.policy.stage == Stage::Asking) else { return };
         let written = effective::written(&self.state);
-        let followed = answer.and_then(|answer| policy::follow(&written, &answer).map_err(|error| error.to_string()));
-        let failure = followed.as_ref().err().map(|why| format!("policy-exec is not followed: {why}"));
-        let is_news = std::mem::replace(&mut lead.policy.failure, failure.clone()) != failure;
         lead.policy.stage = Stage::Heard;
-        if let Ok(Some(change)) = followed {
-            lead.policy.stage = Stage::Writing { from: self.state.revision(), until: self.now + self.timing.lease() };
-            self.configure(change);
-        }
-        if let Some(failure) = failure.filter(|_| is_news) {
-            self.log(Level::Warn, failure);
+        match answer.and_then(|answer| Wishes::read(&written, &answer).map_err(|error| error.to_string())) {
+            Ok(wishes) => (lead.policy.wishes, lead.policy.failure) = (Some(wishes), None),
+            Err(why) => {
+                let failure = format!("policy-exec is not followed: {why}");
+                if lead.policy.failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                    self.log(Level::Warn, failure);
+                }
+            }
         }
     }
 }

@@ -181,12 +181,20 @@ impl Device {
     /// The devices that a node can use, and why others are none.
     #[must_use]
     pub fn all_of(configuration: &Configuration, node: &str) -> (Vec<Self>, Vec<DeviceError>) {
-        let (mut devices, mut errors) = (Vec::new(), Vec::new());
         let is_banned = |service: &Service| {
             let mut rules =
                 configuration.locations.iter().filter(|rule| rule.service == service.id && rule.node == node);
             rules.any(|rule| rule.score == Score::NEVER)
         };
+        Self::all_but(configuration, is_banned)
+    }
+
+    /// The devices that are not disabled, without those.
+    pub(super) fn all_but(
+        configuration: &Configuration,
+        is_banned: impl Fn(&Service) -> bool,
+    ) -> (Vec<Self>, Vec<DeviceError>) {
+        let (mut devices, mut errors) = (Vec::new(), Vec::new());
         let mut open: Vec<&Service> = configuration.services.iter().rev().collect();
         while let Some(service) = open.pop() {
             match &service.kind {

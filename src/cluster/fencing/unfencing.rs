@@ -6,7 +6,7 @@
 //!                 └─▶ is it still so? ─ no: it was fenced, and may have gone on as if it was not ─▶ reboots
 //! ```
 //!
-//! Invariants: nothing starts on a node before it is let in; a device lets a node in once for each start of its machine.
+//! Invariants: nothing starts on a node before it is let in; a node that was put out is not let in before its machine has started again.
 //!
 //! Not here: running the agents (`manager::fencing::unfencing`).
 
@@ -21,13 +21,22 @@ pub const NOT_UNFENCED: &str = "#not-unfenced";
 /// What it says at first.
 pub const JUST_JOINED: &str = "it has only just joined";
 
-/// The devices that have to let a node in.
+/// The devices that have to let a node in, also those by which it may not fence: others do.
 #[must_use]
 pub fn devices(configuration: &Configuration, node: &str) -> Vec<Device> {
-    let mut devices = Device::all_of(configuration, node).0;
+    let mut devices = Device::all_but(configuration, |_| false).0;
     let is_meant = |device: &Device| device.host_check() != HostCheck::StaticList || device.hosts.names(node);
     devices.retain(|device| device.provides_unfencing && is_meant(device));
     devices
+}
+
+/// Whether a node has joined, and not said yet how it went.
+#[must_use]
+pub fn is_under_way(status: &Status) -> bool {
+    status
+        .nodes
+        .values()
+        .any(|node| node.is_member && node.attributes.get(NOT_UNFENCED).is_some_and(|it| it == JUST_JOINED))
 }
 
 /// Which nodes are not let in, and why.
@@ -49,7 +58,7 @@ mod tests {
     fn nothing_starts_on_a_node_before_it_is_let_in() {
         let mut state = effective::tests::state(
             "stonith create disk fence_scsi pcmk_host_list=a meta provides=unfencing\n\
-             resource create web Dummy\nconstraint location web prefers a=50",
+             constraint location disk avoids a\nresource create web Dummy\nconstraint location web prefers a=50",
         );
         let mut start_after = |report| {
             state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();

@@ -1,11 +1,11 @@
 //! This node lets itself in at devices that have to do that; `cluster::fencing::unfencing` has the rules.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use super::agents::Agents;
 use super::check::ask;
-use crate::cluster::digest;
 use crate::cluster::fencing::call::Power;
 use crate::cluster::fencing::device::{Device, Verb};
 
@@ -18,38 +18,61 @@ pub(in crate::manager) enum ShutOut {
     Fenced,
 }
 
-/// Has every device let this node in. `notes` is a folder that does not outlive the machine's run; an action may take `limit`.
+/// Has every device let this node in; an action may take `limit`.
+///
+/// `notes` names those that have done so before, and does not outlive the machine's run. If the node `was_away`, they are only asked whether
+/// it is still in. Else nobody can have fenced it, and what they say now is about parameters that have changed.
 pub(in crate::manager) async fn let_in(
     agents: &Agents,
     devices: Vec<Device>,
-    notes: &Path,
+    (notes, was_away): (&Path, bool),
     limit: Duration,
 ) -> Result<(), ShutOut> {
-    for mut device in devices {
-        let failed = |why: String| ShutOut::Failed(format!("{}: {why}", device.name));
-        device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| failed(error.to_string()))?);
-        let note = notes.join(format!("unfenced-{}", device.name));
-        // Other parameters may mean other disks.
-        let said = digest::of(&device.parameters.0, None);
-        let was_in = std::fs::read_to_string(&note).is_ok_and(|noted| noted == said);
-        let tell = |verb| ask(agents, &device, (verb, limit), Some(agents.node()), None);
-        if !was_in {
-            let answer = tell(Verb::On).await;
-            if !answer.is_success() {
-                return Err(failed(format!("on: {answer}")));
-            }
+    let known = std::fs::read_to_string(notes).unwrap_or_default();
+    let mut known: BTreeSet<String> = known.lines().map(str::to_owned).collect();
+    let count = known.len();
+    known.retain(|name| devices.iter().any(|device| device.name == *name));
+    if known.len() < count {
+        note(notes, &known)?;
+    }
+    for device in devices {
+        let name = device.name.clone();
+        enter(agents, device, was_away && known.contains(&name), limit).await?;
+        if known.insert(name) {
+            note(notes, &known)?;
         }
-        if device.offers(Verb::Status) {
-            let answer = tell(Verb::Status).await;
-            match answer.power() {
-                Some(Power::On) => {}
-                Some(Power::Off) if was_in => return Err(ShutOut::Fenced),
-                Some(Power::Off) => return Err(failed("it has let this node in, and says that it is out".into())),
-                None => return Err(failed(format!("status: {answer}"))),
-            }
-        }
-        let noted = std::fs::create_dir_all(notes).and_then(|()| std::fs::write(&note, said));
-        noted.map_err(|error| failed(format!("{}: {error}", note.display())))?;
     }
     Ok(())
+}
+
+async fn enter(agents: &Agents, mut device: Device, may_be_fenced: bool, limit: Duration) -> Result<(), ShutOut> {
+    let failed = |why: String| ShutOut::Failed(format!("{}: {why}", device.name));
+    device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| failed(error.to_string()))?);
+    let tell = |verb| ask(agents, &device, (verb, limit), Some(agents.node()), None);
+    if !may_be_fenced {
+        let answer = tell(Verb::On).await;
+        if !answer.is_success() {
+            return Err(failed(format!("on: {answer}")));
+        }
+    }
+    if !device.offers(Verb::Status) {
+        return if may_be_fenced {
+            Err(failed("it cannot be asked whether this node is still in; reboot".into()))
+        } else {
+            Ok(())
+        };
+    }
+    let answer = tell(Verb::Status).await;
+    match answer.power() {
+        Some(Power::On) => Ok(()),
+        Some(Power::Off) if may_be_fenced => Err(ShutOut::Fenced),
+        Some(Power::Off) => Err(failed("it has let this node in, and says that it is out".into())),
+        None => Err(failed(format!("status: {answer}"))),
+    }
+}
+
+fn note(notes: &Path, devices: &BTreeSet<String>) -> Result<(), ShutOut> {
+    let text: String = devices.iter().flat_map(|name| [name, "\n"]).collect();
+    let written = notes.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(notes, text));
+    written.map_err(|error| ShutOut::Failed(format!("{}: {error}", notes.display())))
 }

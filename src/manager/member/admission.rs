@@ -12,6 +12,9 @@ use crate::model::time::Instant;
 /// How long after a failure the devices are asked again.
 const AGAIN: Duration = Duration::from_secs(5);
 
+/// The note of the devices that have let this node in since the machine has started.
+const UNFENCED: &str = "unfenced";
+
 /// How far this node is let in.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
@@ -19,6 +22,8 @@ pub(super) struct Admission {
     devices: Vec<Device>,
     is_asking: bool,
     last: Option<Attempt>,
+    /// How often the node had joined when it was last found to be in.
+    admitted: Option<u64>,
 }
 
 /// One time that the devices were asked.
@@ -40,10 +45,7 @@ impl Member {
     pub(super) fn settle_admission(&mut self) {
         // A log that is read again tells of joins that are over.
         let Some(joins) = self.joins().filter(|_| self.has_quorum) else { return };
-        let Admission { devices, is_asking, last } = &self.admission;
-        if devices.is_empty() {
-            return self.announce(NOT_UNFENCED, None);
-        }
+        let Admission { devices, is_asking, last, .. } = &self.admission;
         let current = last.as_ref().filter(|last| last.joins == joins && last.devices == *devices);
         let is_due = current.is_none_or(|last| last.result.is_err() && clock::now().since(last.ended) >= AGAIN);
         let why = current.map(|last| last.result.clone().err().map(|why| in_words(&why)));
@@ -59,9 +61,10 @@ impl Member {
         self.admission.is_asking = true;
         let limit = self.state.configuration().map(|it| it.pace.clone()).unwrap_or_default().fencing;
         let (agents, devices) = (self.fencing.agents().clone(), self.admission.devices.clone());
-        let (notes, events) = (self.host.run.clone(), self.events.clone());
+        let (notes, events) = (self.host.run.join(UNFENCED), self.events.clone());
+        let was_away = self.admission.admitted != Some(joins);
         tokio::spawn(async move {
-            let result = let_in(&agents, devices.clone(), &notes, limit).await;
+            let result = let_in(&agents, devices.clone(), (&notes, was_away), limit).await;
             let _ = events.send(Event::Admission(Attempt { joins, devices, ended: clock::now(), result }));
         });
     }
@@ -71,8 +74,11 @@ impl Member {
         match &attempt.result {
             Err(ShutOut::Fenced) => self.end_itself("it was fenced, and is let in again only after a reboot"),
             Err(ShutOut::Failed(why)) if is_news => tracing::warn!("this node is not let in, and runs nothing: {why}"),
-            Ok(()) if is_news => tracing::info!("this node is let in by its fencing devices"),
+            Ok(()) if !attempt.devices.is_empty() => tracing::info!("this node is let in by its fencing devices"),
             _ => {}
+        }
+        if attempt.result.is_ok() {
+            self.admission.admitted = Some(attempt.joins);
         }
         (self.admission.is_asking, self.admission.last) = (false, Some(attempt));
     }
