@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn nothing_is_wanted_on_a_node_that_has_left() {
-        let state = state(SHOP);
+        let state = state("resource create db Dummy");
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         let wishes = Wishes::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
         let mut written = wishes.follow(&written, &status).unwrap().configuration;
