@@ -1,6 +1,7 @@
 //! The command line. `shimai daemon …` is `shimaid …`: one file is enough to run both. Called as `drbdadm` or `drbdsetup` it
 //! answers as these do.
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use shimai::cli::{self, arguments::Arguments};
@@ -9,6 +10,10 @@ use shimai::daemon;
 fn main() -> ExitCode {
     let mut words = std::env::args_os();
     let program = words.next();
+    // As a daemon it starts services through a link to itself.
+    if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
+        return daemon::run_in_cgroup(words);
+    }
     if let Some(tool) = program.as_deref().and_then(cli::Tool::named) {
         return tool.run(words);
     }

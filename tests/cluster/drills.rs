@@ -30,7 +30,10 @@ impl Demo {
     /// Runs it; its exit code, what it told, and its report.
     fn run(&self, words: &[&str]) -> (Option<i32>, String, Value) {
         let report = self.folder.path().join("report.json");
-        let mut command = Command::new(SHIMAI);
+        // As `cargo run` leaves it: without `shimaid` beside it.
+        let alone = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room for a folder");
+        fs::hard_link(SHIMAI, alone.path().join("shimai")).expect("both are in cargo's folder");
+        let mut command = Command::new(alone.path().join("shimai"));
         command.args(["demo", "--cluster", "--report"]).arg(&report).args(words);
         command.env("TMPDIR", self.folder.path().join("files")).env("NO_COLOR", "1");
         let output = output(&mut command);
