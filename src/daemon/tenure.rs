@@ -116,6 +116,7 @@ fn places(node: &Node, resource: &str) -> Places {
 fn translated(node: &Node, word: TenureWord) -> Word {
     match word {
         TenureWord::Lost { resource, node } => Word::Lost { resource, node },
+        TenureWord::Back { resource, node } => Word::Back { resource, node },
         TenureWord::Overtaken { resource, floor } => Word::Overtaken { resource, floor },
         TenureWord::Facts { resource, facts } => Word::Facts { facts: places(node, &resource).facts(&facts), resource },
     }

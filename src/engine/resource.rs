@@ -290,6 +290,7 @@ impl ResourceLoop {
                 self.events.extend(handlers::begin(&self.spec, &status, &self.post, id, handler, (volume, peer)));
             }
             Action::TellLoss(lost) => self.tell_loss(lost),
+            Action::TellReturn { peer } => self.tell_return(peer),
             Action::TellOvertaken { floor } => self.tell_overtaken(floor),
             Action::MissHandler { handler, volume, peer } => handlers::miss(&self.spec, handler, (volume, peer)),
             Action::Log { level, sentence } => log(&self.spec.settings.name, level, &sentence),

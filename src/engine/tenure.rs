@@ -20,6 +20,13 @@ pub enum TenureWord {
         /// The node that has it.
         node: String,
     },
+    /// The copy that was lost last is back, and has missed nothing after all.
+    Back {
+        /// Which resource.
+        resource: String,
+        /// The node that has it.
+        node: String,
+    },
     /// A peer takes nothing under our grant any more.
     Overtaken {
         /// Which resource.
@@ -41,10 +48,18 @@ impl ResourceLoop {
         }
     }
 
-    pub(super) fn tell_overtaken(&self, floor: u64) {
+    fn tell(&self, word: impl FnOnce(String) -> TenureWord) {
         if let Some(manager) = &self.spec.manager {
-            let _ = manager.send(TenureWord::Overtaken { resource: self.spec.settings.name.clone(), floor });
+            let _ = manager.send(word(self.spec.settings.name.clone()));
         }
+    }
+
+    pub(super) fn tell_overtaken(&self, floor: u64) {
+        self.tell(|resource| TenureWord::Overtaken { resource, floor });
+    }
+
+    pub(super) fn tell_return(&self, peer: usize) {
+        self.tell(|resource| TenureWord::Back { resource, node: self.spec.settings.peers[peer].name.clone() });
     }
 
     pub(super) fn tell_loss(&self, lost: LostCopy) {
@@ -53,8 +68,6 @@ impl ResourceLoop {
             LostCopy::Own => settings.node_name.clone(),
             LostCopy::Peer(peer) => settings.peers[peer].name.clone(),
         };
-        if let Some(manager) = &self.spec.manager {
-            let _ = manager.send(TenureWord::Lost { resource: settings.name.clone(), node });
-        }
+        self.tell(|resource| TenureWord::Lost { resource, node });
     }
 }

@@ -125,6 +125,11 @@ pub enum Action {
     },
     /// Tell the cluster manager that a copy lacks what is written from now on. Replies wait until it does not count any more.
     TellLoss(LostCopy),
+    /// Tell it that a peer whose loss was told is back, and gets all that it has missed. Replies do not wait any more.
+    TellReturn {
+        /// Which.
+        peer: usize,
+    },
     /// Tell the cluster manager that a peer takes nothing under our grant any more: somebody has followed us.
     TellOvertaken {
         /// The smallest grant whose data it takes.

@@ -13,6 +13,7 @@ use super::action::{LogLevel, RequestError};
 use super::disk_error::Attempt;
 use super::mutant;
 use super::request::{Local, Net};
+use crate::model::member::Incarnation;
 use crate::model::state::DiskState;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -250,12 +251,18 @@ impl Resource {
     }
 
     /// The connection is gone: what was not confirmed may be missing there.
-    pub(super) fn give_up_unconfirmed(&mut self, peer: usize) {
+    pub(super) fn give_up_unconfirmed(&mut self, peer: usize, start: Option<Incarnation>) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
         }
         self.give_up_retries(peer);
         let writes = self.peers[peer].log.abandon();
+        let writes = self.keep(peer, start, writes);
+        self.give_up_writes(peer, writes);
+    }
+
+    /// These will not be confirmed any more.
+    pub(super) fn give_up_writes(&mut self, peer: usize, writes: Vec<usize>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));

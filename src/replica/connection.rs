@@ -12,6 +12,7 @@ use super::promotion::Promotion;
 use super::receive_epochs::ReceiveEpochs;
 use super::volume::Pending;
 use crate::model::ids::{SocketId, VolumeNumber};
+use crate::model::member::Incarnation;
 use crate::model::mutants::mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::BLOCK_BYTES;
@@ -61,7 +62,8 @@ impl Resource {
         let drained = self.is_drained(peer) && self.resync_is_drained(peer) && self.generations_are_durable();
         let drained = drained && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing);
         // A peer that is being struck off comes back when that is settled, and finds a generation that it has not.
-        let drained = drained && !self.awaits_manager() && !self.door.is_over() && self.can_judge(peer);
+        let is_welcome = !self.awaits_manager() || self.peers[peer].kept.is_some();
+        let drained = drained && is_welcome && !self.door.is_over() && self.can_judge(peer);
         let Connection::Establishing(establish) = &mut self.peers[peer].connection else { return };
         step(establish, &mut steps);
         // What the last connection brought must be on the disk before a new one compares generations, and nothing that it
@@ -200,6 +202,7 @@ impl Resource {
             features: Features::default(),
             resolve: pair.resolve,
             peer_protocol: None,
+            start: None,
             opened: now,
             last_received: now,
             ping_sent: None,
@@ -427,6 +430,7 @@ impl Resource {
                 at.wrote_too = writes_too || at.wrote_too && !volume.owed.is_empty();
             }
         }
+        let start = self.peers[peer].link().and_then(|link| self.start_in_step(peer, link));
         let old = std::mem::replace(&mut self.peers[peer].connection, Connection::Off);
         match old {
             Connection::Off => {}
@@ -443,7 +447,7 @@ impl Resource {
                 // A peer that is StandAlone since a split brain was not there before it said so.
                 let was_there = !link.peer_protocol.is_some_and(|theirs| theirs.word == Some(Word::Undecided));
                 self.set_connection_with(peer, state, link.outdated);
-                self.on_link_ended(peer, was_there);
+                self.on_link_ended(peer, was_there, start);
             }
         }
         if state == ConnectionState::Disconnecting {
@@ -451,13 +455,13 @@ impl Resource {
         }
     }
 
-    /// What was under way on the link is given up, after the new state (and with it the freeze) holds.
-    fn on_link_ended(&mut self, peer: usize, was_there: bool) {
+    /// What was under way on the link is given up, after the new state (and with it the freeze) holds. `start`: of a peer that was in step.
+    fn on_link_ended(&mut self, peer: usize, was_there: bool, start: Option<Incarnation>) {
         self.peers[peer].role = Role::Unknown;
         for volume in 0..self.volumes.len() {
             self.decide_alone(volume);
         }
-        self.give_up_unconfirmed(peer);
+        self.give_up_unconfirmed(peer, start);
         self.give_up_remote_reads(peer);
         self.give_up_peer_writes(peer);
         for volume in 0..self.volumes.len() {

@@ -58,6 +58,8 @@ enum NoWay {
     PeerFirst,
     /// The generations would have a copy overwritten that the manager's record counts on; in words.
     AgainstRecord(&'static str),
+    /// Writes were kept for the peer, and it lacks more than those, or has more.
+    NotAsItLeft,
 }
 
 /// What a comparison that finds no difference says of a disk.
@@ -143,6 +145,7 @@ impl Resource {
                 Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
                 Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
                 Err(NoWay::AgainstRecord(why)) => return self.turn_away(peer, why),
+                Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
                 Err(NoWay::PeerFirst) => return self.await_verdict(peer),
             }
             self.note_equal_generations(volume, peer);
@@ -235,7 +238,7 @@ impl Resource {
 
     /// The rules; what they say is made ready (repairs, all bits set) and the connection state returned.
     fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
-        if self.peers[peer].loss_told {
+        if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
             // It must stay whole as long as it counts.
             return Err(NoWay::AgainstRecord("its disk is back, and is compared when the cluster knows of its loss"));
         }
@@ -256,6 +259,9 @@ impl Resource {
         let own_disk = self.volumes[volume].disk_state;
         let decision =
             generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &self.policies(peer));
+        if !self.may_go_on_with(peer, verdict, decision.outcome) {
+            return Err(NoWay::NotAsItLeft);
+        }
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: self {own}"));
         self.log(LogLevel::Info, format!("volume {number}: peer {other}"));

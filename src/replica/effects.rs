@@ -71,6 +71,9 @@ impl Resource {
     }
 
     fn commit(&mut self, volume: usize, peer: usize, old: View, new: View) {
+        if (old.role, old.disk) != (new.role, new.disk) {
+            self.mark_kept(peer);
+        }
         self.log_change(volume, peer, old, new);
         // Roles are the whole resource's: the other volumes change with this one.
         let shared = old.role != new.role || old.peer != new.peer;

@@ -165,6 +165,7 @@ impl Resource {
 
     /// A peer's copy does not count, as the manager says: while it is away, it is old.
     pub(super) fn on_struck_off(&mut self, peer: usize) {
+        self.stop_keeping(peer);
         self.peers[peer].loss_told = false;
         self.stirred = true;
         if self.peers[peer].link().is_none() {
@@ -232,6 +233,7 @@ impl Resource {
         if !self.door.is_frozen() {
             return;
         }
+        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
         self.door.freeze(false);
         self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
         for peer in 0..self.peers.len() {

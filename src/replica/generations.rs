@@ -302,7 +302,8 @@ impl Resource {
         let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
         tuple.changed_blocks = disk.bitmap.count(disk.slot(node));
         // Frozen, we have begun no generation; what the peer may lack of this one is in our bitmap all the same.
-        tuple.crashed_primary = disk.crashed_primary || self.peers[peer].volumes[volume].generation_due;
+        let is_marked = self.peers[peer].volumes[volume].generation_due && self.peers[peer].kept.is_none();
+        tuple.crashed_primary = disk.crashed_primary || is_marked;
         tuple.discard_my_data = self.peers[peer].discard_my_data || self.yields_to_record(peer, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
             && self.volumes[volume].remembered == DiskState::Inconsistent

@@ -64,7 +64,9 @@ impl Resource {
             (Phase::Protocol, Packet::Protocol(theirs)) => self.on_protocol(peer, theirs),
             (Phase::Introduction, Packet::Introduction(theirs)) => {
                 if self.on_introduction(peer, Some(&theirs)) {
-                    self.peers[peer].link_mut().expect("a packet came from it").phase = Phase::Up;
+                    let link = self.peers[peer].link_mut().expect("a packet came from it");
+                    (link.phase, link.start) = (Phase::Up, Some(theirs.incarnation));
+                    self.settle_kept(peer);
                 }
             }
             (Phase::Challenge(_), other) => {

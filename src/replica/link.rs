@@ -19,6 +19,7 @@ use crate::bitmap::Bitmap;
 use crate::control::status::Parting;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{HandlerId, SocketId, VolumeNumber};
+use crate::model::member::Incarnation;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::model::time::Instant;
 use crate::wire::framing::{Features, PacketReader};
@@ -58,6 +59,8 @@ pub(super) struct Link {
     pub(super) resolve: bool,
     /// The peer's settings as it sent them.
     pub(super) peer_protocol: Option<Protocol>,
+    /// The start of its daemon, if it is a member of a cluster and has said so.
+    pub(super) start: Option<Incarnation>,
     pub(super) opened: Instant,
     pub(super) last_received: Instant,
     pub(super) ping_sent: Option<Instant>,
@@ -326,6 +329,8 @@ pub(super) struct Peer {
     pub(super) fence_words: Option<String>,
     /// The manager was told that it lacks something, and still counts its copy.
     pub(super) loss_told: bool,
+    /// What it lacks, if it is back before the manager has answered.
+    pub(super) kept: Option<super::resend::Kept>,
 }
 
 impl Peer {
@@ -355,6 +360,7 @@ impl Peer {
             fence: None,
             fence_words: None,
             loss_told: false,
+            kept: None,
         }
     }
 

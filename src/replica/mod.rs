@@ -70,6 +70,7 @@ mod rate;
 mod read;
 mod receive_epochs;
 mod request;
+mod resend;
 mod resize;
 mod resync;
 mod resync_source;
@@ -278,6 +279,7 @@ impl Resource {
             while let Some((volume, owner)) = self.ready.pop_front() {
                 self.run_owner(volume, owner);
             }
+            (0..self.peers.len()).for_each(|peer| self.settle_kept(peer));
             for volume in 0..self.volumes.len() {
                 self.settle_snapshot(volume);
                 self.settle_disk(volume);

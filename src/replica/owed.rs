@@ -57,20 +57,26 @@ impl Resource {
         }
         let owed = std::mem::take(&mut self.volumes[volume].owed);
         self.log(LogLevel::Info, format!("{} answered writes that were not confirmed are sent again", owed.len()));
+        self.send_in_order(peer, owed);
+        self.release_frozen(volume);
+    }
+
+    /// Sends writes of a connection that has ended once more. Flushes wait for them.
+    pub(super) fn send_in_order(&mut self, peer: usize, writes: Vec<usize>) {
         let mut last = None;
-        for write in owed {
+        for write in writes {
             let epoch = self.leave_epoch(write, peer);
             if epoch != last {
                 // One that was sent after an answer still comes after what was answered.
                 self.close_epoch(peer);
             }
             last = epoch;
-            self.send_again(write, volume, peer);
+            self.send_again(write, self.writes[write].volume, peer);
         }
         self.close_epoch(peer);
         let epoch = self.peers[peer].log.open();
-        self.volumes[volume].flushes.iter_mut().for_each(|(_, flush)| flush.wait_for(peer, epoch));
-        self.release_frozen(volume);
+        let flushes = self.volumes.iter_mut().flat_map(|volume| &mut volume.flushes);
+        flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
     }
 
     fn send_again(&mut self, write: usize, volume: usize, peer: usize) {

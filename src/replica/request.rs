@@ -177,7 +177,7 @@ impl Resource {
             matches!(view.conn, C::WfBitMapT | C::WfSyncUuid | C::StartingSyncS) || (view.conn == C::WfBitMapS && equal)
         });
         let target_is_pending = self.gate_holds_peer_writes(volume);
-        target_is_pending || undecided || exchanging
+        target_is_pending || undecided || exchanging || self.keeps_writes()
     }
 
     pub(super) fn settle_blocked(&mut self, volume: usize) {

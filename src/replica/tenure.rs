@@ -10,7 +10,7 @@
 //! manager's record says so first, then the generation that goes on without it is durable, then replies leave. A connection to a peer
 //! that is being struck off waits until that is settled, and what was not answered is compared when it is back.
 //!
-//! Not here: the record and the lease (`cluster::grants`); the door itself (`permission`).
+//! Not here: a peer that is back before that and has only missed some writes (`resend`); the record and the lease (`cluster::grants`); the door itself (`permission`).
 
 use std::collections::BTreeSet;
 
@@ -102,6 +102,7 @@ impl Resource {
 
     /// The record goes on: this is what the data is called from now on.
     pub(super) fn on_advance(&mut self, generations: Vec<GenerationId>) {
+        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
         let mut told_anew = BTreeSet::new();
         for (volume, generation) in generations.into_iter().enumerate().take(self.volumes.len()) {
             for peer in 0..self.peers.len() {
@@ -244,6 +245,7 @@ impl Resource {
         }
         let reason = "the manager has taken the grant back";
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
+        (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
         self.door.set_over(true);
         self.own_loss_told = false;
         for peer in 0..self.peers.len() {

@@ -281,6 +281,7 @@ impl Host {
             Action::ReleaseDisk { .. }
             | Action::NoteGeneration { .. }
             | Action::TellLoss(_)
+            | Action::TellReturn { .. }
             | Action::TellOvertaken { .. } => {}
         }
     }

@@ -82,6 +82,7 @@ const MANAGED: &[Planted<Cluster>] = &[
     (128, "a write is answered that a counted copy has refused", 2000, |seed| {
         with(seed, "Pair(Detach):400,Pair(DiskDeath):2000")
     }),
+    (129, "a peer that is back in time is sent nothing again", 500, Cluster::flapping),
 ];
 
 fn with(seed: u64, faults: &str) -> Cluster {

@@ -177,6 +177,10 @@ impl Controller {
                 // A copy that was lost before the permit came to count it lacks what was answered meanwhile.
                 self.order_for(Purpose::Count(entry), resource, Order::Vouch);
             }
+            HolderAction::Propose { resource, entry: entry @ grants::Entry::Drop { .. } } => {
+                // The holder asks again as long as it wants that.
+                self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })));
+            }
             HolderAction::Propose { resource, entry } => {
                 self.actions.push(Action::Insist(Box::new(Entry::Grant { resource, entry })))
             }
@@ -322,6 +326,7 @@ impl Controller {
                 seat.lost_disk = seat.lost_disk.or((node == self.node).then_some(self.now));
                 self.tell_holder(HolderEvent::Lost { resource, node });
             }
+            Word::Back { resource, node } => self.tell_holder(HolderEvent::Back { resource, node }),
             Word::Overtaken { resource, floor } => {
                 self.log(Level::Warn, format!("{resource}: somebody else has grant {floor}, as its other copy says"));
                 self.tell_holder(HolderEvent::Overtaken { resource, floor });

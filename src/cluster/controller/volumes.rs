@@ -62,6 +62,13 @@ pub enum Word {
         /// On which node.
         node: String,
     },
+    /// The copy that was lost last is back, and has missed nothing after all.
+    Back {
+        /// Of which resource.
+        resource: String,
+        /// On which node.
+        node: String,
+    },
     /// Another copy takes nothing under our grant any more: somebody has followed us.
     Overtaken {
         /// Of which resource.

@@ -45,6 +45,13 @@ pub enum Event {
         /// Whose.
         node: String,
     },
+    /// The replica that was lost last is back, and is sent what it has missed. A `Drop` that was proposed may commit all the same.
+    Back {
+        /// Of which resource.
+        resource: String,
+        /// Whose.
+        node: String,
+    },
     /// Which replica is connected; said again and again.
     Meets {
         /// Of which resource.
@@ -280,6 +287,7 @@ impl Holder {
                     seat.on_lost(&node, &mut self.seed);
                 }
             }
+            Event::Back { resource, node } => self.tell(&resource, |seat| seat.on_back(&node)),
             Event::Meets { resource, replica, is_mirrored } => {
                 if let Some(seat) = self.seats.get_mut(&resource) {
                     seat.on_meets(replica, is_mirrored, &mut self.seed);

@@ -83,7 +83,7 @@ struct Held {
     carried: Vec<BTreeMap<u16, u64>>,
     required: BTreeSet<String>,
     /// Those of them that have missed a write, or may have, each with the generations that follow when the record goes on without it.
-    /// The data path waits for that, so it is carried through though the replica is back.
+    /// The data path waits for that, so only the data path takes it back.
     lost: Vec<(String, BTreeMap<u16, u64>)>,
     /// The connected replica, if it has everything.
     mirror: Option<Grantee>,
@@ -208,6 +208,12 @@ impl Seat {
         held.mirror.take_if(|replica| replica.node == node);
         if !held.has_lost(node) {
             held.lost.push((node.to_owned(), volumes.map(|volume| (*volume, next_generation(seed))).collect()));
+        }
+    }
+
+    pub(super) fn on_back(&mut self, node: &str) {
+        if let Some(held) = &mut self.held {
+            held.lost.retain(|(lost, _)| lost != node);
         }
     }
 

@@ -167,6 +167,8 @@ struct Scene {
     data: Vec<u8>,
     /// Copies that the manager was told of.
     lost: Vec<LostCopy>,
+    /// The start of its daemon that the peer names.
+    peer_start: Incarnation,
     /// Grants that peers have said to be the smallest they take.
     overtaken: Vec<u64>,
     remembered: Option<RememberedSizes>,
@@ -204,6 +206,7 @@ impl Scene {
             asked: 0,
             handlers: Vec::new(),
             lost: Vec::new(),
+            peer_start: introduction("bob", None, 1).incarnation,
             overtaken: Vec::new(),
             stored: Vec::new(),
             holds_stores: false,
@@ -284,6 +287,10 @@ impl Scene {
             }
             Action::TellLoss(lost) => {
                 self.lost.push(lost);
+                None
+            }
+            Action::TellReturn { peer } => {
+                self.lost.retain(|lost| *lost != LostCopy::Peer(peer));
                 None
             }
             Action::TellOvertaken { floor } => {
@@ -557,7 +564,8 @@ impl Scene {
         let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.heard(sizes_of) };
         self.say(Stream::Data, &Packet::Protocol(protocol));
         if self.settings.is_managed {
-            self.say(Stream::Data, &Packet::Introduction(introduction("bob", None, 1)));
+            let theirs = Introduction { incarnation: self.peer_start, ..introduction("bob", None, 1) };
+            self.say(Stream::Data, &Packet::Introduction(theirs));
         }
         self.say(Stream::Data, &Packet::SyncParam(parameters));
         self.say(Stream::Data, &Packet::Sizes(sizes));

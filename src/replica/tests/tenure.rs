@@ -170,6 +170,7 @@ fn a_disk_of_ours_that_fails_stops_counting_before_anything_is_answered() {
 #[test]
 fn a_peer_comes_back_when_it_is_settled_whether_it_counts() {
     let mut scene = primary();
+    scene.say_state(ConnectionState::Connected, DiskState::Failed, DiskState::UpToDate);
     lose(&mut scene);
     scene.cut_again();
     assert!(scene.state().conn < ConnectionState::WfReportParams);
@@ -177,6 +178,62 @@ fn a_peer_comes_back_when_it_is_settled_whether_it_counts() {
     permit(&mut scene, true, false);
     scene.shake_hands(&EQUAL);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
+}
+
+/// One write is answered and one is not; a flush waits for both when the connection ends.
+fn lose_with_unconfirmed_writes() -> (Scene, [u64; 2]) {
+    let mut scene = primary();
+    scene.write(3, 1);
+    scene.acknowledge();
+    let asked = [scene.write(5, 1), scene.flush()];
+    scene.cut();
+    assert_eq!((&scene.lost[..], asked.map(|id| replied(&scene, id))), (&[LostCopy::Peer(0)][..], [None; 2]));
+    (scene, asked)
+}
+
+fn blocks_sent(scene: &Scene) -> Vec<u64> {
+    scene.heard_all(data_of).iter().map(|data| data.sector.0 / BLOCK_SECTORS).collect()
+}
+
+#[test]
+fn a_peer_that_is_back_before_the_record_goes_on_gets_what_it_has_not_confirmed() {
+    let (mut scene, [write, flush]) = lose_with_unconfirmed_writes();
+    scene.shake_hands(&EQUAL);
+    assert_eq!((blocks_sent(&scene), scene.lost.len()), (vec![3, 5], 0));
+    assert_eq!([write, flush].map(|id| replied(&scene, id)), [None; 2]);
+    scene.acknowledge();
+    assert_eq!([write, flush].map(|id| replied(&scene, id)), [Some(true), None]);
+    for barrier in scene.heard_all(barrier_of) {
+        scene.say(Stream::Meta, &Packet::BarrierAck { barrier, writes: 1 });
+    }
+    assert_eq!((replied(&scene, flush), current(&scene)), (Some(true), COMMON.masked()));
+    assert_eq!((scene.state().pdsk, scene.bits()), (DiskState::UpToDate, vec![]));
+}
+
+#[test]
+fn a_peer_that_is_back_as_another_start_or_with_other_data_waits_for_the_record() {
+    for (counter, theirs) in [(2, EQUAL), (1, NEWER)] {
+        let (mut scene, [write, _]) = lose_with_unconfirmed_writes();
+        scene.peer_start.counter = counter;
+        scene.shake_hands(&theirs);
+        assert!(scene.state().conn < ConnectionState::WfReportParams);
+        assert_eq!((blocks_sent(&scene), scene.bits(), scene.lost.len()), (vec![], vec![3, 5], 1));
+        scene.event(Event::Advance(vec![NEXT]));
+        permit(&mut scene, true, false);
+        assert_eq!(replied(&scene, write), Some(true));
+    }
+}
+
+/// If this node died between the two, the peer would be promoted without the second, which was answered.
+#[test]
+fn an_answered_write_is_not_overwritten_by_an_older_one_that_is_sent_again() {
+    let mut scene = primary();
+    for blocks in [2, 1] {
+        scene.write(3, blocks);
+        scene.acknowledge();
+    }
+    lose(&mut scene);
+    assert_eq!((scene.bits(), scene.lost.len()), (vec![3, 4], 1));
 }
 
 #[test]

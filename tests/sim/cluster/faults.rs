@@ -144,6 +144,13 @@ impl Profile {
         Self::draw(seed).with_faults(&format!("Pair(Detach):2000,Move:1500,{}", others[(seed >> 1 & 1) as usize]))
     }
 
+    /// Connections of the replicas end and are there again at once, while the log is late.
+    pub(crate) fn flapping(seed: u64) -> Self {
+        let others = ["Kill:3000", "PowerLoss:3000", "Pair(DiskError):4000,Pair(Detach):4000", "Move:2000,Pause:3000"];
+        let faults = format!("Pair(Cut):700,Lag:500,Exclude:3000,{}", others[(seed >> 1 & 3) as usize]);
+        Self { duration: SECOND, ..Self::draw(seed).with_faults(&faults) }
+    }
+
     /// An operator forces a resource to wherever it is not.
     pub(crate) fn forced(seed: u64) -> Self {
         Self { duration: 5 * SECOND, ..Self::draw(seed).with_faults("Isolate:3000,CutData:2000,Kill:4000,Force:1000") }

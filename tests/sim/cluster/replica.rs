@@ -150,6 +150,10 @@ impl World {
                     self.tell(|| format!("{}: has lost the copy of {node}", NAMES[host]));
                     self.say(host, Word::Lost { resource: resource(), node });
                 }
+                Action::TellReturn { .. } => {
+                    self.pair.count("peers back in time");
+                    self.say(host, Word::Back { resource: resource(), node: NAMES[1 - host].to_owned() });
+                }
                 Action::TellOvertaken { floor } => self.say(host, Word::Overtaken { resource: resource(), floor }),
                 Action::Answer { id, result } => self.on_answer(host, id, result.map_err(|it| it.to_string())),
                 Action::Reply { id, result } => super::clients::on_reply(self, host, id, result.ok()),

@@ -95,6 +95,11 @@ fn no_law_is_broken_by_disks_that_come_and_go() {
 }
 
 #[test]
+fn no_law_is_broken_by_peers_that_are_back_in_time() {
+    try_many("back_in_time", Profile::flapping, "peers back in time");
+}
+
+#[test]
 fn no_law_is_broken_by_a_pair_with_fencing() {
     try_many("by_a_pair", Profile::pair, "voters rewritten");
 }

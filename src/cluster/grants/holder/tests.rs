@@ -201,6 +201,17 @@ fn a_drop_is_carried_through_though_the_peer_is_there() {
 }
 
 #[test]
+fn a_peer_that_is_back_in_time_is_not_dropped_but_a_drop_that_commits_stands() {
+    let mut table = Table::serving();
+    let drop = table.handle(200, Event::Lost { resource: "data".into(), node: "b".into() });
+    assert_eq!(table.handle(210, Event::Back { resource: "data".into(), node: "b".into() }), []);
+    assert!(matches!(table.handle(600, Event::Tick).as_slice(), [Action::Renew(_)]));
+    table.follow_proposal(&drop);
+    let actions = table.handle(610, Event::Tick);
+    assert!(actions.iter().any(|action| matches!(action, Action::Advance { .. })), "{actions:?}");
+}
+
+#[test]
 fn a_peer_that_has_started_again_is_dropped_before_it_counts() {
     let actions = Table::serving().handle(200, meets(Incarnation { counter: 2, random: 2 }, true));
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");

@@ -1,0 +1,134 @@
+//! A counted peer is lost, and may be back before the record has gone on without it (grants.md, rule 16).
+//!
+//! ```text
+//! in step ─▶ connection lost: unconfirmed writes are kept ─┬─▶ the same daemon, the same generation ─▶ sent again ─▶ it counts as before
+//!                                                          └─▶ anything else ─▶ marked ─▶ as every loss (`tenure`)
+//! ```
+//!
+//! A resync would make the copy Inconsistent, and so needs the record; writes that are sent again do not. They are kept only as long as
+//! nothing else has happened: no bit is set, no generation begun, no write started. That is what lets the handshake find two equal copies.
+//!
+//! Invariants: kept writes are in the order in which they were sent, and stay in their epochs, so their extents stay hot. No two of them that
+//! were answered overlap: the peer counts while it gets them again, and would have the older one for a moment.
+//!
+//! Not here: writes that only the peer had (`owed`).
+
+use super::Resource;
+use super::action::{Action, LogLevel};
+use super::link::Link;
+use super::mutant;
+use crate::generation::{Outcome, Tuple, Verdict};
+use crate::model::member::Incarnation;
+use crate::model::state::{ConnectionState, DiskState, Role};
+
+/// What a peer has to get if it is back in time.
+#[derive(Debug)]
+pub(super) struct Kept {
+    /// The start of its daemon that has the rest.
+    start: Incarnation,
+    writes: Vec<usize>,
+}
+
+impl Resource {
+    /// The start of the peer's daemon, if it has all that is answered here and nothing else is going on. Asked before its link ends.
+    pub(super) fn start_in_step(&self, peer: usize, link: &Link) -> Option<Incarnation> {
+        let has_all = (0..self.volumes.len()).all(|volume| self.is_in_step(volume, peer));
+        link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
+    }
+
+    fn is_in_step(&self, volume: usize, peer: usize) -> bool {
+        let view = self.view(volume, peer);
+        (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
+    }
+
+    /// Whether all that a peer can lack is what it has not confirmed.
+    fn has_stood_still(&self, peer: usize) -> bool {
+        let is_unchanged = |volume: usize| {
+            let state = &self.volumes[volume];
+            let is_equal = |own: Tuple| own.bitmap.is_none() && own.changed_blocks == 0;
+            state.disk_state == DiskState::UpToDate
+                && state.disk.as_ref().is_some_and(|disk| !disk.crashed_primary)
+                && self.own_tuple(volume, peer).is_some_and(is_equal)
+        };
+        let waits = self.role == Role::Primary && self.peers[peer].loss_told && !self.own_loss_told;
+        waits && self.commands.demotion.is_none() && (0..self.volumes.len()).all(is_unchanged)
+    }
+
+    /// A link has ended, with these writes unconfirmed. Returns those that are not kept.
+    pub(super) fn keep(&mut self, peer: usize, start: Option<Incarnation>, writes: Vec<usize>) -> Vec<usize> {
+        let Some(start) = start.filter(|_| self.has_stood_still(peer) && !self.overlap(&writes)) else { return writes };
+        self.peers[peer].kept = Some(Kept { start, writes });
+        Vec::new()
+    }
+
+    /// Whether one of these writes that was answered has replaced another.
+    fn overlap(&self, writes: &[usize]) -> bool {
+        let answered = writes.iter().map(|write| &self.writes[*write]).filter(|write| write.completed);
+        let mut places: Vec<_> =
+            answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
+        places.sort_unstable();
+        places.windows(2).any(|pair| pair[1].0 < pair[0].1)
+    }
+
+    /// Whether writes wait to be sent to some peer again. No other may begin before them.
+    pub(super) fn keeps_writes(&self) -> bool {
+        self.peers.iter().any(|peer| peer.kept.is_some())
+    }
+
+    /// Whether a handshake may end so with a peer whose loss is told: it must stay whole as long as it counts.
+    pub(super) fn may_go_on_with(&self, peer: usize, verdict: Verdict, outcome: Outcome) -> bool {
+        !self.peers[peer].loss_told || outcome == Outcome::NoSync && verdict.repair.is_none()
+    }
+
+    /// Called after each event.
+    pub(super) fn settle_kept(&mut self, peer: usize) {
+        let Some(kept) = &self.peers[peer].kept else { return };
+        let volumes = || 0..self.volumes.len();
+        let is_other = self.peers[peer].link().and_then(|link| link.start).is_some_and(|start| start != kept.start);
+        let has_changed = |volume: usize| {
+            self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
+        };
+        let is_too_long = |write: &usize| {
+            let write = &self.writes[*write];
+            self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
+        };
+        let is_back = volumes().all(|volume| self.is_in_step(volume, peer));
+        let takes_less = is_back && kept.writes.iter().any(is_too_long);
+        if is_other || takes_less || !self.has_stood_still(peer) || volumes().any(has_changed) {
+            self.stop_keeping(peer);
+        } else if is_back {
+            self.resend(peer);
+        }
+    }
+
+    fn resend(&mut self, peer: usize) {
+        let Some(Kept { mut writes, .. }) = self.peers[peer].kept.take() else { return };
+        let name = self.peers[peer].settings.name.clone();
+        self.log(LogLevel::Info, format!("{name} is back in time: {} unconfirmed writes are sent again", writes.len()));
+        if mutant(129) {
+            self.on_epoch_confirmed(peer, std::mem::take(&mut writes));
+        }
+        self.send_in_order(peer, writes);
+        self.peers[peer].volumes.iter_mut().for_each(|at| at.generation_due = false);
+        self.peers[peer].loss_told = false;
+        self.actions.push(Action::TellReturn { peer });
+        self.stirred = true;
+    }
+
+    /// What was kept is marked instead. For who is in the midst of a change of state: `stop_keeping` follows after the event.
+    pub(super) fn mark_kept(&mut self, peer: usize) {
+        if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
+            self.give_up_writes(peer, writes);
+        }
+    }
+
+    /// The loss is one like any other. A handshake that has begun meanwhile was told too little.
+    pub(super) fn stop_keeping(&mut self, peer: usize) {
+        self.mark_kept(peer);
+        if self.peers[peer].kept.take().is_some() {
+            let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+            self.stirred = true;
+        }
+    }
+}
