@@ -12,8 +12,6 @@
 //!
 //! Not here: a peer that is back before that and has only missed some writes (`resend`); the record and the lease (`cluster::grants`); the door itself (`permission`).
 
-use std::collections::BTreeSet;
-
 use super::Resource;
 use super::action::{Action, LogLevel, RequestError};
 use super::introduction::Precedence;
@@ -103,7 +101,6 @@ impl Resource {
     /// The record goes on: this is what the data is called from now on.
     pub(super) fn on_advance(&mut self, generations: Vec<GenerationId>) {
         (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
-        let mut told_anew = BTreeSet::new();
         for (volume, generation) in generations.into_iter().enumerate().take(self.volumes.len()) {
             for peer in 0..self.peers.len() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
@@ -111,12 +108,11 @@ impl Resource {
                     self.begin_generation(volume, peer);
                     let at = &mut self.peers[peer].volumes[volume];
                     (at.generation_due, at.target_may_be_done) = (false, false);
-                    told_anew.extend(self.peers[peer].link().is_some().then_some(peer));
                 }
             }
         }
         // A peer that is there already would keep the old one, and not be the one that counts later. Connecting tells it.
-        for peer in told_anew {
+        for peer in 0..self.peers.len() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, "the data goes on in a new generation");
         }
     }
@@ -224,6 +220,12 @@ impl Resource {
     /// Whether the manager has yet to say that a lost copy does not count.
     pub(super) fn awaits_manager(&self) -> bool {
         self.own_loss_told || self.peers.iter().any(|peer| peer.loss_told)
+    }
+
+    /// Whether a disk of ours that comes back must not be compared yet, which could make it a target. It may be the last one that
+    /// counts: the record can have gone on without a peer that is connected.
+    pub(super) fn must_stay_whole(&self) -> bool {
+        self.own_loss_told && self.role == Role::Primary && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
     /// The last copy cannot be struck off, so replies that wait for that wait for ever.

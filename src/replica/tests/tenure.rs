@@ -224,6 +224,19 @@ fn a_peer_that_is_back_as_another_start_or_with_other_data_waits_for_the_record(
     }
 }
 
+/// The `Drop` has committed all the same, and this node has not read it when its own disk goes.
+#[test]
+fn a_disk_that_may_be_the_last_that_counts_is_not_compared() {
+    let mut scene = primary();
+    scene.cut();
+    scene.shake_hands(&EQUAL);
+    scene.lose_disk();
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    assert_eq!((scene.state().disk, &scene.lost[..]), (DiskState::Attaching, &[LostCopy::Own][..]));
+    scene.event(Event::Advance(vec![NEXT]));
+    assert_eq!(scene.lost, [LostCopy::Own, LostCopy::Peer(0)], "nothing waits for the peer's copy to stay");
+}
+
 /// If this node died between the two, the peer would be promoted without the second, which was answered.
 #[test]
 fn an_answered_write_is_not_overwritten_by_an_older_one_that_is_sent_again() {
