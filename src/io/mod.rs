@@ -10,6 +10,7 @@
 //! Not here: any meaning. No packets, requests, extents or metadata; the one noun taken from `model` is
 //! `model::time::Instant`, because [`clock`] is the only place that may produce it.
 
+pub mod alarm;
 pub mod block_file;
 pub mod buffer;
 pub mod bulk;

@@ -20,6 +20,7 @@ mod member;
 mod outlook;
 mod power;
 pub mod program;
+mod pulse;
 mod restart;
 mod store;
 mod survey;
@@ -39,6 +40,7 @@ use crate::cluster::controller::volumes::{Order, Word};
 use crate::cluster::grants::{Grantee, Timing};
 use crate::cluster::quorum::Readiness;
 use crate::cluster::state::ClusterState;
+use crate::io::alarm::Alarm;
 use crate::io::urgent::UrgentThread;
 use agents::Host;
 use consensus::{Consensus, StartError};
@@ -120,6 +122,7 @@ impl Manager {
             fencing: (fencing.clone(), reports),
             asks: asked,
             readiness: told,
+            alarm: Alarm::new().map_err(StartError::Thread)?,
         };
         let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
         Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })

@@ -466,7 +466,11 @@ impl World {
     fn perform(&mut self, node: usize, action: Action) {
         let is_said = matches!(
             action,
-            Action::TellLoss(_) | Action::TellReturn { .. } | Action::TellOvertaken { .. } | Action::Answer { .. } | Action::Reply { .. }
+            Action::TellLoss(_)
+                | Action::TellReturn { .. }
+                | Action::TellOvertaken { .. }
+                | Action::Answer { .. }
+                | Action::Reply { .. }
         );
         if is_said && self.profile.is_managed {
             self.said.push((node, action.clone()));
@@ -476,7 +480,10 @@ impl World {
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.begin_store(node, volume, ticket, snapshot, operation);
             }
-            Action::NoteGeneration { .. } | Action::TellLoss(_) | Action::TellReturn { .. } | Action::TellOvertaken { .. } => {}
+            Action::NoteGeneration { .. }
+            | Action::TellLoss(_)
+            | Action::TellReturn { .. }
+            | Action::TellOvertaken { .. } => {}
             Action::ReleaseDisk { volume } => self.release_disk(node, volume),
             Action::Measure { volume } => {
                 let life = self.nodes[node].life;

@@ -17,6 +17,7 @@ use crate::cluster::address::holder::{Action, Event, Holder};
 use crate::cluster::address::parameters::Parameters;
 use crate::cluster::address::place::{Interface, Place, PlaceError};
 use crate::cluster::address::{Lease, Link};
+use crate::io::alarm::{Alarm, awaited};
 use crate::io::netlink::InterfaceChanges;
 use crate::io::{clock, connections};
 use crate::model::time::Instant;
@@ -58,19 +59,19 @@ struct Start {
 impl Keeper {
     pub(super) fn open() -> io::Result<Self> {
         let (hearing, heard) = mpsc::channel(CLAIMS_MAX);
-        let changes = super::awaited(InterfaceChanges::open()?)?;
+        let changes = awaited(InterfaceChanges::open()?)?;
         Ok(Self { table: Table::open()?, changes, held: BTreeMap::new(), starts: BTreeMap::new(), hearing, heard })
     }
 
     /// Runs until nobody can ask any more.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, mut alarm: Alarm) {
         loop {
             // Each time, and not only when a timer fires: nothing that is asked or heard, however much, may keep an address from being
             // prolonged or given up.
             self.on_time();
             let deadline = self.held.values().filter_map(|held| held.holder.next_deadline()).min();
             tokio::select! {
-                () = sleep_until(deadline) => {}
+                () = sleep_until(&mut alarm, deadline) => {}
                 request = requests.recv() => match request {
                     Some(request) => self.on_request(request),
                     None => return,
@@ -375,9 +376,9 @@ fn say_goodbye(address: IpAddr) {
     }
 }
 
-async fn sleep_until(deadline: Option<Instant>) {
+async fn sleep_until(alarm: &mut Alarm, deadline: Option<Instant>) {
     match deadline {
-        Some(deadline) => tokio::time::sleep(deadline.since(clock::now())).await,
+        Some(deadline) => alarm.at(deadline).await,
         None => pending().await,
     }
 }

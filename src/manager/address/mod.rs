@@ -21,14 +21,13 @@ mod neighbours;
 mod table;
 
 use std::io;
-use std::os::fd::AsRawFd;
 
-use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::address::Lease;
 use crate::cluster::address::finding::Report;
 use crate::cluster::address::parameters::Parameters;
+use crate::io::alarm::Alarm;
 use crate::model::time::Instant;
 
 /// Requests that wait while the kernel is busy: more than a node has services, each with one operation at a time.
@@ -61,7 +60,7 @@ impl Addresses {
     /// Outside of a runtime with time and I/O.
     pub fn begin() -> io::Result<Self> {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(keeper::Keeper::open()?.run(inbox));
+        tokio::spawn(keeper::Keeper::open()?.run(inbox, Alarm::new()?));
         Ok(Self { requests })
     }
 
@@ -103,13 +102,4 @@ impl Addresses {
         let _ = self.requests.send(request(answer)).await;
         report.await.unwrap_or_else(|_| Report::failed("nobody looks after this node's addresses any more"))
     }
-}
-
-/// A socket that can be waited for.
-fn awaited<S: AsRawFd>(socket: S) -> io::Result<AsyncFd<S>> {
-    #[allow(
-        deprecated,
-        reason = "newer versions want a promise that the descriptor stays the same; our sockets own theirs"
-    )]
-    AsyncFd::new(socket)
 }

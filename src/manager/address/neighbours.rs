@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::address::Hardware;
 use crate::cluster::address::frames::{self, Claim};
+use crate::io::alarm::awaited;
 use crate::io::raw_socket::RawSocket;
 
 /// The longest frame that is looked at, with room for options.
@@ -33,7 +34,7 @@ impl Neighbours {
         heard: mpsc::Sender<(IpAddr, Claim)>,
     ) -> io::Result<Self> {
         let socket = RawSocket::open(interface, frames::ethertype(address), &frames::interesting(address))?;
-        let socket = Arc::new(super::awaited(socket)?);
+        let socket = Arc::new(awaited(socket)?);
         let listening = tokio::spawn(listen(Arc::clone(&socket), address, own, heard));
         Ok(Self { address, interface, own, socket, listening })
     }

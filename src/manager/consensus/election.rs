@@ -6,29 +6,55 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
 use tokio::time::timeout;
 
-use super::{Inner, Timing, ballots};
+use super::{Inner, Leadership, Timing, ballots};
+use crate::io::alarm::Alarm;
 use crate::io::clock;
+use crate::model::time::Instant;
+
+fn ago(last: &Mutex<Option<Instant>>) -> Option<Duration> {
+    last.lock().unwrap_or_else(PoisonError::into_inner).map(|last| clock::now().since(last))
+}
 
 impl Inner {
     /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
     pub(super) fn hear_leader(&self, has_majority: bool) {
         *self.led.lock().unwrap_or_else(PoisonError::into_inner) = has_majority.then(clock::now);
+        self.transport.pulse().beat();
+    }
+
+    /// A majority has answered this leader in a round that began then.
+    pub(super) fn hear_majority(&self, begun: Instant) {
+        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some(begun);
+        self.has_spoken.notify_waiters();
+    }
+
+    /// A leader has nobody to hear its beats from. One round that renews a lease puts the next beat off, and no more than one: it
+    /// reaches only voters, and brings nobody up to date.
+    pub(super) async fn beat_while_leading(self: Arc<Self>, mut alarm: Alarm) {
+        let mut leadership = self.ways.leadership.subscribe();
+        while leadership.wait_for(Leadership::is_ours).await.is_ok() {
+            let pause = self.settings.timing.calm_heartbeat;
+            tokio::select! {
+                () = alarm.at(clock::now() + pause) => {}
+                () = self.has_spoken.notified() => alarm.at(clock::now() + pause).await,
+            }
+            self.transport.pulse().beat();
+        }
     }
 
     /// Allows and forbids elections, and tells others and the manager whether there is a leader.
     pub(super) async fn judge_elections(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
-        let Timing { election: (_, patience), heartbeat } = self.settings.timing;
-        let mut told = clock::now();
+        let Timing { election: (_, patience), heartbeat, .. } = self.settings.timing;
+        let (mut told, mut pause) = (clock::now(), heartbeat);
         loop {
             // Raft says how it does at each of its ticks, unless it waits for its disk.
-            let pause = if *self.ways.has_quorum.borrow() { patience } else { heartbeat };
             match timeout(pause, metrics.changed()).await {
                 Ok(Ok(())) => told = clock::now(),
                 Ok(Err(_)) => break,
@@ -44,14 +70,18 @@ impl Inner {
             };
             let configurations = membership.membership().get_joint_config();
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
-            let has_leader = if is_leader {
-                let ago =
-                    acknowledged.map(|milliseconds| Duration::from_millis(milliseconds) + clock::now().since(told));
-                is_alone || ago.is_some_and(|ago| ago < patience)
-            } else {
-                let led = *self.led.lock().unwrap_or_else(PoisonError::into_inner);
-                led.is_some_and(|led| clock::now().since(led) < patience)
+            let silence = match is_leader {
+                true if is_alone => Some(Duration::ZERO),
+                true => {
+                    let beat = acknowledged.map(|ago| Duration::from_millis(ago) + clock::now().since(told));
+                    beat.into_iter().chain(ago(&self.confirmed)).min()
+                }
+                false => ago(&self.led),
             };
+            let left = silence.and_then(|silence| patience.checked_sub(silence));
+            let has_leader = left.is_some();
+            pause = left.unwrap_or(heartbeat);
+            self.transport.tell_lead(is_leader);
             self.tell_leader(has_leader);
             if has_leader || self.is_aside.load(Ordering::Acquire) {
                 self.raft.runtime_config().elect(false);

@@ -32,7 +32,7 @@ use openraft::{Raft, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
@@ -43,6 +43,7 @@ use super::store::{LogStore, Machine, Store, StoreError, Types};
 pub use super::transport::{CallError, PathState, PathStatus, TurnedAway};
 use super::transport::{Lane, Myself, Transport};
 use crate::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
+use crate::io::alarm::Alarm;
 use crate::io::clock;
 use crate::io::tcp::SocketError;
 use crate::model::time::Instant;
@@ -80,6 +81,8 @@ pub struct Timing {
     pub election: (Duration, Duration),
     /// How often a leader speaks.
     pub heartbeat: Duration,
+    /// The same while a majority answers it. Less than half of the longest wait: one that is late is no reason to miss it.
+    pub calm_heartbeat: Duration,
 }
 
 impl Timing {
@@ -87,10 +90,11 @@ impl Timing {
     pub const TIGHT: Self = Self {
         election: (Duration::from_millis(50), Duration::from_millis(100)),
         heartbeat: Duration::from_millis(20),
+        calm_heartbeat: Duration::from_millis(35),
     };
 
     fn raft_config(self) -> Result<openraft::Config, StartError> {
-        let Self { election: (shortest, longest), heartbeat } = self;
+        let Self { election: (shortest, longest), heartbeat, .. } = self;
         let milliseconds = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let times = [0, milliseconds(heartbeat), milliseconds(shortest), milliseconds(longest)];
         if !times.is_sorted_by(|one, next| one < next) {
@@ -114,7 +118,7 @@ impl Timing {
 impl Default for Timing {
     fn default() -> Self {
         let election = (Duration::from_millis(150), Duration::from_millis(300));
-        Self { election, heartbeat: Duration::from_millis(50) }
+        Self { election, heartbeat: Duration::from_millis(50), calm_heartbeat: Duration::from_millis(130) }
     }
 }
 
@@ -142,7 +146,7 @@ pub enum StartError {
     #[error(transparent)]
     Socket(#[from] SocketError),
     /// The system has nothing left.
-    #[error("there is no thread for the cluster's log: {0}")]
+    #[error("there is no thread or timer for the cluster's log: {0}")]
     Thread(#[source] std::io::Error),
     /// The patience is impossible.
     #[error(
@@ -273,6 +277,10 @@ pub(super) struct Inner {
     index: watch::Receiver<Option<u64>>,
     /// When a leader has last been followed.
     led: Mutex<Option<Instant>>,
+    /// When the last round began in which a majority has confirmed this member as its leader.
+    confirmed: Mutex<Option<Instant>>,
+    /// Tells of each such round: it is as good as a heartbeat.
+    has_spoken: Notify,
     /// From when a successor's wait is counted in the first reign, if the other voter was ended for that.
     since: Option<Instant>,
     /// Whether it neither sends nor takes anything that others could build on.
@@ -451,30 +459,9 @@ impl Consensus {
     /// # Errors
     /// It does not, or cannot know within `limit`.
     pub async fn confirm(&self, limit: Duration) -> Result<(), ConfirmError> {
-        let deadline = Deadline::now() + limit;
-        loop {
-            // A round has the time of one heartbeat only. A further one is as good, since it begins after the call too.
-            match timeout_at(deadline, self.inner().raft.ensure_linearizable()).await {
-                Ok(Ok(_)) => return self.catch_up(deadline).await,
-                Ok(Err(RaftError::APIError(openraft::error::CheckIsLeaderError::QuorumNotEnough(_)))) => {}
-                Ok(Err(_)) => return Err(ConfirmError::NotLeader),
-                Err(_) => return Err(ConfirmError::NoMajority),
-            }
-            if Deadline::now() >= deadline {
-                return Err(ConfirmError::NoMajority);
-            }
-            sleep(self.inner().settings.timing.heartbeat / 4).await;
-        }
-    }
-
-    /// Waits for what stood in the log when this reign began. A process that led, ended and leads again at once, in the same term, may
-    /// have written an entry that is still to commit, and openraft does not wait for that.
-    async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
-        let last_log = self.inner().ways.leadership.borrow().reign.map(|reign| reign.last_log);
-        let rest = deadline.saturating_duration_since(Deadline::now());
-        let wait = self.inner().raft.wait(Some(rest));
-        let followed = wait.applied_index_at_least(last_log, "what stood in the log when this reign began").await;
-        followed.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
+        // Where raft runs: its timers wake nobody else.
+        let round = self.0.runtime.spawn(self.inner().confirm(limit));
+        round.await.unwrap_or(Err(ConfirmError::NotLeader))
     }
 
     /// Asks another member, or this one, something that only the rest of the manager understands.
@@ -573,7 +560,8 @@ impl Part {
             number: head.number,
             log: log.clone(),
         };
-        let raft = Raft::new(head.number, config, network, log.clone(), machine.clone()).await;
+        let alarm = Alarm::new().map_err(StartError::Thread)?;
+        let raft = transport.pulse().pace(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // Nobody is listened to before this. Until the log tells who is a member, those count who were there at the joining.
         let known = state.borrow().members.clone();
@@ -593,6 +581,8 @@ impl Part {
             state,
             index,
             led: Mutex::default(),
+            confirmed: Mutex::default(),
+            has_spoken: Notify::new(),
             since,
             is_aside,
             ways,
@@ -602,6 +592,7 @@ impl Part {
         tasks.spawn(Arc::clone(&inner).follow_members(members));
         tasks.spawn(Arc::clone(&inner).follow_leadership());
         tasks.spawn(Arc::clone(&inner).judge_elections());
+        tasks.spawn(Arc::clone(&inner).beat_while_leading(alarm));
         tasks.spawn(Arc::clone(&inner).keep_voters());
         tasks.spawn(Arc::clone(&inner).announce());
         Ok(Self { inner, tasks })
@@ -615,6 +606,37 @@ impl Inner {
         }
         self.transport.hang_up().await;
         self.log.close();
+    }
+
+    async fn confirm(self: Arc<Self>, limit: Duration) -> Result<(), ConfirmError> {
+        let deadline = Deadline::now() + limit;
+        loop {
+            let begun = clock::now();
+            // A round has the time of one heartbeat only. A further one is as good, since it begins after the call too.
+            match timeout_at(deadline, self.raft.ensure_linearizable()).await {
+                Ok(Ok(_)) => {
+                    self.hear_majority(begun);
+                    return self.catch_up(deadline).await;
+                }
+                Ok(Err(RaftError::APIError(openraft::error::CheckIsLeaderError::QuorumNotEnough(_)))) => {}
+                Ok(Err(_)) => return Err(ConfirmError::NotLeader),
+                Err(_) => return Err(ConfirmError::NoMajority),
+            }
+            if Deadline::now() >= deadline {
+                return Err(ConfirmError::NoMajority);
+            }
+            sleep(self.settings.timing.heartbeat / 4).await;
+        }
+    }
+
+    /// Waits for what stood in the log when this reign began. A process that led, ended and leads again at once, in the same term, may
+    /// have written an entry that is still to commit, and openraft does not wait for that.
+    async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
+        let last_log = self.ways.leadership.borrow().reign.map(|reign| reign.last_log);
+        let rest = deadline.saturating_duration_since(Deadline::now());
+        let wait = self.raft.wait(Some(rest));
+        let followed = wait.applied_index_at_least(last_log, "what stood in the log when this reign began").await;
+        followed.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
     }
 
     pub(super) async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use openraft::ServerState;
+use openraft::{EmptyNode, RaftMetrics, ServerState};
 
 use super::{Inner, leader_id};
 use crate::cluster::state::LeaderId;
@@ -42,6 +42,12 @@ impl Leadership {
     }
 }
 
+/// The term, its leader, and whether that is this member.
+fn lead_in(metrics: &RaftMetrics<u64, EmptyNode>) -> (u64, Option<u64>, bool) {
+    let is_ours = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
+    (metrics.vote.leader_id().term, metrics.current_leader, is_ours)
+}
+
 impl Inner {
     /// Tells who leads whenever that changes.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
@@ -49,11 +55,9 @@ impl Inner {
         let mut state = self.state.clone();
         let mut earlier = self.since;
         loop {
-            let (term, leader, is_ours, last_log) = {
+            let (seen @ (term, leader, is_ours), last_log) = {
                 let metrics = metrics.borrow_and_update();
-                let is_ours = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
-                let last_log = metrics.last_log_index.unwrap_or_default();
-                (metrics.vote.leader_id().term, metrics.current_leader, is_ours, last_log)
+                (lead_in(&metrics), metrics.last_log_index.unwrap_or_default())
             };
             let leader = leader.and_then(|number| {
                 let state = state.borrow_and_update();
@@ -79,7 +83,7 @@ impl Inner {
                 is_new
             });
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = metrics.wait_for(|metrics| lead_in(metrics) != seen) => if changed.is_err() { return },
                 _ = state.changed() => {}
             }
         }

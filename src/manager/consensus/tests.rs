@@ -470,7 +470,8 @@ fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
 #[test]
 fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
     // A vote has to reach a disk that others may be using.
-    let timing = Timing { election: (seconds(1), seconds(3)), heartbeat: Duration::from_millis(100) };
+    let timing =
+        Timing { election: (seconds(1), seconds(3)), heartbeat: Duration::from_millis(100), ..Timing::default() };
     let nodes = cluster_of(TRIO.map(|(name, kind)| Node { timing, ..Node::new(name, kind) }).into());
     let leader = leader_of(&nodes);
     nodes[leader].run().inner().log.close();
@@ -486,7 +487,8 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
 
 #[test]
 fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
-    let timing = Timing { election: (seconds(2), seconds(4)), heartbeat: Duration::from_millis(100) };
+    let timing =
+        Timing { election: (seconds(2), seconds(4)), heartbeat: Duration::from_millis(100), ..Timing::default() };
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
         Node { cables: vec![Cable::to(node.address), Cable::to(node.address)], timing, ..node }

@@ -110,9 +110,9 @@ impl Member {
             let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
             self.insist(Entry::Start { node, incarnation }, || Some(Event::CaughtUp));
         }
-        let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty() && self.lapses == 0) else {
-            return;
-        };
+        let is_due = !self.held.is_empty() && self.lapses == 0 && until >= self.extended + EXTENSION_LEAST;
+        let Some(addresses) = self.addresses.clone().filter(|_| is_due) else { return };
+        self.extended = until;
         let held: Vec<String> = self.held.keys().cloned().collect();
         tokio::spawn(async move {
             for service in held {
@@ -138,6 +138,9 @@ impl Member {
 
 /// The kernel counts in seconds how long it keeps an address that nobody prolongs. Where leases are shorter the address goes after them.
 const LENT_LEAST: Duration = Duration::from_millis(1125);
+
+/// One renewal is several events, and wakes whoever holds the addresses once.
+const EXTENSION_LEAST: Duration = Duration::from_millis(5);
 
 /// How long somebody else may still have an address that is moving here: its host was lost, and lets it go by itself.
 const LINGER: Duration = Duration::from_secs(4);

@@ -42,6 +42,7 @@ use crate::cluster::grants::{Grantee, Mark, Renewal, Timing};
 use crate::cluster::history::Report;
 use crate::cluster::quorum::Readiness;
 use crate::cluster::state::{ClusterState, Entry};
+use crate::io::alarm::Alarm;
 use crate::io::clock;
 use crate::model::time::Instant;
 
@@ -95,6 +96,7 @@ pub(super) struct Surroundings {
     pub(super) asks: mpsc::UnboundedReceiver<Ask>,
     /// Where they read how the tie-breakers do.
     pub(super) readiness: watch::Sender<Readiness>,
+    pub(super) alarm: Alarm,
 }
 
 /// The task.
@@ -121,6 +123,8 @@ pub(super) struct Member {
     revision: Option<u64>,
     /// Until when what is lent to this node may stay.
     quorate_until: watch::Sender<Instant>,
+    /// The same, as addresses were told last.
+    extended: Instant,
     /// Holders that wait for the renewal of their leases.
     renewing: BTreeMap<String, Call>,
     timing: Timing,
@@ -142,8 +146,16 @@ impl Member {
         mut words: mpsc::UnboundedReceiver<Word>,
         surroundings: Surroundings,
     ) {
-        let Surroundings { timing, host, errands, rollouts, fencing: (fencing, mut reports), mut asks, readiness } =
-            surroundings;
+        let Surroundings {
+            timing,
+            host,
+            errands,
+            rollouts,
+            fencing: (fencing, mut reports),
+            mut asks,
+            readiness,
+            mut alarm,
+        } = surroundings;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
@@ -167,6 +179,7 @@ impl Member {
             lapses: 0,
             revision: None,
             quorate_until: watch::Sender::new(clock::now()),
+            extended: Instant::default(),
             renewing: BTreeMap::new(),
             timing,
             has_quorum: false,
@@ -181,7 +194,7 @@ impl Member {
         member.on_quorum(seen(&mut quorum));
         member.on_leader(&seen(&mut leaders));
         loop {
-            let deadline = member.controller.next_deadline().since(clock::now());
+            let deadline = member.controller.next_deadline();
             tokio::select! {
                 Some(event) = inbox.recv() => {
                     // What a majority has confirmed, or the log decided, is in the state that the event is judged by.
@@ -203,7 +216,7 @@ impl Member {
                 Ok(()) = states.changed() => {}
                 Ok(()) = leaders.changed() => member.on_leader(&seen(&mut leaders)),
                 Ok(()) = quorum.changed() => member.on_quorum(seen(&mut quorum)),
-                () = tokio::time::sleep(deadline) => {}
+                () = alarm.at(deadline) => {}
             }
             member.state = member.consensus.latest();
             member.settle();

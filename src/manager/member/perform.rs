@@ -30,8 +30,8 @@ impl Member {
             Action::Propose(entry) => self.propose(*entry),
             Action::Grant { resource, entry } => self.propose_grant(resource, entry),
             Action::Confirm(round) => self.confirm(round),
-            Action::Renew(renewal) => self.renew(&renewal),
-            Action::Answer { node, answer } => self.answer_holder(&node, &answer),
+            Action::Renew(renewal) => self.renew(renewal),
+            Action::Answer { node, answer } => self.answer_holder(&node, answer),
             Action::Demand { node, demand } => self.demand(node, &demand),
             Action::Decline(declined) => self.decline(&declined),
             Action::Inquire(node) => self.inquire(node),
@@ -99,18 +99,28 @@ impl Member {
         self.consensus.leadership().borrow().leader.clone()
     }
 
-    fn renew(&self, renewal: &Renewal) {
+    /// The controller hears it when it has said all else.
+    fn come_back(&self, event: controller::Event<'static>) {
+        let _ = self.events.send(Event::Controller(Box::new(event)));
+    }
+
+    fn renew(&self, renewal: Renewal) {
+        if self.controller.is_leading() {
+            return self.come_back(controller::Event::Renewal(renewal));
+        }
         let Some(leader) = self.leader() else { return };
-        let (consensus, body, patience) = (self.consensus.clone(), message::encode(renewal), self.timing.lease());
+        let (consensus, body, patience) = (self.consensus.clone(), message::encode(&renewal), self.timing.lease());
         self.come_back_with(async move {
             let answer = consensus.call(&leader, message::RENEW, body, patience).await.ok()?;
             message::decode(&answer).ok().map(controller::Event::Renewed)
         });
     }
 
-    fn answer_holder(&mut self, node: &str, answer: &grants::Answer) {
-        if let Some(call) = self.renewing.remove(node) {
-            call.answer(message::encode(answer));
+    fn answer_holder(&mut self, node: &str, answer: grants::Answer) {
+        if node == self.node {
+            self.come_back(controller::Event::Renewed(answer));
+        } else if let Some(call) = self.renewing.remove(node) {
+            call.answer(message::encode(&answer));
         }
     }
 

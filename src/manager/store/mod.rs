@@ -37,6 +37,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = EmptyNode,
         SnapshotData = io::Cursor<Vec<u8>>,
+        AsyncRuntime = super::pulse::Paced,
 );
 
 /// Why a store cannot be used.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use rustls::pki_types::ServerName;
 use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant as Deadline, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -33,6 +34,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The same where long things are said, and how often a word is asked for there.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// How often a member that follows a leader asks for a word. Nothing is decided by what it hears.
+const FOLLOWERS_PAUSE: Duration = Duration::from_secs(2);
 
 /// How old the round trip may be that the status shows.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
@@ -261,10 +265,15 @@ impl Link {
                 view.has_leader = body == [1];
             }
             let is_calm = *has_leader.borrow_and_update();
-            let pause = if is_calm { interval.max(SILENCE_MAX / 2) } else { interval };
-            let _ = timeout(pause, has_leader.changed()).await;
-            while let Some(rest) = self.rest(asked, pause).filter(|_| *has_leader.borrow_and_update()) {
-                let _ = timeout(rest, has_leader.changed()).await;
+            let calm = if shared.is_leading.load(Ordering::Relaxed) { SILENCE_MAX / 2 } else { FOLLOWERS_PAUSE };
+            let pause = if is_calm { interval.max(calm) } else { interval };
+            let mut rest = Some(pause);
+            while let Some(length) = rest {
+                tokio::select! {
+                    () = shared.pulse.rest_until(Deadline::now() + length) => {}
+                    _ = has_leader.changed() => {}
+                }
+                rest = self.rest(asked, pause).filter(|_| *has_leader.borrow_and_update());
             }
         }
     }

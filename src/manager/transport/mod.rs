@@ -13,6 +13,7 @@ mod link;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::identity::TlsSettings;
+use super::pulse::Pulse;
 use crate::cluster::state::{Charter, Incarnation, Member};
 use crate::io::clock;
 use crate::io::tcp::{self, SocketError, StreamOptions};
@@ -182,6 +184,8 @@ struct Shared {
     /// Whether the voters go on in a history that this member has no part in.
     is_superseded: watch::Sender<bool>,
     has_leader: watch::Sender<bool>,
+    is_leading: AtomicBool,
+    pulse: Arc<Pulse>,
     inbox: mpsc::Sender<Question>,
 }
 
@@ -214,6 +218,8 @@ impl Transport {
             turned_away: Mutex::default(),
             is_superseded,
             has_leader: watch::Sender::new(false),
+            is_leading: AtomicBool::new(false),
+            pulse: Arc::default(),
             inbox,
         });
         let mut listening = JoinSet::new();
@@ -314,6 +320,17 @@ impl Transport {
     /// Tells others whether this member follows a leader that is well, or is one.
     pub(super) fn tell_leader(&self, has_leader: bool) {
         self.shared.has_leader.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
+        self.shared.pulse.set_calm(has_leader);
+    }
+
+    /// Whether this member leads: then nodes are lost by what it hears.
+    pub(super) fn tell_lead(&self, is_leading: bool) {
+        self.shared.is_leading.store(is_leading, Ordering::Relaxed);
+    }
+
+    /// What connections go by while there is such a leader.
+    pub(super) fn pulse(&self) -> Arc<Pulse> {
+        Arc::clone(&self.shared.pulse)
     }
 }
 
