@@ -15,6 +15,7 @@ use super::fencing::topology::Level;
 use super::rule::Rule;
 use super::score::Score;
 use super::status::Moment;
+use super::template::Template;
 
 /// A whole configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,9 @@ pub struct Configuration {
     pub nodes: Vec<Node>,
     /// Services, groups and clones, in the order in which they were written down.
     pub services: Vec<Service>,
+    /// What several primitives have in common. `domain::compile` writes it out in each of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub templates: Vec<Template>,
     /// What holds for services that do not say it themselves.
     pub defaults: Meta,
     /// Which node a service likes.
@@ -242,6 +246,9 @@ pub struct Primitive {
     pub operations: Vec<Operation>,
     /// How much it needs of what nodes have.
     pub needs: BTreeMap<String, i64>,
+    /// The template from which it has all that it does not say itself. The agent stands in both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<String>,
 }
 
 impl Primitive {

@@ -128,6 +128,7 @@ pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &st
     while let Some(found) = left.pop() {
         match &found.kind {
             ServiceKind::Primitive(primitive) if found.id == service => {
+                let primitive = configuration.whole(primitive);
                 let said = primitive.operations.iter().find(|said| said.name == operation);
                 return Some(Call {
                     service: service.into(),
@@ -135,7 +136,7 @@ pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &st
                     operation: operation.into(),
                     interval: Duration::ZERO,
                     timeout: said.map_or(BY_HAND, |said| said.timeout),
-                    parameters: primitive.parameters.clone(),
+                    parameters: primitive.parameters,
                     meta: BTreeMap::from([("on_node".into(), node.into())]),
                     check_level: None,
                 });
@@ -172,7 +173,7 @@ pub fn disabled(configuration: &Configuration, service: &str) -> Option<String> 
 /// What is said about how far up a service may go; not what is said about what it is in.
 #[must_use]
 pub fn target_role(configuration: &Configuration, service: &str) -> Option<Role> {
-    draft::find(&configuration.services, service)?.meta.target_role
+    configuration.meta_of(draft::find(&configuration.services, service)?).target_role
 }
 
 /// The services that are replicated volumes, each with its resource.
@@ -208,8 +209,11 @@ fn volumes_with(
     let mut left: Vec<&Service> = configuration.services.iter().collect();
     while let Some(service) = left.pop() {
         match &service.kind {
-            ServiceKind::Primitive(primitive) if is_volume(primitive) && is_meant(&primitive.parameters) => {
-                found.insert(service.id.clone(), resource_of(&service.id, &primitive.parameters));
+            ServiceKind::Primitive(primitive) if is_volume(primitive) => {
+                let parameters = &configuration.whole(primitive).parameters;
+                if is_meant(parameters) {
+                    found.insert(service.id.clone(), resource_of(&service.id, parameters));
+                }
             }
             ServiceKind::Primitive(_) => {}
             ServiceKind::Group(members) => left.extend(members),

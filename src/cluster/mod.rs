@@ -33,6 +33,7 @@ pub mod score;
 mod shared;
 pub mod state;
 pub mod status;
+pub mod template;
 pub mod timeline;
 pub mod words;
 

@@ -229,7 +229,7 @@ fn resources_share_a_metadata_device() {
 fn commands_of_the_cluster_are_explained_without_a_daemon() {
     let place = Place::new("");
     let create = place.ok(&["resource", "create", "--help"]);
-    assert!(create.starts_with("shimai resource create ID AGENT [NAME=VALUE]..."), "{create}");
+    assert!(create.starts_with("shimai resource create ID AGENT|@TEMPLATE [NAME=VALUE]..."), "{create}");
     assert!(create.contains("\nFor example: shimai resource create vip IPaddr2 "), "{create}");
     assert_eq!(place.ok(&["help", "resource", "create"]), create);
     let fence = "shimai stonith fence NODE [--off]\n\nCuts a node off, now.\n\nFor example: shimai stonith fence c\n";

@@ -19,6 +19,10 @@ resource create files Filesystem device=/dev/nbd0 directory='/srv/two words' fst
 resource create address IPaddr2 ip=192.0.2.3 op monitor interval=10s start timeout=1min --group shop
 resource create web systemd:nginx op monitor interval=10s enabled=false --disabled
 resource create data ocf:shimai:volume resource=data op monitor interval=20s monitor interval=19s role=Promoted promotable
+resource template create guest Dummy fake=1 op monitor interval=30s stop timeout=2min meta allow-migrate=true
+resource utilization guest cpu=1
+resource create first @guest
+resource create second @guest fake=2 op monitor interval=5s meta priority=1 clone
 constraint location web prefers a=50
 constraint location add better data-clone b 10 role=Promoted
 constraint colocation add shop with Promoted data-clone

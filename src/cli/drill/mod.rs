@@ -94,7 +94,7 @@ pub(super) fn prepare(
     resource: Option<&str>,
     manner: &Manner,
 ) -> anyhow::Result<(Scene, Vec<Row>)> {
-    let scene = Scene::read(&desk.overview(None)?, &desk.configuration()?, resource)?;
+    let scene = Scene::read(&desk.overview(None)?, &desk.configuration()?.written_out(), resource)?;
     let mut rows = plan(&scene, &|fault| hands.lacks(fault));
     let is_wanted = |row: &Row| manner.only.is_empty() || manner.only.iter().any(|word| row.title().contains(word));
     rows.retain(is_wanted);

@@ -44,14 +44,16 @@ pub struct Objection {
 /// A volume has all else from its resource's own configuration.
 const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
 
-/// A primitive, with all that it may ever be told.
+/// The templates, and each primitive with all that it may ever be told.
 fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
-    let mut found = BTreeMap::new();
+    let mut found: BTreeMap<_, _> =
+        configuration.templates.iter().map(|it| (it.id.as_str(), it.primitive.clone())).collect();
     for service in draft::all(&configuration.services) {
         let ServiceKind::Primitive(primitive) = &service.kind else { continue };
+        let primitive = configuration.whole(primitive);
         let rules = configuration.parameter_rules.iter().filter(|rule| rule.service == service.id);
         let parameters = rules.flat_map(|rule| rule.parameters.clone()).chain(primitive.parameters.clone()).collect();
-        found.insert(service.id.as_str(), Primitive { parameters, ..primitive.clone() });
+        found.insert(service.id.as_str(), Primitive { parameters, ..primitive });
     }
     found
 }
@@ -84,10 +86,15 @@ pub fn judge(
             change.hints.push(format!("{id} is not checked: no node could be asked about {}", new.agent));
             continue;
         };
-        let accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
+        let mut accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
+        // What a template lacks, those who use it may say.
+        if change.configuration.template(id).is_some() && !matches!(description, Description::Unusable(_)) {
+            accepted.extend(description.faults(id, &Primitive { parameters: BTreeMap::new(), ..new.clone() }));
+        }
         let mut faults = description.faults(id, &new);
         faults.retain(|fault| !accepted.contains(fault));
-        let is_taken = is_forced || change.forced.contains(id);
+        let is_meant = |forced: &String| forced == id || change.configuration.heirs(forced).contains(&id);
+        let is_taken = is_forced || change.forced.iter().any(is_meant);
         if !faults.is_empty() && !is_taken {
             return Err(Objection { service: id.to_owned(), faults });
         }
@@ -234,6 +241,20 @@ mod tests {
             ("resource create x gate port=1 odd=1 --force", false, "x is forced"),
             ("resource create x gate port=1 odd=1 --force; resource update x port=2", false, "port=2"),
             ("resource create x vip adress=192.0.2.1", true, "`adress`"),
+            ("resource template create t gat", true, "did you mean ocf:heartbeat:gate?"),
+            ("resource template create t gate prot=1", true, "no parameter \"prot\""),
+            ("resource template create t gate; resource create x @t", true, "needs the parameter"),
+            ("resource template create t gate port=1; resource create x @t", false, "x @t"),
+            (
+                "resource template create t gate port=1; resource create x @t; resource template update t port=",
+                true,
+                "x: ",
+            ),
+            (
+                "resource template create t gate port=1; resource create x @t; resource template update t odd=1 --force",
+                false,
+                "x is forced",
+            ),
             ("stonith create x fence_x", false, "provides=unfencing"),
             ("resource create x shimai:mount", false, "no node could be asked about mount"),
             ("resource create x exec:/opt/shop", false, "stop=/opt/shop stop"),
@@ -257,6 +278,8 @@ mod tests {
         check("resource create x gate port=1 promotable", &["30s", "30s", "90s", "70s"]);
         check("resource create x gate port=1 op monitor depth=10 start timeout=7s", &["45s", "7s"]);
         check("resource create x gate port=1 --no-default-ops; resource op add x start", &["90s"]);
+        check("resource template create t gate port=1; resource create x @t", &["30s", "90s"]);
+        check("resource template create t gate port=1; resource create x @t promotable", &["30s", "90s", "30s", "70s"]);
         check("resource op defaults timeout=9s; resource create x gate port=1", &["9s"]);
     }
 }

@@ -466,7 +466,8 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
         match child.name.as_str() {
             "meta_attributes" => {}
             "instance_attributes" => {}
-            "utilization" => primitive.needs.extend(amounts(child)?),
+            // The first set that says something counts, which is the primitive's own and not its template's.
+            "utilization" => primitive.needs = amounts(child)?.into_iter().chain(primitive.needs).collect(),
             "operations" => {
                 for operation in &child.children {
                     primitive.operations.push(read_operation(operation)?);

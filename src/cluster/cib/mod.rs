@@ -125,8 +125,14 @@ pub enum CibError {
     },
 }
 
-/// Reads `<configuration>` alone, for a cluster that has a status of its own.
+/// Reads `<configuration>` alone, for a cluster that has a status of its own, and keeps templates.
 pub(super) fn read_configuration(element: &Element) -> Result<Configuration, CibError> {
+    let mut configuration = read_written_out(element)?;
+    templates::keep(element, &mut configuration)?;
+    Ok(configuration)
+}
+
+fn read_written_out(element: &Element) -> Result<Configuration, CibError> {
     configuration::read(&shorthands::write_out(element.clone())?)
 }
 
@@ -145,7 +151,7 @@ impl Cib {
         if let Some((written, history)) = written.as_mut().zip(history.as_mut()) {
             residue::remove(written, history);
         }
-        let configuration = written.as_ref().map(read_configuration).transpose()?.unwrap_or_default();
+        let configuration = written.as_ref().map(read_written_out).transpose()?.unwrap_or_default();
         let mut status = status::read(&history.ok_or(CibError::NoStatus)?, &configuration)?;
         status.has_quorum = match root.attribute("have-quorum") {
             Some(text) => values::boolean(text).ok_or_else(|| root.refuses_attribute("have-quorum"))?,

@@ -82,3 +82,26 @@ fn a_template_says_what_a_primitive_does_not() {
         primitive.operations.iter().map(|operation| (operation.name.as_str(), operation.timeout.as_secs()));
     assert_eq!(operations.collect::<Vec<_>>(), [("monitor", 30), ("stop", 90)]);
 }
+
+/// As `crm_simulate` has it.
+#[test]
+fn a_template_counts_less_than_a_primitive_and_more_than_its_group() {
+    let set =
+        |tag: &str, name: &str, value: &str| format!("<{tag} id='s'><nvpair name='{name}' value='{value}'/></{tag}>");
+    let said = |value: &str| set("instance_attributes", "fake", value) + &set("meta_attributes", "priority", value);
+    let own = |value: &str| {
+        set("utilization", "cpu", value)
+            + &format!("<operations><op id='o' name='monitor' interval='{value}s'/></operations>")
+    };
+    let text = format!(
+        "<cib><configuration><resources><primitive id='f' class='stonith' type='x'/><template id='t' class='lsb' type='x'>{}{}</template>\
+         <group id='g'>{}<primitive id='p' template='t'>{}</primitive></group></resources></configuration><status/></cib>",
+        said("1"),
+        own("1"),
+        said("2"),
+        own("3"),
+    );
+    let lines = crate::cluster::words::render(&Cib::parse(&text).unwrap().configuration);
+    assert_eq!(lines[1], "shimai resource create p lsb:x fake=1 op monitor interval=3s meta priority=1 --group g");
+    assert_eq!(lines[3], "shimai resource utilization p cpu=3");
+}

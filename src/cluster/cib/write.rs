@@ -1,7 +1,7 @@
 //! Export of a configuration as Pacemaker's CIB, so that its tools can look at it, and clusters move there.
 //!
-//! What a CIB cannot say is said by what it comes to: domains and recovery become scores, thresholds and `on-fail`. There is no
-//! status in it; it is a configuration.
+//! What a CIB cannot say is said by what it comes to: domains and recovery become scores, thresholds and `on-fail`. A resource
+//! that is changed by this no longer names its template, and says all of it itself. There is no status in it; it is a configuration.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -15,6 +15,8 @@ use crate::cluster::domain::compile;
 use crate::cluster::fencing::topology::{Level, Target};
 use crate::cluster::rule::Rule;
 use crate::cluster::status::Moment;
+use crate::cluster::template::Template;
+use crate::cluster::words::draft::{all, find_mut};
 use crate::cluster::words::rule::{field_name, relation_name, shown_moment, shown_range};
 use crate::cluster::words::spelling::{Spelled, action, on_fail};
 use crate::cluster::words::{META, PROPERTIES, options};
@@ -72,7 +74,7 @@ impl Tag {
 /// The whole document.
 #[must_use]
 pub fn write(configuration: &Configuration) -> String {
-    let configuration = compile(configuration);
+    let configuration = with_templates(compile(configuration), configuration);
     let properties = options::pairs(PROPERTIES, &configuration).filter(|(name, _)| !OURS.contains(name));
     let defaults = options::pairs(META, &configuration.defaults);
     let timeout = configuration.operation_defaults.timeout.map(|timeout| ("timeout", timeout.show()));
@@ -81,7 +83,9 @@ pub fn write(configuration: &Configuration) -> String {
     let sections = [
         Tag::new("crm_config").holding(set("cluster_property_set", "cib-bootstrap-options", properties)),
         Tag::new("nodes").holding(configuration.nodes.iter().map(node)),
-        Tag::new("resources").holding(configuration.services.iter().map(|it| service(it, &configuration))),
+        Tag::new("resources")
+            .holding(configuration.templates.iter().map(|it| template(it, &configuration)))
+            .holding(configuration.services.iter().map(|it| service(it, &configuration))),
         Tag::new("constraints")
             .holding(configuration.locations.iter().map(location))
             .holding(configuration.colocations.iter().map(colocation))
@@ -109,6 +113,18 @@ pub fn write(configuration: &Configuration) -> String {
     let mut text = String::new();
     root.write(0, &mut text);
     text
+}
+
+/// Resources name their templates again, where nothing but these was compiled into them.
+fn with_templates(mut compiled: Configuration, written: &Configuration) -> Configuration {
+    for own in all(&written.services).into_iter().filter(|service| written.template_of(service).is_some()) {
+        let mut whole = own.clone();
+        written.write_out(&mut whole);
+        if let Some(service) = find_mut(&mut compiled.services, &own.id).filter(|service| **service == whole) {
+            service.clone_from(own);
+        }
+    }
+    Configuration { templates: written.templates.clone(), ..compiled }
 }
 
 /// Names are identifiers of the document, too, and cannot have every letter.
@@ -198,6 +214,11 @@ fn service(service: &Service, configuration: &Configuration) -> Tag {
     }
 }
 
+fn template(it: &Template, configuration: &Configuration) -> Tag {
+    let meta = set("meta_attributes", &format!("{}-meta_attributes", it.id), options::pairs(META, &it.meta));
+    Tag { name: "template", ..primitive(&it.id, &it.primitive, configuration) }.holding(meta)
+}
+
 fn primitive(id: &str, primitive: &Primitive, configuration: &Configuration) -> Tag {
     let (class, rest) = primitive.agent.split_once(':').unwrap_or(("ocf", &primitive.agent));
     let (provider, kind) = match rest.split_once(':').filter(|_| class == "ocf") {
@@ -206,12 +227,12 @@ fn primitive(id: &str, primitive: &Primitive, configuration: &Configuration) -> 
     };
     let operations = primitive.operations.iter().map(|it| operation(id, it));
     let operations = Tag::new("operations").holding(operations);
-    Tag::new("primitive")
-        .with("id", id)
-        .with("class", class)
-        .with_some("provider", provider)
-        .with("type", kind)
-        .holding(parameters_when(configuration, id))
+    let tag = Tag::new("primitive").with("id", id);
+    let tag = match &primitive.template {
+        Some(template) => tag.with("template", template),
+        None => tag.with("class", class).with_some("provider", provider).with("type", kind),
+    };
+    tag.holding(parameters_when(configuration, id))
         .holding(attributes("instance_attributes", id, &primitive.parameters))
         .holding(amounts(id, &primitive.needs))
         .holding(Some(operations).filter(|operations| !operations.children.is_empty()))

@@ -30,10 +30,10 @@ const STAYS: i64 = 2 * MEMBER;
 /// failures, and would try at once.
 const FORGOTTEN: Duration = Duration::from_secs(60);
 
-/// Says the same without domains and policies.
+/// Says the same without templates, domains and policies.
 #[must_use]
 pub fn compile(configuration: &Configuration) -> Configuration {
-    let mut result = configuration.clone();
+    let mut result = configuration.written_out();
     result.domains.clear();
     let policies = std::mem::take(&mut result.policies);
     for (id, policy) in &policies {

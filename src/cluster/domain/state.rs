@@ -135,7 +135,8 @@ const fn is_given_up(policy: &Policy) -> bool {
 }
 
 fn is_disabled(configuration: &Configuration, service: &Service, policy: &Policy) -> bool {
-    let role = service.meta.target_role.or(configuration.defaults.target_role);
-    let does_not_begin = policy.starts_itself == Some(false) && service.meta.target_role.is_none();
+    let said = configuration.meta_of(service).target_role;
+    let role = said.or(configuration.defaults.target_role);
+    let does_not_begin = policy.starts_itself == Some(false) && said.is_none();
     role == Some(Role::Stopped) || policy.is_paused || does_not_begin
 }

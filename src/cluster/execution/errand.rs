@@ -48,7 +48,8 @@ pub(super) struct Errands<'a> {
 struct Source<'a> {
     configuration: &'a Configuration,
     found: Found<'a>,
-    primitive: &'a Primitive,
+    /// With what it inherits: only the latest revision is compiled.
+    primitive: Primitive,
 }
 
 impl<'a> Errands<'a> {
@@ -83,7 +84,7 @@ impl<'a> Errands<'a> {
             .filter_map(|configuration| {
                 let found = primitives(configuration).into_iter().find(|found| found.service.id == service)?;
                 let ServiceKind::Primitive(primitive) = &found.service.kind else { return None };
-                Some(Source { configuration, found, primitive })
+                Some(Source { configuration, found, primitive: configuration.whole(primitive) })
             })
             .next()
     }
@@ -103,7 +104,7 @@ impl<'a> Errands<'a> {
             _ => {}
         }
         let source = self.source(&action.service);
-        let primitive = source.as_ref().map(|source| source.primitive);
+        let primitive = source.as_ref().map(|source| &source.primitive);
         let repeated = |interval| said(primitive?, None, interval).map(|said| said.name.as_str());
         let (operation, interval) = match action.task {
             Task::Cancel(interval) => {

@@ -146,7 +146,7 @@ impl<'a> Found<'a> {
     /// How it is to be treated, from all that says something about it.
     fn meta(&self, configuration: &Configuration) -> Meta {
         let outer = self.outer.iter().fold(configuration.defaults.clone(), |meta, outer| outer.meta.or(&meta));
-        self.service.meta.or(&outer)
+        configuration.meta_of(self.service).or(&outer)
     }
 
     /// The clone that it is in.

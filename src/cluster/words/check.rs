@@ -10,7 +10,7 @@ use super::draft::{all, find, names, parts, root};
 use super::spelling::duration;
 use super::{HIDDEN, level};
 use crate::cluster::configuration::{
-    Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Service, ServiceKind,
+    Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };
 
 /// More services than that are no cluster of a few machines, and every decision looks at all pairs of them.
@@ -81,8 +81,10 @@ pub fn check(configuration: &Configuration) -> Result<(), Fault> {
     }
     unique(names(configuration).into_iter())?;
     unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
-    services.iter().try_for_each(|service| check_service(service))?;
+    configuration.templates.iter().try_for_each(|template| check_operations(&template.id, &template.primitive))?;
+    services.iter().try_for_each(|service| check_service(service, configuration))?;
     let metas = services.iter().map(|service| &service.meta).chain([&configuration.defaults]);
+    let metas = metas.chain(configuration.templates.iter().map(|template| &template.meta));
     if metas.chain(configuration.meta_rules.iter().map(|rule| &rule.meta)).any(|meta| meta.is_unique == Some(true)) {
         return Err(Fault::Numbered);
     }
@@ -100,7 +102,7 @@ fn unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Fault> {
     Ok(())
 }
 
-fn check_service(service: &Service) -> Result<(), Fault> {
+fn check_service(service: &Service, configuration: &Configuration) -> Result<(), Fault> {
     let nested = |inner: &Service| Err(Fault::Nested(inner.id.clone(), service.id.clone()));
     match &service.kind {
         ServiceKind::Group(members) => {
@@ -114,16 +116,27 @@ fn check_service(service: &Service) -> Result<(), Fault> {
         ServiceKind::Clone(inner) if matches!(inner.kind, ServiceKind::Clone(_)) => return nested(inner),
         ServiceKind::Clone(_) => {}
         ServiceKind::Primitive(primitive) => {
-            let mut seen = BTreeSet::new();
-            for operation in &primitive.operations {
-                if operation.timeout.is_zero() {
-                    return Err(Fault::NoTime(service.id.clone(), operation.name.clone()));
-                }
-                if !seen.insert((&operation.name, operation.interval)) {
-                    let (operation, interval) = (operation.name.clone(), duration(operation.interval));
-                    return Err(Fault::Operations { service: service.id.clone(), operation, interval });
-                }
+            let fits = |it: &Primitive| it.agent == primitive.agent && it.template.is_none() && !it.is_device();
+            if let Some(name) = &primitive.template
+                && !configuration.template(name).is_some_and(|template| fits(&template.primitive))
+            {
+                return Err(Fault::Missing { by: service.id.clone(), what: "the template", name: name.clone() });
             }
+            check_operations(&service.id, &configuration.whole(primitive))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_operations(id: &str, primitive: &Primitive) -> Result<(), Fault> {
+    let mut seen = BTreeSet::new();
+    for operation in &primitive.operations {
+        if operation.timeout.is_zero() {
+            return Err(Fault::NoTime(id.to_owned(), operation.name.clone()));
+        }
+        if !seen.insert((&operation.name, operation.interval)) {
+            let (operation, interval) = (operation.name.clone(), duration(operation.interval));
+            return Err(Fault::Operations { service: id.to_owned(), operation, interval });
         }
     }
     Ok(())
@@ -276,18 +289,23 @@ pub(super) fn uncover(configuration: &mut Configuration, before: &Configuration)
         match &mut service.kind {
             ServiceKind::Group(members) => members.iter_mut().try_for_each(|member| walk(member, before)),
             ServiceKind::Clone(inner) => walk(inner, before),
-            ServiceKind::Primitive(primitive) => {
-                for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == HIDDEN) {
-                    let known = match find(&before.services, &service.id).map(|it| &it.kind) {
-                        Some(ServiceKind::Primitive(before)) => before.parameters.get(name),
-                        _ => None,
-                    };
-                    let hidden = || Fault::Hidden { service: service.id.clone(), name: name.clone() };
-                    value.clone_from(known.filter(|known| *known != HIDDEN).ok_or_else(hidden)?);
-                }
-                Ok(())
-            }
+            ServiceKind::Primitive(primitive) => match find(&before.services, &service.id).map(|it| &it.kind) {
+                Some(ServiceKind::Primitive(known)) => put_back(&service.id, primitive, Some(&before.whole(known))),
+                _ => put_back(&service.id, primitive, None),
+            },
         }
     }
+    for template in &mut configuration.templates {
+        put_back(&template.id, &mut template.primitive, before.template(&template.id).map(|it| &it.primitive))?;
+    }
     configuration.services.iter_mut().try_for_each(|service| walk(service, before))
+}
+
+fn put_back(id: &str, primitive: &mut Primitive, before: Option<&Primitive>) -> Result<(), Fault> {
+    for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+        let known = before.and_then(|before| before.parameters.get(name));
+        let hidden = || Fault::Hidden { service: id.to_owned(), name: name.clone() };
+        value.clone_from(known.filter(|known| *known != HIDDEN).ok_or_else(hidden)?);
+    }
+    Ok(())
 }

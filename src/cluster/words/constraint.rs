@@ -299,7 +299,9 @@ fn toward(draft: &Draft, service: &str, node: &str, is_for_promoted: bool) -> Ve
     };
     let services = &draft.configuration.services;
     let all = find(services, service).map(|it| draft::all(std::slice::from_ref(it))).unwrap_or_default();
-    let sticks = |it: &&Service| it.meta.or(&draft.configuration.defaults).stickiness == Some(Score::ALWAYS);
+    let sticks = |it: &&Service| {
+        draft.configuration.meta_of(it).or(&draft.configuration.defaults).stickiness == Some(Score::ALWAYS)
+    };
     if !all.iter().any(sticks) || is_for_promoted {
         return vec![wish(format!("cli-prefer-{service}"), node, Score::ALWAYS)];
     }

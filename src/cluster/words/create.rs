@@ -97,16 +97,15 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     let id = forcible(draft, phrase, "a name for the resource")?;
     let name = draft.fresh(id)?;
     let spelled = phrase.next("an agent")?;
-    let agent = agent(spelled)?;
+    let template =
+        spelled.text.strip_prefix('@').map(|text| draft.template(Word { text, ..spelled }).cloned()).transpose()?;
+    let agent = template.as_ref().map_or_else(|| agent(spelled), |template| Ok(template.primitive.agent.clone()))?;
     let is_disabled = phrase.flag("--disabled");
     let is_bare = phrase.flag("--no-default-ops");
     let companion = phrase.option("--with", "a resource")?;
     let place = Place::read(phrase)?;
     let mut body = Body::new(draft, &agent);
-    if let Some(program) = spelled.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
-        body.parameters
-            .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
-    }
+    body.take_program(spelled);
     body.read(phrase)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
@@ -114,15 +113,22 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     let around = clone_words(draft, phrase, &name)?;
     let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
     if !is_bare {
-        watch(draft, &mut body, &name, is_promotable);
-        body.timeouts.complete(&mut body.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
+        // What is usual a template has got when it was made; it could not know of a clone.
+        let inherited = template.as_ref().map_or(&[][..], |template| &template.primitive.operations);
+        match template {
+            None => body.add_usual(draft, &name, is_promotable),
+            Some(_) if is_promotable => body.watch_promoted(inherited),
+            Some(_) => {}
+        }
         if around.is_some() {
-            body.timeouts.complete(&mut body.operations, &["promote", "demote", "notify"]);
+            let mut names = vec!["promote", "demote", "notify"];
+            names.retain(|name| inherited.iter().all(|said| said.name != *name));
+            body.timeouts.complete(&mut body.operations, &names);
         }
     }
-    let primitive =
-        Primitive { agent, parameters: body.parameters, operations: body.operations, ..Primitive::default() };
-    let service = Service { id: name.clone(), meta: body.meta, kind: ServiceKind::Primitive(primitive) };
+    let (meta, primitive) = body.finish(agent);
+    let primitive = Primitive { template: template.map(|template| template.id), ..primitive };
+    let service = Service { id: name.clone(), meta, kind: ServiceKind::Primitive(primitive) };
     match (place, around) {
         (Some(place), None) => place.put(draft, vec![service])?,
         (Some(place), Some(_)) => return Err(place.group.unfit(Unfit::NotForGroups)),
@@ -162,6 +168,9 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     let id = forcible(draft, phrase, "a name for the device")?;
     let name = draft.fresh(id)?;
     let agent = phrase.next("a fence agent")?;
+    if agent.text.starts_with('@') {
+        return Err(agent.unfit(Unfit::DeviceFromTemplate));
+    }
     let kind = agent.text.strip_prefix("stonith:").unwrap_or(agent.text);
     agent.value(
         "the agent",
@@ -219,20 +228,18 @@ pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
     }
 }
 
-fn is_watched(operations: &[Operation]) -> bool {
+/// Whether one of them looks again and again whether it runs.
+pub(super) fn is_watched(operations: &[Operation]) -> bool {
     operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
 }
 
 fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
-    let Body { operations, timeouts, .. } = body;
-    if is_watched(operations) {
+    if is_watched(&body.operations) {
         return;
     }
-    let timeout = timeouts.of("monitor", None);
-    operations.push(Operation { timeout, ..Operation::new("monitor", MONITOR_INTERVAL) });
+    body.add_monitor(MONITOR_INTERVAL, None);
     if is_promotable {
-        let role = Some(Role::Promoted);
-        operations.push(Operation { role, timeout, ..Operation::new("monitor", PROMOTED_MONITOR_INTERVAL) });
+        body.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
     }
     draft.hint(format!(
         "{name} will be asked every {} whether it runs; `op monitor interval=...` says something else",
@@ -276,6 +283,41 @@ impl Body {
                 return Ok(());
             }
         }
+    }
+
+    /// `exec:PROGRAM` says three parameters.
+    pub(super) fn take_program(&mut self, agent: Word<'_>) {
+        if let Some(program) = agent.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
+            self.parameters
+                .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
+        }
+    }
+
+    /// Adds the operations that nobody has to say.
+    pub(super) fn add_usual(&mut self, draft: &mut Draft, name: &str, is_promotable: bool) {
+        watch(draft, self, name, is_promotable);
+        self.timeouts.complete(&mut self.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
+    }
+
+    /// All that was said.
+    pub(super) fn finish(self, agent: String) -> (Meta, Primitive) {
+        (
+            self.meta,
+            Primitive { agent, parameters: self.parameters, operations: self.operations, ..Primitive::default() },
+        )
+    }
+
+    /// A template's monitor does not look at a promoted instance unless it says so.
+    fn watch_promoted(&mut self, inherited: &[Operation]) {
+        let is_for_promoted = |said: &Operation| said.name == "monitor" && said.role == Some(Role::Promoted);
+        if !is_watched(&self.operations) && is_watched(inherited) && !inherited.iter().any(is_for_promoted) {
+            self.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
+        }
+    }
+
+    fn add_monitor(&mut self, interval: Duration, role: Option<Role>) {
+        let timeout = self.timeouts.of("monitor", None);
+        self.operations.push(Operation { role, timeout, ..Operation::new("monitor", interval) });
     }
 
     fn take_parameters(&mut self, pairs: &[Pair<'_>]) -> Result<(), WordError> {

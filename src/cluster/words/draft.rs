@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::error::WordError;
+use super::error::{Unfit, WordError};
 use super::level;
 use super::phrase::Word;
 use super::spelling::is_name;
 use crate::cluster::agent::catalogue::Catalogue;
 use crate::cluster::configuration::{Configuration, Meta, Primitive, Service, ServiceKind, ServiceSet};
 use crate::cluster::history::Report;
+use crate::cluster::template::Template;
 
 /// The next configuration, and what is to be said about it.
 #[derive(Clone, Debug)]
@@ -134,13 +135,26 @@ impl Draft {
 
     /// The service that a word names.
     pub(super) fn service(&self, word: Word<'_>) -> Result<&Service, WordError> {
-        find(&self.configuration.services, word.text).ok_or_else(|| word.unknown("resource", self.services()))
+        find(&self.configuration.services, word.text).ok_or_else(|| self.no_service(word))
     }
 
     /// The service that a word names, to be changed.
     pub(super) fn service_mut(&mut self, word: Word<'_>) -> Result<&mut Service, WordError> {
-        let unknown = word.unknown("resource", self.services());
+        let unknown = self.no_service(word);
         find_mut(&mut self.configuration.services, word.text).ok_or(unknown)
+    }
+
+    fn no_service(&self, word: Word<'_>) -> WordError {
+        match self.configuration.template(word.text) {
+            Some(_) => word.unfit(Unfit::IsTemplate),
+            None => word.unknown("resource", self.services()),
+        }
+    }
+
+    /// The template that a word names.
+    pub(super) fn template(&self, word: Word<'_>) -> Result<&Template, WordError> {
+        let known = self.configuration.templates.iter().map(|template| template.id.clone());
+        self.configuration.template(word.text).ok_or_else(|| word.unknown("template", known))
     }
 
     /// The options of a service, and of all that it is in, the innermost first.
@@ -176,6 +190,7 @@ impl Draft {
         word.value("a name", is_name(word.text).then_some(()), "letters, digits, _ - and ., and a letter comes first")?;
         match self.names().get(word.text) {
             Some(_) if find(&self.configuration.services, word.text).is_some() => Err(word.taken("a resource")),
+            Some(_) if self.configuration.template(word.text).is_some() => Err(word.taken("a template")),
             Some(_) => Err(word.taken("something")),
             None => Ok(word.text.to_owned()),
         }
@@ -302,11 +317,12 @@ pub(super) fn constraints(configuration: &Configuration) -> impl Iterator<Item =
 /// Names of all that has one, nodes apart.
 pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
     let services = all(&configuration.services).into_iter().map(|it| it.id.as_str());
+    let templates = configuration.templates.iter().map(|it| it.id.as_str());
     let constraints = constraints(configuration).map(String::as_str);
     let domains = configuration.domains.iter().map(|it| it.id.as_str());
     let alerts = configuration.alerts.iter().map(|it| it.id.as_str());
     let recipients = configuration.alerts.iter().flat_map(|it| &it.recipients).map(|it| it.id.as_str());
-    services.chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
+    services.chain(templates).chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
 }
 
 /// A name that nothing has: this one, or with a number after it.

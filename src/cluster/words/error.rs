@@ -123,6 +123,21 @@ pub enum Unfit {
     /// Somebody uses it.
     #[error("{0} uses it")]
     IsUsedBy(String),
+    /// Only what runs can be started, placed or put into something.
+    #[error("it is a template, and runs nowhere (resource template)")]
+    IsTemplate,
+    /// It makes no sense for a template; why.
+    #[error("{0}")]
+    NotForTemplates(&'static str),
+    /// Who fences whom is read where nothing is known of templates.
+    #[error("fencing devices have no templates; `stonith create` says all of each")]
+    DeviceFromTemplate,
+    /// Resources would be left without what they inherit.
+    #[error("it is used by {}; `resource delete {}` comes first", .0.join(", "), .0.join(" "))]
+    HasHeirs(Vec<String>),
+    /// An operation that is not the resource's own.
+    #[error("it comes from the template {0}; remove it there, or give the resource one of its own with enabled=false")]
+    IsInherited(String),
     /// The cluster finds it out itself.
     #[error("the cluster finds it out itself")]
     IsFact,

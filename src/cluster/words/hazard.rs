@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::draft::{all, parts, root};
+use super::draft::{all, find, parts, root};
 use crate::cluster::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
 use crate::cluster::effective;
 use crate::cluster::fencing::parameters::shown;
@@ -37,10 +37,11 @@ const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 
 /// All dangers, the gravest first.
 #[must_use]
-pub fn hazards(configuration: &Configuration) -> Vec<Hazard> {
+pub fn hazards(written: &Configuration) -> Vec<Hazard> {
+    let configuration = &written.written_out();
     let mut found = Vec::new();
     fencing(configuration, &mut found);
-    kernel_peers(configuration, &mut found);
+    kernel_peers(written, &mut found);
     for service in &configuration.services {
         address_first(service, &mut found);
         single_primary(service, configuration, &mut found);
@@ -251,10 +252,16 @@ fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
 
 fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for service in effective::unprotected_volumes(configuration).into_keys() {
+        let template = find(&configuration.services, &service).and_then(|it| configuration.template_of(it));
+        let cure = match template.filter(|template| !effective::has_grants(&template.primitive.parameters)) {
+            // Others that use the template have peers of their own.
+            Some(_) => format!("resource update {service} peer-kind=shimai"),
+            None => format!("resource update {service} peer-kind="),
+        };
         found.push(hazard(
             "KERNEL-PEER",
             format!("{service} is not protected: its peer knows no grants, and nobody is promoted by itself; once that runs shimai too:"),
-            format!("resource update {service} peer-kind="),
+            cure,
         ));
     }
 }
@@ -334,6 +341,9 @@ mod tests {
         );
         check("stonith create ipmi fence_ipmilan ipaddr=192.0.2.9 login=ha passwd=secret", &["SECRET"]);
         check("resource create web Dummy --no-default-ops", &["NOT-WATCHED"]);
+        check("resource template create t Dummy\nresource create web @t", &[]);
+        check("resource template create t Dummy --no-default-ops\nresource create web @t", &["NOT-WATCHED"]);
+        check("resource template create t volume peer-kind=kernel\nresource create data @t", &["KERNEL-PEER"]);
         check("resource create web Dummy\nresource ban web a", &["PINNED"]);
         check(
             "resource create data Stateful promotable\nresource create web Dummy\nconstraint order promote data-clone then start web",

@@ -131,6 +131,7 @@ fn ensure_words(configuration: &Configuration) -> Result<(), ImportError> {
         [it.attribute.as_ref().map(|_| (id, "node-attribute")), it.has_say.map(|_| (id, "influence"))]
     });
     let metas = all(&configuration.services).into_iter().map(|it| (it.id.as_str(), &it.meta));
+    let metas = metas.chain(configuration.templates.iter().map(|it| (it.id.as_str(), &it.meta)));
     let metas = metas.chain(configuration.meta_rules.iter().map(|it| ("a rule", &it.meta)));
     let metas = metas.chain([("rsc_defaults", &configuration.defaults)]);
     let loose = metas.filter(|(_, meta)| meta.is_together == Some(false)).map(|(id, _)| (id, "collocated"));
@@ -195,7 +196,43 @@ mod tests {
         let text = r#"<configuration><resources><template id="t" class="ocf" provider="heartbeat" type="nginx"/>
             <primitive id="web" template="t"/></resources></configuration>"#;
         let added = difference(&cluster(), &import(&cluster(), text, false).unwrap().configuration);
-        assert!(matches!(&added[..], [line] if line.contains("create web ocf:heartbeat:nginx")), "{added:?}");
+        let template = "+ shimai resource template create t ocf:heartbeat:nginx --no-default-ops";
+        assert_eq!(added, [template, "+ shimai resource create web @t"]);
+    }
+
+    #[test]
+    fn a_template_that_a_cluster_cannot_keep_is_written_out() {
+        let set = |rule: &str, value: &str| {
+            format!(
+                "<instance_attributes id='i'>{rule}<nvpair id='n' name='port' value='{value}'/></instance_attributes>"
+            )
+        };
+        let rule = "<rule id='r' score='1'><expression id='e' attribute='a' operation='defined'/></rule>";
+        let heir = "<primitive id='x' template='t'/>";
+        for (class, said, service, expected) in [
+            ("stonith", set("", "1"), heir.to_owned(), "stonith create x y port=1"),
+            ("lsb", set(rule, "1"), heir.to_owned(), "resource update x port=1 when"),
+            // What a group says becomes its members' own, and would count more than the template then.
+            ("lsb", set("", "1"), format!("<group id='g'>{}{heir}</group>", set("", "2")), "create x lsb:y port=1"),
+        ] {
+            let text = format!(
+                "<configuration><resources><template id='t' class='{class}' type='y'>{said}</template>{service}</resources></configuration>"
+            );
+            let shown = render(&import(&cluster(), &text, false).unwrap().configuration).join("\n");
+            assert!(shown.contains(expected) && !shown.contains('@'), "{shown}");
+        }
+    }
+
+    #[test]
+    fn templates_come_back_from_a_cib_but_for_resources_that_a_policy_has_changed() {
+        let text = "resource template create t Dummy a=1 op stop timeout=1min meta priority=1\nresource utilization t cpu=1\n\
+                    resource create x @t a=2 op monitor interval=3s --group g\nresource create y @t clone";
+        let saved = load(&cluster(), text).unwrap().configuration;
+        assert_eq!(import(&cluster(), &cib::write(&saved), true).unwrap().configuration, saved);
+        let saved = load(&saved, "service recovery g disable").unwrap().configuration;
+        let again = import(&cluster(), &cib::write(&saved), true).unwrap().configuration;
+        assert_eq!(again.heirs("t"), ["y"]);
+        assert_eq!(again.written_out(), crate::cluster::domain::compile(&saved));
     }
 
     #[test]

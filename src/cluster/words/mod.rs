@@ -31,6 +31,7 @@ mod service;
 mod set;
 pub(in crate::cluster) mod spelling;
 mod table;
+mod template;
 mod text;
 mod wish;
 

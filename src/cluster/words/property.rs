@@ -81,10 +81,12 @@ pub(super) fn lint(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, Wor
 /// `resource config [ID]`
 pub(super) fn resources(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let shown = render::without_secrets(&draft.configuration);
-    let Some(_) = phrase.peek() else { return Ok(Outcome::Text(render::services(&shown, &shown.services).join("\n"))) };
+    let Some(_) = phrase.peek() else {
+        return Ok(Outcome::Text(render::with_inheritance(&shown, &shown.services).join("\n")));
+    };
     let service = draft.service(phrase.next("a resource")?)?.id.clone();
     let root = super::draft::root(&shown.services, &service);
-    Ok(Outcome::Text(render::services(&shown, root.map_or(&[], std::slice::from_ref)).join("\n")))
+    Ok(Outcome::Text(render::with_inheritance(&shown, root.map_or(&[], std::slice::from_ref)).join("\n")))
 }
 
 /// `help [WORD]...`

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::constraint::{colocation_name, location_name, order_name};
-use super::create::usual_timeout;
-use super::draft::{all, parent};
+use super::create::{is_watched, usual_timeout};
+use super::draft::{all, for_each_primitive, parent};
 use super::level::target_word;
 use super::options::{META, PROPERTIES, said};
 use super::resource::operation_defaults_said;
@@ -13,12 +13,13 @@ use super::service::recovery_name;
 use super::spelling::{ALERT_KINDS, Spelled, action, on_fail, quoted};
 use super::{HIDDEN, rule, set};
 use crate::cluster::configuration::{
-    Alert, Colocation, Configuration, Discovery, Location, LocationRule, MetaRule, Node, Operation, Order,
+    Alert, Colocation, Configuration, Discovery, Location, LocationRule, Meta, MetaRule, Node, Operation, Order,
     OrderedAction, ParameterRule, Primitive, Role, Service, ServiceKind, ServiceSet, Worth,
 };
 use crate::cluster::domain::{Bond, Branch, Domain, PRIORITY_DEFAULT, Policy, Recovery};
 use crate::cluster::fencing::topology::Level;
 use crate::cluster::rule::Rule;
+use crate::cluster::template::Template;
 
 /// The words of a command that is being written.
 struct Line(Vec<String>);
@@ -48,9 +49,12 @@ impl Line {
         if words.is_empty() { self } else { self.word(name).words(words) }
     }
 
+    fn text(self) -> String {
+        self.0.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+    }
+
     fn end(self) -> String {
-        let words = self.0.iter().map(|word| quoted(word));
-        std::iter::once("shimai".to_owned()).chain(words).collect::<Vec<_>>().join(" ")
+        format!("shimai {}", self.text())
     }
 }
 
@@ -65,6 +69,7 @@ pub fn render(configuration: &Configuration) -> Vec<String> {
     let operations = operation_defaults_said(&configuration.operation_defaults);
     lines.extend(operations.into_iter().map(|pair| Line::new("resource op defaults").word(pair).end()));
     lines.extend(said(META, &configuration.defaults).map(|pair| Line::new("resource defaults").word(pair).end()));
+    lines.extend(templates(configuration, |_| true));
     lines.extend(services(configuration, &configuration.services));
     lines.extend(configuration.meta_rules.iter().map(meta_rule));
     lines.extend(configuration.parameter_rules.iter().map(parameter_rule));
@@ -90,18 +95,54 @@ fn node(node: &Node) -> Vec<String> {
     lines
 }
 
+/// The commands that make some of the templates.
+pub(super) fn templates(configuration: &Configuration, is_meant: impl Fn(&Template) -> bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Template { id, meta, primitive } in configuration.templates.iter().filter(|it| is_meant(it)) {
+        let line = Line::new("resource template create").word(id).word(&primitive.agent);
+        lines.push(body(line, meta, primitive, usual_timeout(configuration)).end());
+        lines.extend(needs(id, primitive));
+    }
+    lines
+}
+
+/// The commands that make services, after those of their templates; and as comments what they have from these.
+pub(super) fn with_inheritance(configuration: &Configuration, services: &[Service]) -> Vec<String> {
+    let every = all(services);
+    let is_used = |template: &Template| every.iter().any(|it| configuration.template_of(it) == Some(template));
+    let mut lines = templates(configuration, is_used);
+    lines.extend(self::services(configuration, services));
+    lines.extend(every.iter().filter_map(|service| inheritance(configuration, service)));
+    lines
+}
+
+fn inheritance(configuration: &Configuration, service: &Service) -> Option<String> {
+    let (ServiceKind::Primitive(own), template) = (&service.kind, configuration.template_of(service)?) else {
+        return None;
+    };
+    let rest = template.beyond(own);
+    let options = META.iter().filter(|row| (row.show)(&service.meta).is_none());
+    let options = options.filter_map(|row| Some(format!("{}={}", row.name, (row.show)(&template.meta)?)));
+    let line = told(Line::new(&rest.agent), &rest, usual_timeout(configuration)).section("meta", options.collect());
+    let line = line.section("utilization", amounts(&rest.needs).collect());
+    // A value may have several lines.
+    Some(format!("# {} has from {}: {}", service.id, template.id, line.text().replace('\n', "\n# ")))
+}
+
 /// The commands that make services.
-pub(super) fn services(configuration: &Configuration, services: &[Service]) -> Vec<String> {
+fn services(configuration: &Configuration, services: &[Service]) -> Vec<String> {
     let timeout = usual_timeout(configuration);
     let mut lines: Vec<String> = services.iter().flat_map(|it| service(it, timeout)).collect();
     for it in all(services) {
-        if let ServiceKind::Primitive(Primitive { needs, .. }) = &it.kind
-            && !needs.is_empty()
-        {
-            lines.push(Line::new("resource utilization").word(&it.id).words(amounts(needs)).end());
+        if let ServiceKind::Primitive(primitive) = &it.kind {
+            lines.extend(needs(&it.id, primitive));
         }
     }
     lines
+}
+
+fn needs(id: &str, Primitive { needs, .. }: &Primitive) -> Option<String> {
+    (!needs.is_empty()).then(|| Line::new("resource utilization").word(id).words(amounts(needs)).end())
 }
 
 fn meta_rule(it: &MetaRule) -> String {
@@ -134,7 +175,10 @@ fn service(service: &Service, timeout: Duration) -> Vec<String> {
     match &service.kind {
         ServiceKind::Primitive(primitive) if primitive.is_device() => {
             let agent = primitive.agent.trim_start_matches("stonith:");
-            vec![body(Line::new("stonith create").word(&service.id).word(agent), service, primitive, timeout).end()]
+            vec![
+                body(Line::new("stonith create").word(&service.id).word(agent), &service.meta, primitive, timeout)
+                    .end(),
+            ]
         }
         ServiceKind::Primitive(primitive) => vec![create(service, primitive, timeout).end()],
         ServiceKind::Group(members) => group(service, members, timeout),
@@ -143,7 +187,11 @@ fn service(service: &Service, timeout: Duration) -> Vec<String> {
             let own = said(META, &service.meta).filter(|pair| pair != "promotable=true");
             match &inner.kind {
                 ServiceKind::Primitive(primitive) => {
-                    vec![create(inner, primitive, timeout).word(word).word(&service.id).words(own).end()]
+                    let line = create(inner, primitive, timeout).word(word).word(&service.id).words(own);
+                    // Only what is promoted would get a monitor beside those of its template.
+                    let is_bare =
+                        word == "promotable" && primitive.template.is_some() && !is_watched(&primitive.operations);
+                    vec![line.word_if(is_bare, "--no-default-ops").end()]
                 }
                 _ => {
                     let mut lines = self::service(inner, timeout);
@@ -170,17 +218,23 @@ fn group(group: &Service, members: &[Service], timeout: Duration) -> Vec<String>
 }
 
 fn create(service: &Service, primitive: &Primitive, timeout: Duration) -> Line {
-    body(Line::new("resource create").word(&service.id).word(&primitive.agent), service, primitive, timeout)
+    let source = primitive.template.as_ref().map_or_else(|| primitive.agent.clone(), |template| format!("@{template}"));
+    body(Line::new("resource create").word(&service.id).word(source), &service.meta, primitive, timeout)
 }
 
-fn body(line: Line, service: &Service, primitive: &Primitive, timeout: Duration) -> Line {
+fn body(line: Line, meta: &Meta, primitive: &Primitive, timeout: Duration) -> Line {
+    let is_bare = primitive.template.is_none() && !is_watched(&primitive.operations);
+    told(line, primitive, timeout).word_if(is_bare, "--no-default-ops").section("meta", said(META, meta).collect())
+}
+
+/// Parameters and operations.
+fn told(line: Line, primitive: &Primitive, timeout: Duration) -> Line {
     let parameters = primitive.parameters.iter().map(|(name, value)| format!("{name}={value}"));
     let mut line = line.words(parameters);
     for operation in &primitive.operations {
         line = line.word("op").words(self::operation(operation, timeout));
     }
-    let is_watched = primitive.operations.iter().any(|it| it.name == "monitor" && !it.interval.is_zero());
-    line.word_if(!is_watched, "--no-default-ops").section("meta", said(META, &service.meta).collect())
+    line
 }
 
 fn operation(operation: &Operation, usual: Duration) -> Vec<String> {
@@ -384,18 +438,13 @@ fn alert(alert: &Alert) -> Vec<String> {
 /// The configuration as it may be shown: without passwords.
 #[must_use]
 pub fn without_secrets(configuration: &Configuration) -> Configuration {
-    fn hide(service: &mut Service) {
-        match &mut service.kind {
-            ServiceKind::Group(members) => members.iter_mut().for_each(hide),
-            ServiceKind::Clone(inner) => hide(inner),
-            ServiceKind::Primitive(primitive) => {
-                let secrets = primitive.parameters.iter_mut().filter(|(name, _)| is_secret(name));
-                secrets.for_each(|(_, value)| HIDDEN.clone_into(value));
-            }
-        }
+    fn hide(primitive: &mut Primitive) {
+        let secrets = primitive.parameters.iter_mut().filter(|(name, _)| is_secret(name));
+        secrets.for_each(|(_, value)| HIDDEN.clone_into(value));
     }
     let mut shown = configuration.clone();
-    shown.services.iter_mut().for_each(hide);
+    for_each_primitive(&mut shown.services, &mut hide);
+    shown.templates.iter_mut().for_each(|template| hide(&mut template.primitive));
     let ruled = shown.parameter_rules.iter_mut().flat_map(|rule| rule.parameters.iter_mut());
     ruled.filter(|(name, _)| is_secret(name)).for_each(|(_, value)| HIDDEN.clone_into(value));
     shown

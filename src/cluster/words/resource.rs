@@ -11,10 +11,17 @@ use super::phrase::{Pair, Phrase, Word};
 use super::spelling::Spelled;
 use super::{Outcome, rule};
 use crate::cluster::configuration::{
-    Balance, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, Primitive, Role, Service, ServiceKind,
+    Balance, Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, Primitive, Role, Service,
+    ServiceKind,
 };
+use crate::cluster::template::replaces;
 
+/// The primitive or the template that a word names.
 fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), WordError> {
+    if let Some(place) = draft.configuration.templates.iter().position(|template| template.id == id.text) {
+        let template = &mut draft.configuration.templates[place];
+        return Ok((&mut template.meta, &mut template.primitive));
+    }
     let service = draft.service_mut(id)?;
     match &mut service.kind {
         ServiceKind::Primitive(primitive) => Ok((&mut service.meta, primitive)),
@@ -25,10 +32,16 @@ fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'
 /// `resource update ID [NAME=VALUE]... [op ...] [meta ...]`
 pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let id = forcible(draft, phrase, "a resource")?;
+    change(draft, phrase, id)
+}
+
+/// The same after the name of a resource or a template.
+pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -> Result<Outcome, WordError> {
     if phrase.peek().is_none() {
         return Err(phrase.missing("what changes"));
     }
     if phrase.has("when") {
+        draft.service(id)?;
         primitive(draft, id)?;
         let pairs = phrase.pairs();
         if pairs.is_empty() || !phrase.follows("when") {
@@ -40,7 +53,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         return Ok(Outcome::Changed(format!("{} is told something else as long as the condition holds", id.text)));
     }
     let agent = primitive(draft, id)?.1.agent.clone();
-    let body = Body::new(draft, &agent);
+    let (body, before) = (Body::new(draft, &agent), told(&draft.configuration, id.text));
     let (meta, primitive) = primitive(draft, id)?;
     let parameters = primitive.parameters.clone();
     let mut body = Body { parameters, meta: meta.clone(), is_change: true, ..body };
@@ -48,12 +61,29 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     for operation in body.operations {
         replace_operation(&mut primitive.operations, operation);
     }
-    let has_new_parameters = primitive.parameters != body.parameters;
     (primitive.parameters, *meta) = (body.parameters, body.meta);
-    if has_new_parameters {
-        draft.hint(format!("where {} runs it is restarted, or reloaded if its agent can take this so", id.text));
+    for (service, _) in told(&draft.configuration, id.text).iter().filter(|now| !before.contains(now)) {
+        draft.hint(format!("where {service} runs it is restarted, or reloaded if its agent can take this so"));
     }
     Ok(Outcome::Changed(format!("{} is changed", id.text)))
+}
+
+/// What the agent of a resource is told, or that of each resource that uses a template.
+fn told(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String, String>)> {
+    let of = |service: &Service| match &service.kind {
+        ServiceKind::Primitive(it) if service.id == id || it.template.as_deref() == Some(id) => {
+            Some((service.id.clone(), configuration.whole(it).parameters))
+        }
+        _ => None,
+    };
+    draft::all(&configuration.services).into_iter().filter_map(of).collect()
+}
+
+/// The template of a resource, with only those operations that it has from there.
+fn inherited_operations(configuration: &Configuration, id: &str) -> Option<(String, Vec<Operation>)> {
+    let service = find(&configuration.services, id)?;
+    let ServiceKind::Primitive(own) = &service.kind else { return None };
+    configuration.template_of(service).map(|template| (template.id.clone(), template.beyond(own).operations))
 }
 
 /// An operation takes the place of the same one, or of the only one that has its name and role.
@@ -205,17 +235,24 @@ pub(super) fn enable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         for meta in draft.metas_around(id.text) {
             meta.target_role = meta.target_role.filter(|role| *role != Role::Stopped);
         }
-        if draft.configuration.defaults.target_role == Some(Role::Stopped) {
+        if said_elsewhere(draft, *id)?.target_role == Some(Role::Stopped) {
             draft.service_mut(*id)?.meta.target_role = Some(Role::Started);
         }
         let inner = draft::all(parts(draft.service(*id)?));
-        let stopped = inner.iter().filter(|part| part.meta.target_role == Some(Role::Stopped));
+        let stopped = inner.iter().filter(|part| draft.configuration.meta_of(part).target_role == Some(Role::Stopped));
         let stopped: Vec<String> = stopped.map(|part| part.id.clone()).collect();
         if !stopped.is_empty() {
             draft.hint(format!("in {} there is still disabled: {}", id.text, stopped.join(", ")));
         }
     }
     Ok(Outcome::Changed(format!("{} may run", list(&ids))))
+}
+
+/// What holds for a resource if neither it nor what it is in says anything.
+fn said_elsewhere(draft: &Draft, id: Word<'_>) -> Result<Meta, WordError> {
+    let Draft { configuration, .. } = draft;
+    let template = configuration.template_of(draft.service(id)?);
+    Ok(template.map_or_else(|| configuration.defaults.clone(), |template| template.meta.or(&configuration.defaults)))
 }
 
 /// `resource disable ID...`
@@ -233,7 +270,7 @@ pub(super) fn manage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     for id in &ids {
         draft.service(*id)?;
         draft.metas_around(id.text).into_iter().for_each(|meta| meta.is_managed = meta.is_managed.filter(|it| *it));
-        if draft.configuration.defaults.is_managed == Some(false) {
+        if said_elsewhere(draft, *id)?.is_managed == Some(false) {
             draft.service_mut(*id)?.meta.is_managed = Some(true);
         }
     }
@@ -328,10 +365,12 @@ pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> 
     }
     // Who had the old default has the new one.
     let after = usual_timeout(&draft.configuration);
-    for_each_primitive(&mut draft.configuration.services, &mut |primitive| {
+    let mut follow = |primitive: &mut Primitive| {
         let usual = primitive.operations.iter_mut().filter(|operation| operation.timeout == before);
         usual.for_each(|operation| operation.timeout = after);
-    });
+    };
+    for_each_primitive(&mut draft.configuration.services, &mut follow);
+    draft.configuration.templates.iter_mut().for_each(|template| follow(&mut template.primitive));
     Ok(Outcome::Changed("operations that do not say it themselves are treated otherwise".into()))
 }
 
@@ -375,6 +414,13 @@ pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     let id = phrase.next("a resource")?;
     let agent = primitive(draft, id)?.1.agent.clone();
     let new = operations(phrase, &Timeouts::new(draft, &agent))?;
+    let (_, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
+    for Operation { name, .. } in new.iter().filter(|new| inherited.iter().any(|said| replaces(new, said))) {
+        draft.hint(format!(
+            "{} has no {name} of its template any more; `resource op add` gives it another one of its own",
+            id.text
+        ));
+    }
     let (_, primitive) = primitive(draft, id)?;
     primitive.operations.extend(new);
     Ok(Outcome::Changed(format!("{} has another operation", id.text)))
@@ -390,10 +436,14 @@ pub(super) fn operation_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Re
         [pair] if pair.name == "interval" => Some(pair.spelled()?),
         [pair, ..] => return Err(pair.unknown("option here", ["interval"])),
     };
+    let (template, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
     let (_, primitive) = primitive(draft, id)?;
     let is_meant =
         |operation: &Operation| operation.name == name.text && interval.is_none_or(|it| it == operation.interval);
     if !primitive.operations.iter().any(is_meant) {
+        if inherited.iter().any(is_meant) {
+            return Err(name.unfit(Unfit::IsInherited(template)));
+        }
         return Err(name.unknown("operation of it", primitive.operations.iter().map(|it| it.name.clone())));
     }
     primitive.operations.retain(|operation| !is_meant(operation));

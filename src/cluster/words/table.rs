@@ -6,7 +6,9 @@ use super::draft::Draft;
 use super::error::{WordError, unknown};
 use super::options::{META, OptionRow, PROPERTIES};
 use super::phrase::Phrase;
-use super::{Outcome, alert, constraint, create, level, member, node, property, resource, rule, service, set, wish};
+use super::{
+    Outcome, alert, constraint, create, level, member, node, property, resource, rule, service, set, template, wish,
+};
 use crate::cluster::domain::Operation;
 
 /// A command.
@@ -65,9 +67,9 @@ pub const VERBS: &[Verb] = verbs! {
     "quorum votes" "NODE NUMBER" member::weigh,
         "Gives a member from 1 to 8 votes; more than half of all decide." "a 2";
 
-    "resource create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
+    "resource create" "ID AGENT|@TEMPLATE [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
         create::resource,
-        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. With another resource it runs where that runs (or is promoted), and after it. An agent that no node has, or parameters that it does not take, need --force."
+        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. From a template it has the agent, and all else that it does not say itself. With another resource it runs where that runs (or is promoted), and after it. An agent that no node has, or parameters that it does not take, need --force."
         "vip IPaddr2 ip=192.0.2.1 cidr_netmask=24 op monitor interval=30s meta migration-threshold=3 --group shop";
     "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" resource::update,
         "Changes parameters, operations and options; an empty value takes a parameter back." "web port=8080 op monitor interval=5s";
@@ -78,7 +80,7 @@ pub const VERBS: &[Verb] = verbs! {
     "resource describe" "AGENT" wish::describe,
         "Shows what an agent can be told, and what it advises." "IPaddr2";
     "resource config" "[ID]" property::resources,
-        "Shows resources as the commands that make them." "web";
+        "Shows resources as the commands that make them, and what they have from templates." "web";
     "resource meta" "ID NAME=VALUE... [when CONDITION]" resource::meta,
         "Sets options of a resource, a group or a clone." "web resource-stickiness=100";
     "resource when clear" "[ID]" resource::clear_when,
@@ -93,6 +95,16 @@ pub const VERBS: &[Verb] = verbs! {
         "Adds an operation." "web monitor interval=1min timeout=40s";
     "resource op remove" "ID ACTION [interval=TIME]" resource::operation_remove,
         "Removes operations." "web monitor";
+    "resource template create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--no-default-ops] [--force]" template::create,
+        "Says once what several resources have in common. `resource create ID @TEMPLATE` makes one that has all of it, unless it says something else." "site apache statusurl=http://localhost/status op monitor interval=30s meta migration-threshold=3";
+    "resource template update" "ID [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" template::update,
+        "Changes a template, and with it all resources that use it. `resource op add`, `op remove` and `utilization` take its name, too." "guest hypervisor=qemu:///system op stop timeout=5min";
+    "resource template delete" "ID..." template::delete,
+        "Removes templates that no resource uses." "guest";
+    "resource template list" "" template::list,
+        "Shows templates, and which resources use them." "";
+    "resource template config" "[ID]" template::show,
+        "Shows templates as the commands that make them." "guest";
     "resource group add" "GROUP ID... [--before ID|--after ID]" resource::group_add,
         "Puts resources into a group: on one node, started in this order, stopped in the opposite one." "shop web";
     "resource group remove" "GROUP [ID]..." resource::group_remove,
@@ -285,6 +297,7 @@ node add a
 node add b
 node add c
 stonith create switch fence_apc_snmp ip=192.0.2.7 pcmk_host_list=a,b,c
+resource template create guest VirtualDomain op monitor interval=30s meta allow-migrate=true
 resource create web systemd:nginx op monitor interval=10s
 resource create files Filesystem device=/dev/nbd0 directory=/srv fstype=ext4 op monitor interval=20s --group shop
 resource create address IPaddr2 ip=192.0.2.3 op monitor interval=10s --group shop
@@ -331,6 +344,8 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("resource unmove", "resource clear"),
     ("resource unmigrate", "resource clear"),
     ("resource op delete", "resource op remove"),
+    ("resource template remove", "resource template delete"),
+    ("resource template show", "resource template config"),
     ("resource show", "resource config"),
     ("resource status", "status"),
     ("resource list", "status"),

@@ -13,6 +13,7 @@ use crate::cluster::fencing::topology::Level;
 use crate::cluster::rule::{Field, Range, Relation, Rule, ValueKind};
 use crate::cluster::score::Score;
 use crate::cluster::status::Moment;
+use crate::cluster::template::Template;
 
 /// Numbers from which choices are made, one after the other; when they are used up, the first choice is taken.
 struct Choices(Vec<u32>);
@@ -135,8 +136,13 @@ impl Choices {
         let names = [("monitor", 10), ("monitor", 9), ("monitor", 0), ("start", 0), ("stop", 0)];
         let operations = names.into_iter().filter_map(|(name, seconds)| self.maybe(|it| it.operation(name, seconds)));
         let operations = operations.collect();
-        let primitive =
-            Primitive { agent: self.one(agents).into(), parameters: self.pairs(), operations, needs: self.amounts() };
+        let primitive = Primitive {
+            agent: self.one(agents).into(),
+            parameters: self.pairs(),
+            operations,
+            needs: self.amounts(),
+            template: None,
+        };
         Service { id, meta: self.meta(), kind: ServiceKind::Primitive(primitive) }
     }
 
@@ -186,7 +192,26 @@ impl Choices {
         }
         self.constraints(&mut configuration);
         self.rest(&mut configuration);
+        self.templates(&mut configuration);
         configuration
+    }
+
+    fn templates(&mut self, configuration: &mut Configuration) {
+        for number in 0..self.below(3) {
+            let Service { id, meta, kind } = self.primitive(format!("p{number}"), AGENTS);
+            let ServiceKind::Primitive(primitive) = kind else { unreachable!("that is what was asked for") };
+            let template = Template { id, meta, primitive };
+            draft::for_each_primitive(&mut configuration.services, &mut |own| {
+                let inherited = template.beyond(own).operations;
+                let clashes = |it: &Operation| {
+                    inherited.iter().any(|other| (&it.name, it.interval) == (&other.name, other.interval))
+                };
+                if !own.is_device() && !own.operations.iter().any(clashes) && !self.yes() {
+                    (own.agent, own.template) = (template.primitive.agent.clone(), Some(template.id.clone()));
+                }
+            });
+            configuration.templates.push(template);
+        }
     }
 
     fn constraints(&mut self, configuration: &mut Configuration) {
@@ -371,7 +396,7 @@ fn nonsense(choices: &mut Choices, configuration: &Configuration) -> Vec<String>
     let others = "new then with prefers avoids op monitor meta clone promotable Promoted restart relocate INFINITY 5 ordered when --group set setoptions rule ( ) and or pingd lt defined sequential=false score=5 \
                   --before --after --force --all interval=10s role=Promoted target-role=Stopped is-managed=false clone-max=2 id=x \
                   n1=5 n1:2 domain=d0 exclusive=true max-restarts=3 per=1min a=b a= path=/x value=y kinds=nodes options frozen=n1 \
-                  IPaddr2 stonith-enabled=false";
+                  IPaddr2 @p0 stonith-enabled=false";
     names.extend(others.split_whitespace().map(str::to_owned));
     (0..choices.below(7)).for_each(|_| words.push(choices.one(&names)));
     words
@@ -432,6 +457,6 @@ proptest! {
             cib.configuration.meta_rules.sort_by(|one, other| one.service.cmp(&other.service));
             cib.configuration
         });
-        prop_assert_eq!(again, Ok(configuration), "{}", text);
+        prop_assert_eq!(again, Ok(configuration.written_out()), "{}", text);
     }
 }

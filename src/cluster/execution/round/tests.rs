@@ -224,6 +224,18 @@ fn a_volume_changes_its_role_by_its_grant() {
 }
 
 #[test]
+fn what_has_left_the_configuration_is_stopped_with_what_it_had_inherited() {
+    let text = "resource template create t Dummy fake=1 op stop timeout=90s\nresource create x @t";
+    let mut state = crate::cluster::effective::tests::state(text);
+    let revision = Revision { configuration: Configuration::default(), ..(*state.revisions[0]).clone() };
+    state.apply(LEADER, &Entry::Configure { from: state.revision(), revision }).unwrap();
+    let plan = Plan { actions: vec![action("x", Task::Stop, "a")], ..Plan::default() };
+    let round = Round::new(LEADER, 7, &plan, &state, Moment(0), Limits::default());
+    let Errand::Node(Wish::Call { call, .. }) = &round.steps[0].errand else { panic!("a node does it") };
+    assert_eq!((call.parameters["fake"].as_str(), call.timeout.as_secs()), ("1", 90));
+}
+
+#[test]
 fn instances_hear_of_each_other_before_and_after() {
     let mut clone = Service {
         id: "all".into(),
