@@ -26,6 +26,19 @@ esac
 echo "$1 $node" >>diary
 "#;
 
+/// One of several, which writes down what it was told, too.
+const STALL: &str = r#"#!/bin/sh
+cd "$OCF_ROOT" || exit 1
+note=$OCF_RESOURCE_INSTANCE-$OCF_RESKEY_CRM_meta_on_node
+case $1 in
+    meta-data) echo '<resource-agent name="stall"><parameter name="sign"/></resource-agent>'; exit ;;
+    monitor) [ -e "$note" ] && exit; exit 7 ;;
+    start) : >"$note" ;;
+    stop) rm -f "$note" ;;
+esac
+echo "$1 $OCF_RESOURCE_INSTANCE $OCF_RESKEY_sign" >>diary
+"#;
+
 /// A cluster with the service `shop`.
 pub(crate) struct Shop {
     pub(crate) lab: Lab,
@@ -139,6 +152,23 @@ fn a_configuration_is_checked_changed_saved_and_had_back() {
     shop.refuses(&format!("{drill} {}", hands.display()), "no failure of shop was noticed");
     shop.types(&format!("config rollback {}", revisions + 1));
     shop.does(&["stop alpha"]);
+    a_template_reaches_all_that_use_it(&shop);
+}
+
+fn a_template_reaches_all_that_use_it(shop: &Shop) {
+    install(&shop.lab.scratch().join("resource.d/lab/stall"), STALL);
+    shop.refuses("resource template create stall ocf:lab:stall sing=old", "no parameter \"sing\"");
+    shop.types("resource template create stall ocf:lab:stall sign=old");
+    shop.types("resource create left @stall --group market");
+    shop.does(&["start left old"]);
+    shop.types("resource create right @stall --group market");
+    shop.does(&["start right old"]);
+    shop.types("resource template update stall sign=new");
+    shop.does(&["stop right old", "stop left old", "start left new", "start right new"]);
+    shop.says("resource config left", "# left has from stall: ocf:lab:stall sign=new");
+    shop.refuses("resource template delete stall", "used by left, right");
+    shop.types("resource delete right");
+    shop.does(&["stop right new"]);
 }
 
 #[test]
