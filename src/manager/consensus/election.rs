@@ -81,7 +81,6 @@ impl Inner {
             let left = silence.and_then(|silence| patience.checked_sub(silence));
             let has_leader = left.is_some();
             pause = left.unwrap_or(heartbeat);
-            self.transport.tell_lead(is_leader);
             self.tell_leader(has_leader);
             if has_leader || self.is_aside.load(Ordering::Acquire) {
                 self.raft.runtime_config().elect(false);

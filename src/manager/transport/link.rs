@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,8 +34,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The same where long things are said, and how often a word is asked for there.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// How often a member that follows a leader asks for a word. Nothing is decided by what it hears.
-const FOLLOWERS_PAUSE: Duration = Duration::from_secs(2);
+/// While there is a leader a word is asked for after so many heartbeats. With two late beats that is well within a lease, after which
+/// one of two voters takes the other for lost.
+const CALM_PAUSE_BEATS: u32 = 10;
 
 /// How old the round trip may be that the status shows.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
@@ -265,7 +265,7 @@ impl Link {
                 view.has_leader = body == [1];
             }
             let is_calm = *has_leader.borrow_and_update();
-            let calm = if shared.is_leading.load(Ordering::Relaxed) { SILENCE_MAX / 2 } else { FOLLOWERS_PAUSE };
+            let calm = (shared.heartbeat * CALM_PAUSE_BEATS).min(SILENCE_MAX / 2);
             let pause = if is_calm { interval.max(calm) } else { interval };
             let mut rest = Some(pause);
             while let Some(length) = rest {

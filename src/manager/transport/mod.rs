@@ -13,7 +13,6 @@ mod link;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -184,7 +183,6 @@ struct Shared {
     /// Whether the voters go on in a history that this member has no part in.
     is_superseded: watch::Sender<bool>,
     has_leader: watch::Sender<bool>,
-    is_leading: AtomicBool,
     pulse: Arc<Pulse>,
     inbox: mpsc::Sender<Question>,
 }
@@ -218,7 +216,6 @@ impl Transport {
             turned_away: Mutex::default(),
             is_superseded,
             has_leader: watch::Sender::new(false),
-            is_leading: AtomicBool::new(false),
             pulse: Arc::default(),
             inbox,
         });
@@ -321,11 +318,6 @@ impl Transport {
     pub(super) fn tell_leader(&self, has_leader: bool) {
         self.shared.has_leader.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
         self.shared.pulse.set_calm(has_leader);
-    }
-
-    /// Whether this member leads: then nodes are lost by what it hears.
-    pub(super) fn tell_lead(&self, is_leading: bool) {
-        self.shared.is_leading.store(is_leading, Ordering::Relaxed);
     }
 
     /// What connections go by while there is such a leader.
