@@ -294,11 +294,14 @@ pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
 #[must_use]
 pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
     let mut change = Change { configuration: configuration.clone(), ..Change::default() };
-    let has_say = |service: &&mut Service| {
-        configuration.policies.get(&service.id).is_some_and(|policy| policy.starts_itself.is_some())
-    };
-    for service in change.configuration.services.iter_mut().filter(has_say) {
-        service.meta.target_role = service.meta.target_role.filter(|role| *role == Role::Unpromoted);
+    for service in &mut change.configuration.services {
+        let Some(starts) = configuration.policies.get(&service.id).and_then(|policy| policy.starts_itself) else {
+            continue;
+        };
+        let own = service.meta.target_role.take().filter(|role| *role == Role::Unpromoted);
+        // What its template says would count instead of `autostart`.
+        let inherited = configuration.meta_of(service).target_role.filter(|role| *role != Role::Unpromoted);
+        service.meta.target_role = own.or(inherited.map(|_| if starts { Role::Started } else { Role::Stopped }));
     }
     change.sentence = "there is quorum again: services start as their autostart says".into();
     (change.configuration != *configuration).then_some(change)

@@ -399,6 +399,19 @@ fn what_is_stopped_or_does_not_begin_waits_for_its_event() {
 }
 
 #[test]
+fn autostart_has_the_last_word_over_a_template() {
+    for (role, autostart, expected) in [("Started", false, State::Disabled), ("Stopped", true, State::Started)] {
+        let words = format!(
+            "resource template create t Dummy meta target-role={role}\nresource create s @t\nservice update s autostart={autostart}\n"
+        );
+        let mut world = World::new("ab", &words);
+        world.configuration = on_new_quorum(&world.configuration).expect("they disagree").configuration;
+        world.settle();
+        assert_eq!((world.state("s"), on_new_quorum(&world.configuration)), (expected, None));
+    }
+}
+
+#[test]
 fn an_exclusive_service_shares_its_node_with_nobody() {
     let mut world = World::new("abc", &format!("{SERVICE}service update s exclusive=true\n"));
     world.type_in("resource create t Dummy op monitor interval=10s\nresource create u Dummy op monitor interval=10s\n");
