@@ -8,3 +8,4 @@ pub mod names;
 pub mod state;
 pub mod time;
 pub mod units;
+pub mod zeroes;

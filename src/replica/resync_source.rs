@@ -19,6 +19,7 @@ use crate::generation;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
+use crate::model::zeroes::is_zero;
 use crate::wire::auth;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
@@ -244,7 +245,7 @@ impl Resource {
             self.send(peer, Stream::Meta, volume, &Packet::ResyncIsInSync(ack));
             return self.forget_source_read(read);
         }
-        if thin && payload.iter().all(|byte| *byte == 0) {
+        if thin && is_zero(&payload) {
             let packet = Packet::ResyncDeallocated { sector: range.start, bytes: range.bytes() as u32 };
             self.send(peer, Stream::Data, volume, &packet);
         } else {

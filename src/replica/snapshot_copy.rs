@@ -28,6 +28,7 @@ use crate::bitmap::Bitmap;
 use crate::model::ids::Ticket;
 use crate::model::state::DiskState;
 use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
+use crate::model::zeroes::is_zero;
 
 /// Blocks that are read and saved in one piece: 256 KiB.
 pub(super) const RUN_BLOCKS_MAX: u64 = 64;
@@ -64,7 +65,7 @@ impl Held {
         let old = &old[(from - at) as usize..(to - at) as usize];
         match &self.operation {
             DiskOperation::Write { payload, .. } => payload[(from - offset) as usize..(to - offset) as usize] == *old,
-            _ => old.iter().all(|byte| *byte == 0),
+            _ => is_zero(old),
         }
     }
 }

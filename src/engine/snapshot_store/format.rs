@@ -15,6 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::zeroes::is_zero;
 use crate::replica::snapshot::DiskMark;
 
 pub(super) const BLOCK_BYTES: u64 = 4096;
@@ -165,7 +166,7 @@ fn encode_head(head: &Head, payload_digest: u32, table: &[u8], out: &mut Vec<u8>
 /// A record of old contents; the last block is filled up with zeroes.
 pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> Head {
     let count = (payload.len() as u64).div_ceil(BLOCK_BYTES);
-    if payload.iter().all(|byte| *byte == 0) {
+    if is_zero(payload) {
         let head = Head { kind: Kind::Zeroes, first, count };
         encode_head(&head, 0, &[], out);
         return head;
