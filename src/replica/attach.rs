@@ -435,7 +435,10 @@ impl Resource {
         // The handshake compares what the peer sends in answer to our offer, not what it sent before.
         (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].uuids = None);
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
-        let new = if connected { DiskState::Negotiating } else { from_metadata };
+        // A peer without a disk compares nothing, and would take what negotiates for current.
+        let is_compared = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
+        let negotiates = connected && (is_compared || from_metadata != DiskState::Outdated);
+        let new = if negotiates { DiskState::Negotiating } else { from_metadata };
         self.recall_old_peers(volume);
         self.set_disk_state(volume, new);
         if connected {

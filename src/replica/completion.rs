@@ -31,6 +31,7 @@ impl Resource {
     pub(super) fn on_local_write(&mut self, write: usize, result: Result<(), super::event::DiskError>) {
         let volume = self.writes[write].volume;
         let failed = result.is_err();
+        self.volumes[volume].writes_cached += u64::from(!failed && !self.writes[write].fua);
         if let Some(peer) = self.writes[write].in_sync_with.take().filter(|_| !failed) {
             let range = self.writes[write].range;
             self.clear_bits(volume, peer, range);

@@ -448,7 +448,10 @@ impl Resource {
         let comparable = is_compared && old.conn >= C::Connected;
         let waits = comparable && self.peers[peer].volumes[volume].uuids.is_none();
         if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
-            new.disk = self.volumes[volume].remembered;
+            let state = &self.volumes[volume];
+            // The peer may have answered them by its own disk, before that went.
+            let is_behind = !is_compared && state.has_refused_writes;
+            new.disk = if is_behind { state.remembered.min(DiskState::Outdated) } else { state.remembered };
         }
         if new.pdsk == DiskState::Unknown {
             new.pdsk = DiskState::Diskless;
@@ -457,6 +460,9 @@ impl Resource {
         if new.conn >= C::Connected && old.disk == DiskState::Negotiating && is_compared {
             // The handshake has compared: a resync brings what our disk missed.
             self.volumes[volume].left_behind = false;
+        }
+        if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
+            self.volumes[volume].has_refused_writes = false;
         }
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // It did not ask, or did not wait for the answer.

@@ -107,6 +107,8 @@ impl Resource {
             Ok(()) => then(self, volume),
             Err(error) => {
                 self.log(LogLevel::Error, format!("metadata: {error}"));
+                // It is written behind a flush of the data.
+                self.doubt_only_copy(volume);
                 self.fail_disk(volume);
             }
         }
@@ -114,11 +116,27 @@ impl Resource {
 
     /// The local disk failed an operation on data.
     pub(super) fn on_data_error(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {
-        let doubtful = if attempt == Attempt::Flush { self.doubt_unflushed(volume) } else { Vec::new() };
+        let mut doubtful = Vec::new();
+        if attempt == Attempt::Flush {
+            self.doubt_only_copy(volume);
+            doubtful = self.doubt_unflushed(volume);
+        }
         self.apply_error_policy(volume, error, attempt);
         // A disk that is given up confirms nothing any more.
         for peer in doubtful.into_iter().filter(|_| self.volumes[volume].holds_writes()).collect::<Vec<_>>() {
             self.part_to_rejoin(peer, "the disk could not be flushed");
+        }
+    }
+
+    /// The only copy goes on serving, at once or when it is attached again: flushes that it ends well must not hide what one that has
+    /// failed may have lost.
+    fn doubt_only_copy(&mut self, volume: usize) {
+        let is_alone = (0..self.peers.len()).all(|peer| self.view(volume, peer).pdsk != DiskState::UpToDate);
+        let state = &mut self.volumes[volume];
+        if is_alone && self.role == Role::Primary && state.writes_flushed < state.writes_cached {
+            // It is said once.
+            state.writes_flushed = state.writes_cached;
+            self.note_missing(volume);
         }
     }
 
@@ -157,10 +175,6 @@ impl Resource {
                 self.set_disk_state(volume, DiskState::Inconsistent);
                 // What only the peer has is answered when the disk says so itself.
                 self.volumes[volume].reply_gate = self.superblock_changed(volume);
-            }
-            // The only copy goes on serving: flushes that it ends well must not hide what this one has lost.
-            OnIoError::PassOn if alone && attempt == Attempt::Flush && self.role == Role::Primary => {
-                self.note_missing(volume);
             }
             OnIoError::PassOn => {}
         }

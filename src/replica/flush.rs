@@ -23,6 +23,8 @@ pub(super) struct Flush {
     id: RequestId,
     /// Our disk's part.
     local: Local,
+    /// `writes_cached` when it began.
+    covers: u64,
     /// Something that it covers is on no disk.
     fails: bool,
     /// What it covers is in epochs before this number.
@@ -58,7 +60,8 @@ impl Resource {
             false => Local::Absent,
         };
         let fails = std::mem::take(&mut self.volumes[volume].is_missing_writes);
-        let flush = Flush { id, local, fails, epochs, frozen: false, starved: false };
+        let covers = self.volumes[volume].writes_cached;
+        let flush = Flush { id, local, covers, fails, epochs, frozen: false, starved: false };
         let flush = self.volumes[volume].flushes.insert(flush);
         if local == Local::Running {
             let operation = DiskOperation::Flush { area: Area::Data };
@@ -68,8 +71,10 @@ impl Resource {
     }
 
     pub(super) fn on_local_flush(&mut self, volume: usize, flush: usize, result: Result<(), super::event::DiskError>) {
-        if let Some(flush) = self.volumes[volume].flushes.get_mut(flush) {
+        let state = &mut self.volumes[volume];
+        if let Some(flush) = state.flushes.get_mut(flush) {
             flush.local = if result.is_ok() { Local::Done } else { Local::Failed };
+            state.writes_flushed = state.writes_flushed.max(if result.is_ok() { flush.covers } else { 0 });
         }
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Flush);

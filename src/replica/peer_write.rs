@@ -17,6 +17,7 @@ use super::disk_error::Attempt;
 use super::event::DiskError;
 use super::receive_epochs::Step;
 use super::request::Content;
+use super::state::View;
 use super::volume::{Owner, Pending};
 use super::{Resource, mutant};
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -53,6 +54,17 @@ pub(super) struct PeerWrite {
     void: bool,
     /// The incarnation of the disk in whose activity log it is pinned.
     pub(super) pin: Option<u64>,
+}
+
+/// Whether the sender of a write takes our disk for another one.
+fn is_mistaken(view: View) -> bool {
+    match view.disk {
+        // For the one before, and this one may have missed the writes between.
+        DiskState::Negotiating => view.pdsk == DiskState::UpToDate,
+        // For current: without a disk it compares nothing, and hears better a moment later. Ours would be the only copy of the write.
+        DiskState::Outdated => view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent,
+        _ => false,
+    }
 }
 
 impl Resource {
@@ -138,8 +150,7 @@ impl Resource {
             contest: None,
             waiting_for_log: false,
             orphaned: false,
-            // It was sent to the disk before this one, which may have missed the writes between.
-            void: view.disk == DiskState::Negotiating && view.pdsk == DiskState::UpToDate,
+            void: is_mistaken(view),
             pin: None,
         });
         self.peers[peer].received_bytes += self.peer_writes[write].content.bytes();
@@ -262,6 +273,7 @@ impl Resource {
             false => (!self.volumes[volume].has_disk()).then_some("no disk"),
         };
         if let Some(reason) = obstacle {
+            self.volumes[volume].has_refused_writes = true;
             let (offset, bytes) = (range.start.byte(), range.bytes());
             let error = DiskError { operation: "write", offset, bytes, reason: reason.into() };
             return self.finish_peer_write(write, Err(error));

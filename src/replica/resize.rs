@@ -28,6 +28,7 @@ use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, SectorRange};
+use crate::wire::framing::Features;
 use crate::wire::packet::Sizes;
 
 /// The first version that knows of parts that need no resync.
@@ -460,6 +461,10 @@ impl Resource {
                 change.sync = Some(peer);
             }
         } else if !is_source && view.pdsk == DiskState::UpToDate && has_contents(view.disk) {
+            if view.disk != DiskState::UpToDate && !self.has_feature(peer, Features::WORDS) {
+                // A kernel does not tell what it has written without us; one of ours connects anew.
+                self.set_all_bits(volume, peer);
+            }
             self.peers[peer].volumes[volume].sync_added = true;
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         }

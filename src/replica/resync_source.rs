@@ -97,6 +97,11 @@ impl Resource {
         if !self.is_about_to_be_source(volume, peer) {
             return;
         }
+        if view.conn == ConnectionState::Connected && view.pdsk != DiskState::UpToDate {
+            // It would ask for what was added, and for what it knows to be bad, and then call itself current.
+            let reason = "the volume has grown beside a disk that lacks more than that: bitmaps are exchanged anew";
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+        }
         if self.part_from_target(volume, peer) {
             // A promotion has begun a generation while the id was on its way to the disk: the target hears of that first.
             return self.after_superblock(volume, Then::SourceReady(peer));

@@ -290,6 +290,11 @@ impl Resource {
                 continue;
             };
             let Some(asked) = target.asked.get_mut(&first) else { continue };
+            // A write that still waits here may be from before this resync, and have failed at the source: what is equal now would not
+            // stay so. Data that is asked for is written after it.
+            let mut waiting = self.peer_writes.iter().map(|(_, write)| write);
+            let compares =
+                compares && !waiting.any(|write| write.volume == volume && write.range.overlaps(asked.range));
             // With a checksum it is sent when that is known.
             asked.sent = (!compares).then_some(now);
             let Asked { range, thin, .. } = *asked;

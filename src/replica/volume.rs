@@ -213,6 +213,11 @@ pub(super) struct Volume {
     pub(super) owed: Vec<usize>,
     /// Some of them cannot be: the next flush fails.
     pub(super) is_missing_writes: bool,
+    /// How many of our own writes the disk has taken into its cache, and how many of them were flushed by applications.
+    pub(super) writes_cached: u64,
+    pub(super) writes_flushed: u64,
+    /// A write of the peer was refused for want of a disk that follows it, and no disk was compared since.
+    pub(super) has_refused_writes: bool,
     /// The next read in turn is the peer's.
     pub(super) peers_turn: bool,
     pub(super) incarnations: u64,
@@ -256,6 +261,9 @@ impl Volume {
             left_behind: false,
             owed: Vec::new(),
             is_missing_writes: false,
+            writes_cached: 0,
+            writes_flushed: 0,
+            has_refused_writes: false,
             peers_turn: false,
             incarnations: 0,
             snapshots: Snapshots::default(),

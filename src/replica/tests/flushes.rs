@@ -23,6 +23,58 @@ fn diskless(protocol: ReplicationProtocol) -> Scene {
     scene
 }
 
+/// Requests wait for the disk to come back, and the flush would succeed then.
+#[test]
+fn a_flush_that_the_only_disk_has_failed_is_not_tried_again() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
+    scene.cut();
+    scene.write(5, 1);
+    scene.holds_back = is_data_flush;
+    let flush = scene.flush();
+    scene.fail_held();
+    assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::Diskless, Some(&false)));
+}
+
+/// The Primary would answer by that disk what it has kept waiting.
+#[test]
+fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {
+    let mut scene = Scene::begin();
+    scene.order(Command::Outdate { volume: 0 });
+    scene.order(Command::Detach { volume: 0, force: false });
+    scene.open_streams(&EQUAL);
+    scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
+    scene.attach();
+    assert_eq!((scene.state().conn, scene.state().disk), (ConnectionState::Connected, DiskState::Outdated));
+}
+
+/// The Primary has answered that write by its own disk, which goes before the two are compared.
+#[test]
+fn a_disk_that_comes_back_after_a_write_was_refused_is_not_current_by_itself() {
+    let mut sender = serving(ReplicationProtocol::C, OnIoError::Detach);
+    sender.write(3, 1);
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.attach();
+    scene.say(Stream::Data, &Packet::Data(sender.heard(data_of)));
+    scene.say_state(ConnectionState::Connected, DiskState::Failed, DiskState::UpToDate);
+    assert_eq!(scene.state().disk, DiskState::Outdated);
+}
+
+#[test]
+fn an_outdated_disk_takes_no_write_of_a_primary_without_one() {
+    let mut sender = serving(ReplicationProtocol::C, OnIoError::Detach);
+    sender.write(3, 1);
+    let mut scene = Scene::begin();
+    scene.order(Command::Outdate { volume: 0 });
+    scene.open_streams(&EQUAL);
+    let word = StateWord::default().with_role(Role::Primary.number()).with_disk(DiskState::Diskless.number());
+    scene.say(Stream::Data, &Packet::State(word.with_conn(ConnectionState::WfReportParams.number())));
+    scene.say(Stream::Data, &Packet::Data(sender.heard(data_of)));
+    assert_eq!((scene.state().conn, scene.state().disk), (ConnectionState::Connected, DiskState::Outdated));
+    assert_eq!((scene.block_on_disk(3), scene.bits()), (0, vec![3]));
+}
+
 /// Our disk does not know yet that it is behind.
 #[test]
 fn without_a_disk_nothing_is_answered_before_the_peers_has_a_generation_of_its_own() {

@@ -144,6 +144,21 @@ fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
     assert_eq!(written.map(|id| scene.replies.contains_key(&id)), [false, false], "the peer has not written them");
 }
 
+/// The peer knows nothing of what was written since its disk fell behind.
+#[test]
+fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.say_state(ConnectionState::Connected, DiskState::Inconsistent, DiskState::UpToDate);
+    scene.write(3, 1);
+    scene.grow_disk(GROWN);
+    let id = scene.command(resize());
+    scene.say_sizes(new_size(), 0, new_size(), 0);
+    assert_eq!((scene.answers.get(&id), scene.bits()[0]), (Some(&true), 3));
+    assert!(scene.heard_all(sync_uuid_of).is_empty() && scene.state().conn < ConnectionState::Connected);
+}
+
 /// The peer is Primary and asks: we say our size when it is durable, and wait for its name of the resync.
 #[test]
 fn a_secondary_that_is_asked_grows_and_is_the_target_of_what_was_added() {

@@ -300,3 +300,25 @@ fn a_target_that_asks_to_detach_does_not_end_its_resync() {
         assert_eq!(scene.state().disk, expected);
     }
 }
+
+/// The write may be one that the source's disk has failed before this resync.
+#[test]
+fn a_block_that_a_write_is_on_its_way_to_is_not_compared_by_checksum() {
+    let mut sender = Scene::begin();
+    sender.shake_hands(&EQUAL);
+    sender.promote();
+    sender.write(3, 1);
+    let mut settings = settings();
+    settings.peers[0].csums = crate::wire::auth::DigestAlgorithm::from_name("crc32c");
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&NEWER);
+    scene.say_bits(&[3, 9]);
+    scene.holds_back = is_data_write;
+    scene.say(Stream::Data, &Packet::Data(sender.heard(data_of)));
+    scene.say(Stream::Data, &Packet::SyncUuid(GenerationId(0x3000)));
+    let compared = scene.heard_all(|packet| match packet {
+        Packet::ChecksumResyncRequest { request, .. } => Some(request.sector),
+        _ => None,
+    });
+    assert_eq!(compared, [BlockIndex(9).sector()]);
+}
