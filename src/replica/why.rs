@@ -418,6 +418,14 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
              its end this disk is old",
             format!("shimai wait-sync {target}"),
         )),
+        C::Connected if own == DiskState::UpToDate && (DiskState::Inconsistent..=DiskState::Outdated).contains(&volume.peer_disk) => {
+            found.push(explanation(
+                format!("the disk of volume {number} on {other} is {}, and no resync runs", volume.peer_disk),
+                "a disk that has failed a write, or a resync, gets nothing more until both ends compare their generations, which they do \
+                 at each connect",
+                format!("shimai disconnect {name} && shimai connect {name}"),
+            ));
+        }
         // What misses a disk is marked for a resync, which begins when the disk is back.
         _ if volume.out_of_sync_kib > 0 && volume.peer_disk > DiskState::Failed && own > DiskState::Failed => found
             .push(explanation(
@@ -557,6 +565,7 @@ mod tests {
         case(&[(DISK, json!("Failed"))], "failed", Some("detach data/0 --force"));
         case(&[(DISK, json!("Outdated")), (LINK, json!("StandAlone"))], "older", Some("connect data"));
         case(&[(DISK, json!("Consistent")), (LINK, json!("WFConnection"))], "newer data", Some("wait-connect data"));
+        case(&[(PEER_DISK, json!("Inconsistent"))], "on bravo is Inconsistent", Some("disconnect data"));
         let both = [(DISK, json!("Inconsistent")), (PEER_DISK, json!("Inconsistent"))];
         case(&both, "on both nodes", Some("primary --force data"));
         let lone = [(DISK, json!("Inconsistent")), (LINK, json!("StandAlone")), (PEER_DISK, json!("DUnknown"))];
