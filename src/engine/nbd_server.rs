@@ -364,37 +364,40 @@ fn translate(client: u64, volume: usize, command: Command, exports: &Exports<'_>
     let id = request_id(client, &command);
     let slot = command.slot;
     let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
+    let is_slow = |may_unmap| !(may_unmap && exports.disks.zeroes_fast(volume));
+    let kind = match command.kind {
+        CommandKind::WriteZeroes { may_unmap, fast: true, .. } if is_slow(may_unmap) => {
+            let words = "zeroes would be written as data".to_owned();
+            return Translated::Answer(slot, Reply::Error(NbdErrno::ENOTSUP, words));
+        }
+        CommandKind::Disconnect => return Translated::Nothing,
+        kind => request_kind(kind),
+    };
+    match kind {
+        None => Translated::Answer(slot, Reply::Done),
+        Some(kind) if kind.range().is_some_and(|range| range.end().byte() > device_bytes) => {
+            let words = format!("the volume ends at byte {device_bytes}");
+            Translated::Answer(slot, Reply::Error(NbdErrno::EINVAL, words))
+        }
+        Some(kind) => Translated::Request(Request { id, volume, kind }),
+    }
+}
+
+/// What a command asks of the replica; `None` if it asks nothing.
+#[must_use]
+pub fn request_kind(command: CommandKind) -> Option<RequestKind> {
     let sector = |offset: u64| Sector(offset / SECTOR_BYTES);
     let range = |offset: u64, bytes: u64| SectorRange { start: sector(offset), sectors: bytes / SECTOR_BYTES };
-    let request = |end: u64, kind| {
-        if end > device_bytes {
-            let words = format!("the volume ends at byte {device_bytes}");
-            return Translated::Answer(slot, Reply::Error(NbdErrno::EINVAL, words));
-        }
-        Translated::Request(Request { id, volume, kind })
-    };
-    match command.kind {
-        CommandKind::Read { offset, bytes } => {
-            request(offset + u64::from(bytes), RequestKind::Read(range(offset, bytes.into())))
-        }
-        CommandKind::Write { offset, payload, fua } => {
-            request(offset + payload.len() as u64, RequestKind::Write { start: sector(offset), payload, fua })
-        }
-        CommandKind::Flush => request(0, RequestKind::Flush),
-        CommandKind::Trim { offset, bytes, fua } => {
-            request(offset + bytes, RequestKind::Trim { range: range(offset, bytes), fua })
-        }
-        CommandKind::WriteZeroes { may_unmap, fast, .. }
-            if fast && !(may_unmap && exports.disks.zeroes_fast(volume)) =>
-        {
-            Translated::Answer(slot, Reply::Error(NbdErrno::ENOTSUP, "zeroes would be written as data".to_owned()))
-        }
+    Some(match command {
+        CommandKind::Read { offset, bytes } => RequestKind::Read(range(offset, bytes.into())),
+        CommandKind::Write { offset, payload, fua } => RequestKind::Write { start: sector(offset), payload, fua },
+        CommandKind::Flush => RequestKind::Flush,
+        CommandKind::Trim { offset, bytes, fua } => RequestKind::Trim { range: range(offset, bytes), fua },
         CommandKind::WriteZeroes { offset, bytes, fua, may_unmap, .. } => {
-            request(offset + bytes, RequestKind::WriteZeroes { range: range(offset, bytes), may_unmap, fua })
+            RequestKind::WriteZeroes { range: range(offset, bytes), may_unmap, fua }
         }
-        CommandKind::Cache { .. } => Translated::Answer(slot, Reply::Done),
-        CommandKind::Disconnect => Translated::Nothing,
-    }
+        CommandKind::Cache { .. } | CommandKind::Disconnect => return None,
+    })
 }
 
 /// A command for an image that a snapshot keeps; what does not need the machine is answered, `None`: it wants no answer. Writes
@@ -413,7 +416,9 @@ fn translate_undo(client: u64, volume: usize, command: &Command) -> Result<Event
     }
 }
 
-fn errno(error: RequestError) -> NbdErrno {
+/// What a client is told of a request that has failed.
+#[must_use]
+pub fn errno(error: RequestError) -> NbdErrno {
     match error {
         RequestError::NotPrimary => NbdErrno::EPERM,
         RequestError::NoData | RequestError::Disk => NbdErrno::EIO,

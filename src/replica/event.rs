@@ -209,7 +209,8 @@ pub enum RequestKind {
 
 impl RequestKind {
     /// What it reads or changes.
-    pub(super) fn range(&self) -> Option<SectorRange> {
+    #[must_use]
+    pub fn range(&self) -> Option<SectorRange> {
         match self {
             Self::Read(range) | Self::Trim { range, .. } | Self::WriteZeroes { range, .. } => Some(*range),
             Self::Write { start, payload, .. } => Some(SectorRange::from_bytes(*start, payload.len() as u64)),

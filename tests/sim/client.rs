@@ -11,6 +11,7 @@ use shimai::replica::action::RequestError;
 use shimai::replica::event::{Event, Request, RequestKind};
 
 use crate::disk::Span;
+use crate::nbd::Connection;
 use crate::oracle::stamp;
 use crate::profile::name;
 use crate::world::{Happening, World};
@@ -194,7 +195,19 @@ impl World {
             own_disk_good: facts.is_some_and(|facts| facts.disk == DiskState::UpToDate),
         };
         self.client.outstanding.insert(id, outstanding);
+        let kind = self.send_request(node, volume, id, kind);
         self.deliver(node, Event::Request(Request { id: RequestId(id), volume, kind }));
+    }
+
+    /// What arrives at the replica. Now and then an application connects anew.
+    fn send_request(&mut self, node: usize, volume: usize, id: u64, kind: RequestKind) -> RequestKind {
+        let Some(process) = self.nodes[node].process.as_mut().filter(|_| self.profile.speaks_nbd) else { return kind };
+        let rng = &mut self.rng.nbd;
+        if process.connections.get(&volume).is_some_and(Connection::is_idle) && rng.chance(50) {
+            process.connections.remove(&volume);
+        }
+        let open = || Connection::open(self.layouts[volume].usable_sectors, rng);
+        process.connections.entry(volume).or_insert_with(open).ask(id, &kind, &mut self.rng.nbd)
     }
 
     pub(crate) fn on_reply(&mut self, node: usize, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
@@ -208,6 +221,11 @@ impl World {
             return;
         }
         self.client.answered += 1;
+        let process = self.nodes[node].process.as_mut();
+        let result = match process.and_then(|process| process.connections.get_mut(&outstanding.volume)) {
+            Some(connection) => connection.answer(id.0, result, &mut self.rng.nbd),
+            None => result,
+        };
         match result {
             Ok(parts) => self.check_reply(id.0, &outstanding, &parts),
             Err(error) => {

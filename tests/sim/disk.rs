@@ -165,6 +165,12 @@ impl Disk {
         self.stable.write(offset / SECTOR, bytes);
     }
 
+    /// It takes another one's place, whose operations may still be heard of; it is in good order.
+    pub(crate) fn follow(&mut self, old: &Self) {
+        (self.begun, self.dead) = (old.begun, false);
+        self.unreadable.clear();
+    }
+
     /// How many writes have ended.
     pub(crate) fn ended(&self) -> u64 {
         self.ended

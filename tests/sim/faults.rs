@@ -67,6 +67,21 @@ impl World {
                 let length = self.rng.fault.spread(MILLISECOND, 2 * SECOND);
                 self.after(length, Happening::Resume { node, volume });
             }
+            Fault::Pause => {
+                self.pause(node);
+                let length = self.rng.fault.spread(MILLISECOND, 8 * SECOND);
+                self.after(length, Happening::PauseEnds { node });
+            }
+            Fault::DiskFull => {
+                let until = self.now + self.rng.fault.spread(MILLISECOND, 4 * SECOND);
+                self.nodes[weak].full = (until, self.rng.fault.coin());
+            }
+            Fault::BitRot => self.rot(node),
+            Fault::Misdirected => self.nodes[node].strays = true,
+            Fault::Replace => self.replace_disks(node),
+            Fault::Restore => self.restore_disks(node),
+            Fault::Force => self.force(node),
+            Fault::Meddle => self.meddle(node),
         }
     }
 
@@ -185,7 +200,7 @@ impl World {
     /// No more faults: everything is repaired and runs.
     pub(crate) fn heal(&mut self) {
         self.note(|| "HEALING".into());
-        self.healing = true;
+        (self.healing, self.client.paused) = (true, false);
         if self.profile.grows.is_some() {
             self.operator.to_grow = (0..self.volumes()).collect();
             self.operator.grow_at = self.now;
@@ -193,8 +208,11 @@ impl World {
         self.network.blocked = [false; 2];
         self.network.links.values_mut().for_each(|link| link.stalled_until = 0);
         for node in 0..2 {
+            if !self.profile.is_managed {
+                self.resume(node);
+            }
             let host = &mut self.nodes[node];
-            host.errors_left = 0;
+            (host.errors_left, host.full, host.strays) = Default::default();
             host.stores.room = None;
             for disk in &mut host.disks {
                 disk.dead = false;

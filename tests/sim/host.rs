@@ -1,5 +1,7 @@
 //! A host: its process, its disks, its clock; and the engine's part of the disks.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use shimai::metadata::activity_record::initialised_block;
 use shimai::metadata::layout::{Format, Layout, Placement, superblock_offset};
@@ -13,6 +15,7 @@ use shimai::replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Span};
+use crate::nbd::Connection;
 use crate::profile::{Profile, name};
 use crate::rng::{Rng, mix};
 use crate::stores::Stores;
@@ -32,6 +35,8 @@ pub(crate) struct Process {
     pub(crate) late: Vec<(SocketId, Bytes)>,
     /// It stands still: since when on its clock, and what has happened meanwhile.
     pub(crate) paused: Option<(Instant, Vec<Event>)>,
+    /// Of applications that speak NBD, by volume.
+    pub(crate) connections: BTreeMap<usize, Connection>,
 }
 
 /// A host.
@@ -46,14 +51,21 @@ pub(crate) struct Node {
     pub(crate) stalled_until: u64,
     /// Failing operations that are still to come, in this many of 1000 cases.
     pub(crate) errors_left: u32,
+    /// Until when data cannot be written, and whether that goes for metadata, too.
+    pub(crate) full: (u64, bool),
+    /// The next small write of data lands elsewhere.
+    pub(crate) strays: bool,
+    /// Its disks as they once were.
+    pub(crate) image: Option<Vec<Disk>>,
     pub(crate) clock: Clock,
 }
 
 impl World {
-    pub(crate) fn begin_disk(&mut self, node: usize, volume: usize, ticket: Ticket, operation: DiskOperation) {
+    pub(crate) fn begin_disk(&mut self, node: usize, volume: usize, ticket: Ticket, mut operation: DiskOperation) {
         self.hash = mix(self.hash ^ ticket.0);
         if area_of(&operation) == Area::Data {
             self.before_data_operation(node, volume, &operation);
+            self.misdirect(node, volume, &mut operation);
         }
         let device = match area_of(&operation) {
             Area::Data => volume,
@@ -68,6 +80,8 @@ impl World {
         let host = &mut self.nodes[node];
         let fails = host.errors_left > 0 && rng.chance(300);
         host.errors_left -= u32::from(fails);
+        let is_full = self.now < host.full.0 && (host.full.1 || area_of(&operation) == Area::Data);
+        let fails = fails || is_full && matches!(operation, DiskOperation::Write { .. });
         let end = (self.now + delay).max(host.stalled_until + rng.below(delay));
         if self.verbose {
             let text = describe(&operation);
@@ -182,25 +196,41 @@ impl World {
 }
 
 impl Node {
-    pub(crate) fn new(profile: &Profile, layouts: &[Layout], node: usize) -> Self {
-        let bytes = |volume| profile.data_bytes(node, volume);
-        let mut disks: Vec<Disk> = (0..layouts.len()).map(|volume| Disk::new(bytes(volume))).collect();
-        for volume in 0..layouts.len() {
-            if profile.external.is_some() {
-                disks.push(Disk::new(profile.metadata_bytes(volume)));
-            }
-            prepare(&mut disks[profile.metadata_device(volume)], profile, &profile.own_layout(node, volume), node);
-        }
+    pub(crate) fn new(profile: &Profile, node: usize) -> Self {
         Self {
             process: None,
             life: 0,
-            disks,
+            disks: Self::disks(profile, node, profile.born_in_sync),
             stores: Stores::new(profile.seed.wrapping_add(node as u64), profile.faults.is_empty()),
-            remembered: vec![None; layouts.len()],
+            remembered: vec![None; profile.device_bytes.len()],
             stalled_until: 0,
             errors_left: 0,
+            full: (0, false),
+            strays: false,
+            image: None,
             clock: Clock::new(profile.clock_rate[node], 1_000_000_000 * (node as u64 + 1)),
         }
+    }
+
+    /// Disks without data.
+    pub(crate) fn disks(profile: &Profile, node: usize, is_in_sync: bool) -> Vec<Disk> {
+        let volumes = 0..profile.device_bytes.len();
+        let mut disks: Vec<Disk> = volumes.clone().map(|volume| Disk::new(profile.data_bytes(node, volume))).collect();
+        for volume in volumes {
+            if profile.external.is_some() {
+                disks.push(Disk::new(profile.metadata_bytes(volume)));
+            }
+            let layout = profile.own_layout(node, volume);
+            prepare(&mut disks[profile.metadata_device(volume)], profile, &layout, node, is_in_sync);
+        }
+        disks
+    }
+
+    /// An image of running disks has what a loss of power would leave.
+    pub(crate) fn take_image(&mut self, profile: &Profile, rng: &mut Rng) {
+        let running = self.disks.clone();
+        (0..profile.device_bytes.len()).for_each(|volume| _ = self.lose_power(profile, volume, rng));
+        self.image = Some(std::mem::replace(&mut self.disks, running));
     }
 
     /// The device that holds a volume's metadata.
@@ -225,9 +255,9 @@ impl Node {
 }
 
 /// Writes metadata as `create-md` leaves it, or as a pair that was in sync would.
-fn prepare(disk: &mut Disk, profile: &Profile, layout: &Layout, node: usize) {
+fn prepare(disk: &mut Disk, profile: &Profile, layout: &Layout, node: usize, is_in_sync: bool) {
     let mut superblock = Superblock::fresh(layout);
-    if profile.born_in_sync && profile.odd_disk.is_none_or(|(odd, _)| odd != node) {
+    if is_in_sync && profile.odd_disk.is_none_or(|(odd, _)| odd != node) {
         superblock.generations.current = GenerationId(mix(profile.seed) & !1 | 16);
         superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
         superblock.effective_size_sectors = layout.usable_sectors;

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use shimai::metadata::superblock::{DeviceFlags, Superblock};
+use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
-use shimai::replica::settings::{OnCongestion, OnIoError};
+use shimai::replica::settings::OnCongestion;
 
 use crate::client::{Asked, Outstanding};
 use crate::contents::SECTOR;
@@ -50,6 +50,8 @@ pub(crate) struct Watch {
     /// By volume: a whole copy was given up, or they never were the same. Bits that such a sync has cleared may come back with
     /// a crash, since they reach the disk some time after it.
     pub(crate) full_sync_was_due: Vec<bool>,
+    /// By volume: `crashes` when a resync first took every block because nobody had counted; the same goes for its bits.
+    all_counted_at: Vec<Option<u64>>,
     /// A resize has been asked for.
     pub(crate) grows: Vec<bool>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
@@ -73,6 +75,7 @@ impl Watch {
             forced: false,
             crashes: 0,
             full_sync_was_due: vec![!born_in_sync; volumes],
+            all_counted_at: vec![None; volumes],
             grows: vec![false; volumes],
             disturbed: false,
             void: false,
@@ -87,8 +90,8 @@ impl Watch {
         self.in_sync.iter_mut().for_each(|in_sync| *in_sync = false);
     }
 
-    /// Another Primary does not owe them.
-    fn forget_unflushed(&mut self) {
+    /// Another Primary does not owe them, nor another disk.
+    pub(crate) fn forget_unflushed(&mut self) {
         self.unflushed.iter_mut().flatten().for_each(BTreeMap::clear);
     }
 
@@ -245,8 +248,11 @@ impl World {
         if self.watch.losses > outstanding.losses {
             return;
         }
-        let peer_counts =
-            !self.profile.is_asynchronous() && peer_is_good && outstanding.session == Some(self.watch.sessions);
+        let is_kept = !self.oracle.copies[volume][1 - node].given_up;
+        let peer_counts = !self.profile.is_asynchronous()
+            && peer_is_good
+            && is_kept
+            && outstanding.session == Some(self.watch.sessions);
         for (on, counts) in [(node, facts.disk == DiskState::UpToDate), (1 - node, peer_counts)] {
             let stable = &self.nodes[on].disks[volume].stable;
             let missing = due.iter().find(|&&(sector, id)| {
@@ -298,6 +304,9 @@ impl World {
         let (node, volume) = (outstanding.node, outstanding.volume);
         let own_only = outstanding.own_disk_good && facts.disk == DiskState::UpToDate;
         for (index, sector) in (span.0..span.1).enumerate() {
+            if self.oracle.is_spoiled(volume, sector) {
+                continue;
+            }
             let seen = look(sector, data.get(index * 512..index * 512 + 512));
             let mut ids = before[index][0].clone();
             ids.extend(self.oracle.legal(volume, node, sector));
@@ -329,9 +338,9 @@ impl World {
             && outstanding.session == Some(self.watch.sessions);
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
         let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate);
-        // A disk that is kept may have lost a write while it was the only one; the next flush says so, however late.
-        let keeps = self.profile.volume.on_io_error == OnIoError::PassOn && self.operator.weak == Some(node);
-        let is_late_news = keeps && matches!(outstanding.asked, Asked::Flush);
+        // A disk may have lost a write while it was the only one; the next flush says so, however late.
+        let may_have_lost = self.operator.weak == Some(node) || self.profile.has(Fault::Detach);
+        let is_late_news = may_have_lost && matches!(outstanding.asked, Asked::Flush);
         if disk_fault && !is_late_news && good_peer && still_good && self.operator.weak != Some(1 - node) {
             self.fail("D9", format!("{} answers {error:?} although its peer is good ({})", name(node), facts.short()));
         }
@@ -401,6 +410,14 @@ impl World {
         self.stable_superblock(node, volume).is_ok_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT))
     }
 
+    /// It says that nothing of it is to be kept.
+    pub(crate) fn is_stably_invalid(&self, node: usize, volume: usize) -> bool {
+        self.stable_superblock(node, volume).is_ok_and(|superblock| {
+            let index = if superblock.format == shimai::metadata::layout::Format::V08 { 0 } else { 1 - node };
+            superblock.peer_flag(index, PeerFlags::FULL_SYNC) && !superblock.flags.contains(DeviceFlags::CONSISTENT)
+        })
+    }
+
     /// Called after each event of a node.
     pub(crate) fn observe(&mut self, node: usize) {
         for volume in 0..self.volumes() {
@@ -441,6 +458,9 @@ impl World {
         if new.role == Role::Primary && old.is_none_or(|old| old.role != Role::Primary) {
             self.on_promoted(node, volume, new);
         }
+        let was_mixed = old.is_some_and(|old| old.disk == DiskState::Inconsistent);
+        // Whatever that disk holds is the data now.
+        self.watch.void |= was_mixed && new.disk == DiskState::UpToDate && self.operator.is_forcing_at_random(node);
         // A disk that fails leaves its activity log behind as a process does that dies.
         let went = new.disk <= DiskState::Failed && old.is_some_and(|old| old.disk > DiskState::Failed);
         self.watch.crashes += u64::from(went);
@@ -504,9 +524,14 @@ impl World {
     /// A resync is about what was written, and after a crash about the extents of that; never about more.
     fn check_no_excess(&mut self, node: usize, volume: usize) {
         // A write that fails half way may leave an activity log that tells nothing: then everything counts.
-        let log_may_be_torn = [Fault::DiskError, Fault::BadSector].iter().any(|&fault| self.profile.has(fault));
+        let log_may_be_torn = self.profile.has_disk_errors();
+        if self.is_known_from_history(node, volume) {
+            self.watch.all_counted_at[volume].get_or_insert(self.watch.crashes);
+            return;
+        }
+        let may_be_back = self.watch.all_counted_at[volume].is_some_and(|crashes| crashes < self.watch.crashes);
         let excused = self.watch.full_sync_was_due[volume] || self.watch.void || self.operator.gave_up_data;
-        if excused || log_may_be_torn || self.is_known_from_history(node, volume) {
+        if excused || log_may_be_torn || may_be_back {
             return;
         }
         self.count("checks: no excess");
@@ -549,13 +574,15 @@ impl World {
     fn peer_left(&self, node: usize, volume: usize, block: u64) -> bool {
         let Some(peer) = &self.nodes[1 - node].process else { return false };
         let connection = crate::machine::facts(&peer.resource, volume).connection;
-        connection == ConnectionState::Connected && crate::machine::is_dirty(&peer.resource, volume, block)
+        matches!(connection, ConnectionState::Connected | ConnectionState::Ahead)
+            && crate::machine::is_dirty(&peer.resource, volume, block)
     }
 
-    /// A write of an application or a disk works on the block.
+    /// A write of an application or a disk works on the block, or nothing is promised of it.
     pub(crate) fn is_busy(&self, volume: usize, block: u64) -> bool {
         let span = (block * 8, block * 8 + 8);
         self.is_being_written(volume, block)
+            || self.oracle.is_spoiled(volume, span.0)
             || self.oracle.is_in_transit(volume, span)
             || (0..2).any(|node| self.nodes[node].disks[volume].is_changing(span))
     }
@@ -597,7 +624,8 @@ impl World {
         }
         self.count("connections refused");
         // A forced promotion that power loss interrupted leaves two disks of which neither can be the source.
-        let disturbed = self.watch.disturbed || self.operator.gave_up_data || facts.disk <= DiskState::Inconsistent;
+        let lacks_data = |volume| self.facts(node, volume).is_some_and(|it| it.disk <= DiskState::Inconsistent);
+        let disturbed = self.watch.disturbed || self.operator.gave_up_data || (0..self.volumes()).any(lacks_data);
         let real = (0..self.volumes()).any(|volume| self.oracle.copies[volume].iter().all(|copy| copy.alone));
         if !real && !disturbed && !self.watch.void {
             self.fail("G2", format!("{} stops connecting although no split brain has happened", name(node)));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ scripted worlds
-//! world, host, links ─ the queue and the engine's part: client, operator, faults act; disk, network, contents are what they act on; tap changes packets
+//! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
 //! oracle ─ what was promised     laws, states ─ what must hold     fork ─ what a disk would say after a power loss
 //! cluster ─ the same pair under the manager
 //! protocol ─ apart from all that: every order of steps in a small model of the generations
@@ -14,6 +14,7 @@ mod client;
 mod clock;
 mod cluster;
 mod contents;
+mod decay;
 mod disk;
 mod faults;
 mod fork;
@@ -23,6 +24,7 @@ mod links;
 mod machine;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod nbd;
 mod network;
 mod open;
 mod operator;

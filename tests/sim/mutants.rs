@@ -15,7 +15,7 @@ type Planted<World> = (u32, &'static str, u64, fn(u64) -> World);
 const PLANTED: &[Planted<Profile>] = &[
     (1, "write without activity record", 20, Profile::draw),
     (2, "activity record not flushed", 51, Profile::draw),
-    (3, "extent evicted before its bitmap page is durable", 20, Profile::draw),
+    (3, "extent evicted before its bitmap page is durable", 20, sweeping),
     (4, "dirty bit cleared before the peer's acknowledgement", 20, Profile::draw),
     (5, "protocol C acknowledged on receipt", 20, Profile::draw),
     (6, "no new generation when going on alone", 20, Profile::draw),
@@ -153,6 +153,11 @@ fn short_resyncs(seed: u64) -> Profile {
     profile.disks.fill(DiskManner { latency_min: 10 * MILLISECOND, latency_max: 30 * MILLISECOND, tail: 0 });
     (profile.horizon, profile.load.gap, profile.load.burst_max) = (10 * SECOND, 50 * MILLISECOND, 1);
     profile
+}
+
+/// More extents are written than the activity log has slots.
+fn sweeping(seed: u64) -> Profile {
+    first_such(seed, |it| it.load.sweep > 0)
 }
 
 /// The activity log is written all the time, and power fails.

@@ -10,11 +10,12 @@ use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::{Command, DeviceFacts};
 use shimai::replica::mutant;
 
+use crate::machine::Facts;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, name};
 use crate::world::{Happening, World};
 
 /// Bytes by which disks grow at most.
-const GROWTH_MAX: u64 = 32 << 20;
+const GROWTH_MAX: u64 = 8 << 20;
 
 /// Sectors that one verify compares.
 const VERIFIED_SECTORS: u64 = 2000;
@@ -36,6 +37,10 @@ pub(crate) struct Operator {
     pub(crate) weak: Option<usize>,
     /// Somebody's data has been given up: refusals may follow that are no split brain.
     pub(crate) gave_up_data: bool,
+    /// The node whose disks are from an image, and not invalidated yet.
+    pub(crate) restored: Option<usize>,
+    /// A promotion by force that no state has asked for.
+    forcing: [Option<CommandId>; 2],
     /// Nobody does anything by itself (stories).
     pub(crate) idle: bool,
     plan: Option<Plan>,
@@ -68,11 +73,12 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub(crate) fn new(profile: &Profile) -> Self {
-        let disk_faults = [Fault::DiskError, Fault::BadSector, Fault::DiskDeath];
-        let weak = disk_faults.iter().any(|&fault| profile.has(fault)).then_some((profile.seed & 1) as usize);
+        let weak = (profile.has_disk_errors() || profile.has(Fault::DiskDeath)).then_some((profile.seed & 1) as usize);
         Self {
             weak,
             gave_up_data: false,
+            restored: None,
+            forcing: [None; 2],
             idle: false,
             plan: None,
             wanted_primary: (profile.seed >> 1 & 1) as usize,
@@ -125,6 +131,14 @@ impl Operator {
         self.waiting.values().any(|(_, text)| text == "Primary { force: true }")
     }
 
+    pub(crate) fn is_forcing_at_random(&self, node: usize) -> bool {
+        self.forcing[node].is_some()
+    }
+
+    pub(crate) fn waits_for(&self, node: usize) -> bool {
+        self.waiting.values().any(|(on, _)| *on == node)
+    }
+
     /// The node's process is new; nobody waits for answers of the old one.
     pub(crate) fn started(&mut self, node: usize) {
         self.waiting.retain(|_, (on, _)| *on != node);
@@ -156,6 +170,15 @@ impl Operator {
     }
 }
 
+fn has_no_good_copy(pair: &[Facts; 2]) -> bool {
+    let together =
+        pair.iter().all(|it| it.disk < DiskState::UpToDate && it.peer_disk < DiskState::UpToDate && it.is_connected());
+    // A forced promotion that did not get further than its generation: neither disk can be the source of the other.
+    // The one that would be target may not have heard that the other one has refused.
+    let apart = pair.iter().all(|it| it.disk == DiskState::Inconsistent) && pair.iter().any(|it| !it.is_connected());
+    together || apart
+}
+
 impl World {
     pub(crate) fn on_manage(&mut self) {
         if self.operator.idle {
@@ -164,11 +187,14 @@ impl World {
         let next = self.rng.operator.spread(10 * MILLISECOND, 300 * MILLISECOND);
         self.after(next, Happening::Manage);
         for node in 0..2 {
-            match self.operator.going_down[node] {
-                true => self.see_down(node),
-                false => self.bring_up(node),
+            if self.operator.going_down[node] {
+                self.see_down(node);
+            } else if !self.invalidate_restored(node) {
+                self.bring_up(node);
             }
         }
+        let waiting = &self.operator.waiting;
+        self.operator.forcing = self.operator.forcing.map(|id| id.filter(|id| waiting.contains_key(id)));
         self.clean_up();
         self.follow_plan();
         self.keep_a_primary();
@@ -178,6 +204,33 @@ impl World {
         if self.healing {
             self.unstick();
         }
+    }
+
+    /// `primary --force`, whatever there is.
+    pub(crate) fn force(&mut self, node: usize) {
+        if self.is_up(node) && self.operator.restored != Some(node) {
+            self.operator.forcing[node] = Some(CommandId(self.next_command));
+            (self.watch.forced, self.operator.gave_up_data) = (true, true);
+            self.command(node, Command::Primary { force: true });
+        }
+    }
+
+    /// None of these may lose anything, whenever it is typed.
+    pub(crate) fn meddle(&mut self, node: usize) {
+        let rng = &mut self.rng.operator;
+        let (volume, place) = (rng.below(self.layouts.len() as u64) as usize, *rng.pick(&self.profile.load.hot));
+        let command = match rng.below(5) {
+            0 => Command::Secondary,
+            1 => Command::Verify { volume, start: Some(place), stop: Some(place + 200) },
+            2 => Command::ForgetSnapshot { volume },
+            3 => Command::ResumeSync { volume },
+            _ => {
+                let length = rng.spread(MILLISECOND, 2 * SECOND);
+                self.after(length, Happening::SuspensionEnds { node });
+                Command::SuspendIo
+            }
+        };
+        self.command(node, command);
     }
 
     /// Of disks that are the same a verify marks nothing: at the end nothing may be marked.
@@ -220,13 +273,15 @@ impl World {
         }
         let volume = self.rng.operator.below(self.volumes() as u64) as usize;
         // More than the metadata takes, so that it can move.
-        let more = self.rng.operator.within(1, 6) << 20;
+        let more = self.rng.operator.within(1, 3) << 20;
         let largest = (0..2).map(|node| self.nodes[node].disks[volume].bytes).max().unwrap_or(0);
         let limit = self.profile.device_bytes[volume] + GROWTH_MAX;
         for node in 0..2 {
             let old = self.nodes[node].disks[volume].bytes;
             let new = if self.rng.operator.coin() { largest } else { old + more };
-            if new >= old + (1 << 20) && new <= limit {
+            // Of a disk that was never attached nobody knows where its metadata was.
+            let is_known = self.nodes[node].remembered[volume].is_some();
+            if is_known && new >= old + (1 << 20) && new <= limit {
                 self.grow_disk(node, volume, new);
             }
         }
@@ -324,8 +379,11 @@ impl World {
     }
 
     pub(crate) fn connect(&mut self, node: usize) {
-        let apart = self.operator.apart_until[node] > self.now || self.operator.loser == Some(node);
-        let Some(facts) = self.facts(node, 0) else { return };
+        let apart = self.operator.apart_until[node] > self.now
+            || [self.operator.loser, self.operator.restored].contains(&Some(node));
+        // What it would say of its state is old.
+        let is_paused = self.nodes[node].process.as_ref().is_some_and(|process| process.paused.is_some());
+        let Some(facts) = self.facts(node, 0).filter(|_| !is_paused) else { return };
         let refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
         if facts.connection == ConnectionState::StandAlone && !apart && !refused {
             self.operator.disconnected[node] = false;
@@ -342,13 +400,28 @@ impl World {
             if self.rng.operator.chance(patience) {
                 let loser = self.choose_loser();
                 self.note(|| format!("operator: {} loses its data", name(loser)));
-                self.operator.loser = Some(loser);
                 self.count("split brains cleaned up");
+                let is_unrelated = |node| self.advice(node).iter().any(|it| it.starts_with("shimai create-md"));
+                if (0..2).any(is_unrelated) && self.may_be_unrelated() {
+                    return self.start_over(loser);
+                }
+                self.operator.loser = Some(loser);
             }
         }
         if let Some(loser) = self.operator.loser {
             self.demote_and_discard(loser);
         }
+    }
+
+    /// Only people make two disks that have nothing in common.
+    fn may_be_unrelated(&self) -> bool {
+        [Fault::Force, Fault::Restore, Fault::Replace].iter().any(|&fault| self.profile.has(fault))
+    }
+
+    fn start_over(&mut self, loser: usize) {
+        self.operator.gave_up_data = true;
+        self.create_metadata(loser);
+        self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).for_each(|process| process.refused = false);
     }
 
     fn choose_loser(&self) -> usize {
@@ -422,7 +495,9 @@ impl World {
             Some(Plan::PromoteAnyone) => {
                 self.operator.plan = None;
                 let node = self.rng.operator.below(2) as usize;
-                self.command(node, Command::Primary { force: false });
+                if self.operator.restored != Some(node) {
+                    self.command(node, Command::Primary { force: false });
+                }
             }
             Some(Plan::Invalidate) => self.invalidate(),
         }
@@ -488,7 +563,10 @@ impl World {
         let node = self.operator.wanted_primary;
         let ready = (0..self.volumes())
             .all(|volume| self.facts(node, volume).is_some_and(|facts| facts.disk == DiskState::Inconsistent));
-        if ready {
+        if self.watch.void {
+            // Somebody was quicker.
+            self.operator.first_promotion = false;
+        } else if ready {
             self.operator.first_promotion = false;
             self.operator.last_promotion = self.now;
             self.watch.forced = true;
@@ -499,7 +577,7 @@ impl World {
     }
 
     fn may_promote(&mut self, node: usize) -> bool {
-        let Some(facts) = self.facts(node, 0) else { return false };
+        let Some(facts) = self.facts(node, 0).filter(|_| self.operator.restored != Some(node)) else { return false };
         if facts.is_connected() {
             return facts.disk == DiskState::UpToDate || facts.peer_disk == DiskState::UpToDate;
         }
@@ -563,35 +641,23 @@ impl World {
 
     /// After double faults there may be no good copy left: a person picks one.
     fn unstick(&mut self) {
-        let faults = [Fault::DiskError, Fault::BadSector, Fault::DiskDeath, Fault::Detach];
-        if faults.iter().any(|&fault| self.profile.has(fault)) {
+        if self.operator.weak.is_some() || self.profile.has(Fault::Detach) {
             // Without disks that fail or go, a resync comes to its end by itself or not at all.
             self.part_the_half_synced();
         }
         self.give_up_diskless_primary();
         self.attach_apart();
-        let facts = [0, 1].map(|node| self.facts(node, 0));
-        let both = facts.iter().flatten().count() == 2;
-        let together = facts.iter().flatten().all(|facts| {
-            facts.disk < DiskState::UpToDate && facts.peer_disk < DiskState::UpToDate && facts.is_connected()
-        });
-        // A forced promotion that did not get further than its generation: neither disk can be the source of the other.
-        // The one that would be target may not have heard that the other one has refused.
-        let apart = facts.iter().flatten().all(|facts| facts.disk == DiskState::Inconsistent)
-            && facts.iter().flatten().any(|facts| !facts.is_connected());
-        let stuck = both && (together || apart);
-        if !stuck {
+        let mut pairs = (0..self.volumes()).filter_map(|volume| Some([self.facts(0, volume)?, self.facts(1, volume)?]));
+        let Some(facts) = pairs.find(has_no_good_copy) else {
             self.operator.stuck_since = None;
             return;
-        }
+        };
         let since = *self.operator.stuck_since.get_or_insert(self.now);
         if self.now > since + 5 * SECOND {
             self.operator.stuck_since = None;
             self.watch.void = true;
             self.watch.forced = true;
-            let used = |node: &usize| {
-                facts[*node].and_then(|facts| facts.current).is_some_and(|current| !current.is_just_created())
-            };
+            let used = |node: &usize| facts[*node].current.is_some_and(|current| !current.is_just_created());
             let wanted = self.operator.wanted_primary;
             let choice = self.primary().or_else(|| [wanted, 1 - wanted].into_iter().find(used));
             let node = choice.unwrap_or(wanted);

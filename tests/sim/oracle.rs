@@ -52,6 +52,11 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
+    /// Its disk is another one now.
+    pub(crate) fn abandon(&mut self) {
+        *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, ..Self::default() };
+    }
+
     /// The other copy holds all of it, or this one is to be thrown away.
     pub(crate) fn forget_others_lack(&mut self) {
         self.exclusive.clear();
@@ -76,6 +81,8 @@ pub(crate) struct Oracle {
     pub(crate) order: u64,
     /// By volume, then node.
     pub(crate) copies: Vec<[Copy; 2]>,
+    /// By volume: blocks that a disk has changed by itself, and that may hold anything since.
+    pub(crate) spoiled: Vec<BTreeSet<u64>>,
 }
 
 /// The bytes of a write: each sector carries the id and its own number, 32 times.
@@ -123,7 +130,11 @@ fn is_superseded(records: &[Record], old: u64, new: u64) -> bool {
 
 impl Oracle {
     pub(crate) fn new(volumes: usize) -> Self {
-        Self { copies: vec![<[Copy; 2]>::default(); volumes], ..Self::default() }
+        Self {
+            copies: vec![<[Copy; 2]>::default(); volumes],
+            spoiled: vec![BTreeSet::new(); volumes],
+            ..Self::default()
+        }
     }
 
     /// The id the next write will get.
@@ -160,9 +171,14 @@ impl Oracle {
         is_superseded(&self.records, old, new)
     }
 
+    pub(crate) fn is_spoiled(&self, volume: usize, sector: u64) -> bool {
+        self.spoiled[volume].contains(&(sector / BLOCK))
+    }
+
     /// Whether what the sector holds is write `id` or one that could have come after it.
     pub(crate) fn is_at_least(&self, copy: (usize, usize), sector: u64, seen: Seen, id: u64) -> bool {
         match seen {
+            _ if self.is_spoiled(copy.0, sector) => true,
             Seen::Garbage => false,
             Seen::Write(found) => found == id || !self.is_superseded(found, id),
             Seen::Zeroes => {
@@ -212,9 +228,8 @@ impl Oracle {
                 everywhere[node] &= holds[node];
                 // Where zeroes were before, an older write may still come: they need not be this write's, nor a later one's.
                 let is_blank = views[node].is_some_and(|view| look(sector, view.sector(sector)) == Seen::Zeroes);
-                if holds[node]
-                    && !((zeroes || is_blank && sender == Some(1 - node)) && self.had_zeroes(volume, node, sector, id))
-                {
+                let may_come = sender == Some(1 - node) || self.copies[volume][1 - node].transit.contains_key(&sector);
+                if holds[node] && !((zeroes || is_blank && may_come) && self.had_zeroes(volume, node, sector, id)) {
                     self.settle(volume, node, sector, id);
                 }
             }
@@ -289,7 +304,9 @@ impl Oracle {
             .map(|(&sector, &id)| (sector, id))
             .filter(|&(sector, id)| {
                 let seen = views.map(|view| look(sector, view.sector(sector)));
-                self.has_arrived(volume, 1 - node, sector, seen, id)
+                // Zeroes may be those of an earlier write, with others still to come between the two.
+                let is_last = seen[0] != Seen::Zeroes || self.record(id).is_none_or(|it| !it.zeroes || it.span == span);
+                is_last && self.has_arrived(volume, 1 - node, sector, seen, id)
             })
             .collect();
         for (sector, id) in found {
@@ -398,7 +415,10 @@ impl Oracle {
     /// Groups of `grain` blocks of a volume that any write has touched.
     pub(crate) fn written(&self, volume: usize, grain: u64) -> BTreeSet<u64> {
         let spans = self.records.iter().filter(|record| record.volume == volume).map(|record| record.span);
-        spans.flat_map(|(from, to)| from / BLOCK / grain..(to.div_ceil(BLOCK)).div_ceil(grain)).collect()
+        spans
+            .flat_map(|(from, to)| from / BLOCK / grain..(to.div_ceil(BLOCK)).div_ceil(grain))
+            .chain(self.spoiled[volume].iter().map(|block| block / grain))
+            .collect()
     }
 
     /// A target holds what its source holds.
@@ -418,7 +438,7 @@ impl Oracle {
         let sectors = self.copies[volume][node].legal.iter();
         sectors
             .map(|(&sector, ids)| (sector, look(sector, view.sector(sector)), ids.as_slice()))
-            .find(|(_, seen, ids)| !self.is_among(*seen, ids))
+            .find(|(sector, seen, ids)| !self.is_among(*seen, ids) && !self.is_spoiled(volume, *sector))
     }
 
     /// Both copies hold the same now: what is legal on one is legal on the other.

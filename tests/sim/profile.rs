@@ -20,6 +20,9 @@ pub(crate) const MICROSECOND: u64 = 1_000;
 pub(crate) const MILLISECOND: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000_000_000;
 
+/// Larger volumes are not given up as a whole.
+const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
+
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
     use ReplicationProtocol::{A, B, C};
@@ -65,10 +68,30 @@ pub(crate) enum Fault {
     PauseSync,
     /// The operator promotes whatever is there, even if the other side may have newer data.
     Reckless,
+    /// The process stands still for a while.
+    Pause,
+    /// One disk takes no writes for a while.
+    DiskFull,
+    /// A bit of a disk turns over.
+    BitRot,
+    /// A write lands in the wrong place, and the disk says that all is well.
+    Misdirected,
+    /// A host gets new disks.
+    Replace,
+    /// A host's disks are put back as they once were.
+    Restore,
+    /// The operator declares a copy good, whatever it is.
+    Force,
+    /// The operator types something that loses no data, in whatever state.
+    Meddle,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Self; 18] = [
+    /// Operations of a disk fail, and it may be kept.
+    pub(crate) const DISK_ERRORS: [Self; 3] = [Self::DiskError, Self::BadSector, Self::DiskFull];
+
+    /// Those that depend on nothing else in a profile.
+    const ANYWHERE: [Self; 18] = [
         Self::PowerLoss,
         Self::SitePowerLoss,
         Self::Kill,
@@ -168,6 +191,8 @@ pub(crate) struct Profile {
     pub(crate) grows: Option<u64>,
     /// How often a node is brought down in order.
     pub(crate) downs: Option<u64>,
+    /// Applications' requests pass the NBD machines.
+    pub(crate) speaks_nbd: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -178,21 +203,22 @@ impl Profile {
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(mix(seed));
         let rng = &mut rng;
-        let large = rng.chance(250);
+        let large = rng.chance(60);
         let volumes = if !large && rng.chance(150) { 2 } else { 1 };
         let born_in_sync = large || rng.chance(750);
         let mebibytes = if large {
             rng.within(320, 480)
         } else if born_in_sync {
-            rng.within(16, 64)
+            // What a world costs is mostly its full resyncs, and small ones show the same.
+            rng.spread(1, 40)
         } else {
-            rng.within(4, 12)
+            rng.spread(1, 5)
         };
         let device_bytes: Vec<u64> = (0..volumes).map(|_| (mebibytes << 20) + rng.below(8) * 512).collect();
         let format = if rng.coin() { Format::V08 } else { Format::V09 };
         let usable = layout(format, device_bytes[0]).usable_sectors;
         let horizon = rng.spread(2 * SECOND, if large { 8 * SECOND } else { 24 * SECOND });
-        let faults = draw_faults(horizon, large, rng);
+        let faults = draw_faults(horizon, mebibytes > FULL_SYNC_MEBIBYTES_MAX, rng);
         let mut profile = Self {
             seed,
             format,
@@ -216,6 +242,7 @@ impl Profile {
             verifies: None,
             grows: None,
             downs: None,
+            speaks_nbd: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
@@ -226,6 +253,8 @@ impl Profile {
 
     /// What was added since, from a stream of its own, so that a seed stays the world that it was.
     fn draw_later_additions(&mut self) {
+        self.draw_some(0x0f01_1000, &[(Fault::Pause, 400), (Fault::DiskFull, 150), (Fault::Meddle, 300)]);
+        self.speaks_nbd = mix(self.seed ^ 0x0bd0_0000).is_multiple_of(4);
         let rng = &mut Rng::new(mix(self.seed ^ 0x00ad_d171_0115));
         if rng.chance(150) {
             let device_bytes = rng.within(17, 60) * 4096;
@@ -242,8 +271,7 @@ impl Profile {
         let is_small = self.device_bytes.iter().sum::<u64>() <= 16 << 20;
         let every = (is_small && rng.chance(150)).then(|| rng.spread(3 * SECOND, 10 * SECOND));
         // A block that cannot be read is marked, and where the disk stays nothing takes that mark away.
-        let keeps_bad_disks = self.volume.on_io_error == OnIoError::PassOn
-            && [Fault::DiskError, Fault::BadSector].iter().any(|&fault| self.has(fault));
+        let keeps_bad_disks = self.volume.on_io_error == OnIoError::PassOn && self.has_disk_errors();
         // Elsewhere a verify could not be ended before the world does.
         let ends_early = self.peer.version_max >= 97 && self.peer.version_max != 100;
         self.verifies = every.filter(|_| ends_early && !keeps_bad_disks);
@@ -253,12 +281,43 @@ impl Profile {
         self.draw_fencing();
         self.draw_congestion();
         self.draw_balance();
+        if self.load.sweep > 0 {
+            self.resync_in_bulk();
+        }
         let rng = &mut Rng::new(mix(self.seed ^ 0x9055_1e00));
         let is_small = self.device_bytes.iter().sum::<u64>() <= 64 << 20;
         let may_grow = is_small && self.external.is_none();
-        self.grows = (may_grow && rng.chance(250)).then(|| rng.spread(SECOND, 10 * SECOND));
+        self.grows = (may_grow && rng.chance(150)).then(|| rng.spread(SECOND, 10 * SECOND));
         let rng = &mut Rng::new(mix(self.seed ^ 0xd09e_0000));
         self.downs = rng.chance(150).then(|| rng.spread(SECOND, 10 * SECOND));
+        if ends_early {
+            self.draw_some(0xdeca_7000, &[(Fault::BitRot, 100), (Fault::Misdirected, 100)]);
+        }
+        if self.has(Fault::BitRot) || self.has(Fault::Misdirected) {
+            self.peer.verify_alg = "crc32c".into();
+        }
+        // Each may end in a full resync, and in new metadata for a disk of the first size.
+        if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX && self.grows.is_none() {
+            self.draw_some(0x5a9e_d15c, &[(Fault::Replace, 200), (Fault::Restore, 200), (Fault::Force, 150)]);
+        }
+    }
+
+    /// After a crash a large volume resyncs hundreds of MiB: in small pieces that takes the time of a hundred other worlds.
+    fn resync_in_bulk(&mut self) {
+        (self.peer.csums, self.peer.integrity, self.other_pace) = (None, None, None);
+        (self.wire.window, self.wire.piece_max) = (self.wire.window.max(2 << 20), 1 << 20);
+        self.volume.discard_granularity = 0;
+        self.volume.resync.fill_target = 0;
+        self.peer.buffers_max = 8000;
+    }
+
+    /// Each of these in so many of 1000 worlds.
+    fn draw_some(&mut self, stream: u64, faults: &[(Fault, u64)]) {
+        let rng = &mut Rng::new(mix(self.seed ^ stream));
+        for &(fault, chance) in faults {
+            let gap = rng.spread(self.horizon / 12, self.horizon * 2);
+            self.faults.extend(rng.chance(chance).then_some((fault, gap)));
+        }
     }
 
     /// Who is read, and how a resync asks for what may be empty.
@@ -324,6 +383,7 @@ impl Profile {
         profile.verifies = None;
         profile.grows = None;
         profile.downs = None;
+        profile.speaks_nbd = false;
         profile.load.gap = 0;
         profile.horizon = u64::MAX / 4;
         profile.wire.window = profile.wire.window.max(1 << 16);
@@ -388,6 +448,10 @@ impl Profile {
         self.faults.contains_key(&fault)
     }
 
+    pub(crate) fn has_disk_errors(&self) -> bool {
+        Fault::DISK_ERRORS.iter().any(|&fault| self.has(fault))
+    }
+
     /// A volume as large as both nodes' disks can hold it.
     pub(crate) fn layout(&self, volume: usize) -> Layout {
         let [first, second] = [0, 1].map(|node| self.own_layout(node, volume));
@@ -445,6 +509,7 @@ impl Profile {
                 number: VolumeNumber(volume as u16),
                 minor: volume as u32,
                 device_name: format!("/dev/shimai{volume}"),
+                backing_device: Some(format!("/dev/disk{volume}")),
                 resync,
                 ..self.volume.clone()
             })
@@ -488,14 +553,14 @@ fn layout(format: Format, bytes: u64) -> Layout {
     Layout::compute(format, Placement::Internal, bytes, 1, Striping::default()).expect("a device with room")
 }
 
-fn draw_faults(horizon: u64, large: bool, rng: &mut Rng) -> BTreeMap<Fault, u64> {
+fn draw_faults(horizon: u64, is_large: bool, rng: &mut Rng) -> BTreeMap<Fault, u64> {
     let mut faults = BTreeMap::new();
-    for fault in Fault::ALL {
+    for fault in Fault::ANYWHERE {
         let gap = rng.spread(horizon / 12, horizon * 2);
         let rare = matches!(fault, Fault::DiskError | Fault::BadSector | Fault::DiskDeath | Fault::Reckless);
         let on = if rare { rng.chance(250) } else { rng.coin() };
         // A full resync of a large device takes the time of many other seeds.
-        if on && !(large && fault == Fault::Invalidate) {
+        if on && !(is_large && fault == Fault::Invalidate) {
             faults.insert(fault, gap);
         }
     }

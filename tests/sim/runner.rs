@@ -1,17 +1,20 @@
 //! Runs seeds, on all processors; tells what was tried; shrinks what fails.
 //!
-//! `SHIMAI_SIM_SEEDS=N` how many seeds, `SHIMAI_SIM_BASE=B` from which on, `SHIMAI_SIM_SEED=X` one seed with its timeline.
+//! `SHIMAI_SIM_SEEDS=N` how many seeds, `SHIMAI_SIM_SECONDS=S` for how long at most, `SHIMAI_SIM_BASE=B` from which on,
+//! `SHIMAI_SIM_SEED=X` one seed with its timeline.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
+use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
+use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
-use crate::profile::{Fault, MILLISECOND, Profile, SECOND, name};
+use crate::profile::{MILLISECOND, Profile, SECOND, name};
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
 
@@ -77,7 +80,8 @@ pub(crate) fn guarded(work: impl FnOnce()) -> Option<Failure> {
 
 impl Outcome {
     pub(crate) fn of(world: World, panic: Option<Failure>) -> Self {
-        let World { failure, hash, events, now, counts, timeline, .. } = world;
+        let World { failure, hash, events, now, mut counts, timeline, kinds, .. } = world;
+        counts.extend(KINDS.iter().zip(kinds).map(|(kind, count)| (format!("happenings: {kind}"), count)));
         Self { failure: failure.or(panic), hash, events, virtual_time: now, counts, timeline: timeline.into() }
     }
 }
@@ -114,6 +118,7 @@ fn heal(world: &mut World) {
     }
     let calm = world.now + 6 * SECOND;
     while world.step(calm) && within_events(world) {}
+    world.repair_decay();
     if world.failure.is_none() {
         world.check_end();
     }
@@ -174,7 +179,7 @@ pub(crate) fn setting(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
 }
 
-/// Runs `seeds` seeds from `base` on two threads; stops after a few failures.
+/// Runs `seeds` seeds from `base` on all processors; stops after a few failures.
 pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures_max: usize) -> Totals {
     run_each(base, seeds, |seed| run(draw(seed), false), failures_max)
 }
@@ -183,11 +188,12 @@ pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures
 pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Sync, failures_max: usize) -> Totals {
     let next = AtomicU64::new(base);
     let totals = Mutex::new(Totals::default());
+    let end = setting("SHIMAI_SIM_SECONDS").map(|seconds| clock::now() + Duration::from_secs(seconds));
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             let enough = totals.lock().unwrap_or_else(PoisonError::into_inner).failures.len() >= failures_max;
-            if seed >= base + seeds || enough {
+            if seed - base >= seeds || enough || end.is_some_and(|end| clock::now() >= end) {
                 break;
             }
             let outcome = run(seed);
@@ -205,8 +211,9 @@ pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Syn
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(work);
-        scope.spawn(work);
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
     });
     let mut totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     totals.failures.sort_by_key(|(seed, _)| *seed);
@@ -274,7 +281,7 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
 
 /// Faults off one by one, then a shorter horizon, as long as something fails.
 fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
-    for fault in Fault::ALL {
+    for fault in profile.faults.clone().into_keys() {
         let mut smaller = profile.clone();
         if smaller.faults.remove(&fault).is_some()
             && let Some(found) = run(smaller.clone(), false).failure

@@ -2,20 +2,23 @@
 //!
 //! D4 each differing block is dirty somewhere · D5 connected, good and idle means identical · G1, G4 a promotion of the other
 //! side must not make exclusive writes vanish silently · G2 no false split brain · G5 "no sync" means identical · M1 metadata
-//! survives.
+//! survives · W1 `why` has a way out.
 //!
 //! A *fork* is a copy of both disks whose power fails at once; it costs the world nothing.
 
-use shimai::model::state::DiskState;
+use shimai::model::state::{ConnectionState, DiskState};
+use shimai::replica::why::explain;
 
 use crate::contents::BLOCK;
 use crate::fork::{Forked, Verdict, decode, placed, verdict, verdict_if_promoted};
-use crate::machine::is_dirty;
+use crate::machine::{Facts, is_dirty};
 use crate::profile::name;
 use crate::world::{Happening, World};
 
 /// Attempts to check live copies, per phase of the world.
 const CHECKS: u64 = 24;
+/// States of a disk that end by themselves.
+const PASSING: [DiskState; 3] = [DiskState::Attaching, DiskState::Negotiating, DiskState::Failed];
 /// Forks per seed.
 const FORKS: u64 = 16;
 
@@ -34,6 +37,7 @@ impl World {
 
     pub(crate) fn on_check(&mut self) {
         self.check_snapshots();
+        (0..2).for_each(|node| self.check_why(node));
         for volume in 0..self.volumes() {
             let facts = [0, 1].map(|node| self.facts(node, volume));
             let [Some(a), Some(b)] = facts else { continue };
@@ -42,6 +46,31 @@ impl World {
             } else if a.is_connected() && b.is_connected() {
                 self.check_marked(volume);
             }
+        }
+    }
+
+    /// What `why` tells an operator of a node to type.
+    pub(crate) fn advice(&self, node: usize) -> Vec<String> {
+        let Some(process) = &self.nodes[node].process else { return Vec::new() };
+        let status = process.resource.status(self.nodes[node].clock.read(self.now));
+        explain(&status).into_iter().filter_map(|explanation| explanation.command).collect()
+    }
+
+    /// Law W1: where nothing changes by itself, and not all is well, `why` names a command.
+    fn check_why(&mut self, node: usize) {
+        let rests = |facts: Facts| {
+            let is_good = facts.disk == DiskState::UpToDate && facts.peer_disk == DiskState::UpToDate;
+            let passes = [facts.disk, facts.peer_disk].iter().any(|disk| PASSING.contains(disk));
+            let is_idle = matches!(facts.connection, ConnectionState::Connected | ConnectionState::WfConnection);
+            facts.connection == ConnectionState::StandAlone || is_idle && !is_good && !passes
+        };
+        let Some(facts) = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).find(|it| rests(*it))
+        else {
+            return;
+        };
+        self.count("checks: a way out");
+        if self.advice(node).is_empty() {
+            self.fail("W1", format!("{} is {}, and `why` names no command", name(node), facts.short()));
         }
     }
 
@@ -74,7 +103,12 @@ impl World {
         let missed = self.differing(volume).into_iter().find(|&block| !is_marked(self, block));
         if let Some(block) = missed {
             // While a disk is being attached its activity log has not been applied.
-            let is_attached = |node| self.facts(node, volume).is_some_and(|it| it.disk >= DiskState::Negotiating);
+            // Nor has it been compared with one that is new.
+            let is_new = self.oracle.copies[volume].iter().any(|copy| copy.given_up);
+            let is_known = |it: Facts| {
+                it.disk >= DiskState::Negotiating && !(is_new && it.connection == ConnectionState::Connected)
+            };
+            let is_attached = |node| self.facts(node, volume).is_some_and(is_known);
             let has_disks = (0..2).all(is_attached);
             if has_disks && !self.watch.void {
                 let text = self.describe_block(volume, block);
@@ -98,7 +132,10 @@ impl World {
     }
 
     pub(crate) fn on_fork(&mut self) {
-        if self.watch.void || self.nodes.iter().any(|node| node.disks.iter().any(|disk| disk.dead)) {
+        if self.watch.void
+            || self.operator.restored.is_some()
+            || self.nodes.iter().any(|node| node.disks.iter().any(|disk| disk.dead))
+        {
             return;
         }
         for volume in 0..self.volumes() {
@@ -135,7 +172,7 @@ impl World {
         let found = verdict(forks);
         let story = || format!("volume {volume}, alice: {}; bob: {}", forks[0].describe(), forks[1].describe());
         let usable = self.layouts[volume].usable_sectors;
-        let differing = views[0].differing_blocks(views[1], usable);
+        let differing = &views[0].differing_blocks(views[1], usable) - &self.oracle.spoiled[volume];
         let consistent = forks.iter().any(|fork| fork.is_consistent());
         match found {
             Verdict::NoSync if consistent => {

@@ -62,6 +62,12 @@ impl Stores {
         Self { room, ..Self::default() }
     }
 
+    /// What was kept of disks that are gone.
+    pub(crate) fn clear(&mut self) {
+        self.stores.clear();
+        self.jobs.clear();
+    }
+
     fn apply(&mut self, volume: usize, snapshot: u64, operation: &StoreOperation) -> Result<Bytes, String> {
         let key = (volume, snapshot);
         let used: u64 = self.stores.values().map(|store| store.saved.len() as u64).sum();
@@ -216,7 +222,8 @@ impl World {
                 };
                 let image = store.image(&self.nodes[node].disks[volume].view);
                 let blocks = 0..store.facts.sectors / BLOCK;
-                if let Some(block) = image.differs(&store.expected, blocks, &mut |_| true) {
+                let counts = &mut |block| !self.oracle.spoiled[volume].contains(&block);
+                if let Some(block) = image.differs(&store.expected, blocks, counts) {
                     let saved = if store.saved.contains_key(&block) { "saved" } else { "not saved" };
                     let text = format!("{}: block {block} of snapshot {volume}.{}, {saved}", name(node), view.number);
                     self.fail("U1", text);

@@ -112,6 +112,12 @@ pub(crate) enum Happening {
     Manage,
     Fault(Fault),
     PartitionEnds,
+    PauseEnds {
+        node: usize,
+    },
+    SuspensionEnds {
+        node: usize,
+    },
     DiskRepaired {
         node: usize,
     },
@@ -190,6 +196,7 @@ pub(crate) struct Streams {
     pub(crate) operator: Rng,
     pub(crate) fault: Rng,
     pub(crate) fork: Rng,
+    pub(crate) nbd: Rng,
 }
 
 /// One seed's world.
@@ -231,7 +238,7 @@ impl World {
         let base = Rng::new(mix(profile.seed ^ 0x5717_a015));
         let volumes = profile.device_bytes.len();
         let layouts: Vec<Layout> = (0..volumes).map(|volume| profile.layout(volume)).collect();
-        let nodes = [0, 1].map(|node| Node::new(&profile, &layouts, node));
+        let nodes = [0, 1].map(|node| Node::new(&profile, node));
         Self {
             network: Network::new(profile.wire.clone()),
             tap: Tap::new(profile.features),
@@ -250,6 +257,7 @@ impl World {
                 operator: base.fork(4),
                 fault: base.fork(5),
                 fork: base.fork(6),
+                nbd: base.fork(7),
             },
             nodes,
             healing: false,
@@ -376,6 +384,8 @@ impl World {
             Happening::Manage => self.on_manage(),
             Happening::Fault(fault) => self.on_fault(fault),
             Happening::PartitionEnds => self.network.blocked = [false; 2],
+            Happening::PauseEnds { node } => self.resume(node),
+            Happening::SuspensionEnds { node } => _ = self.command(node, Command::ResumeIo),
             Happening::DiskRepaired { node } => self.nodes[node].disks.iter_mut().for_each(|disk| disk.dead = false),
             Happening::Resume { node, volume } => {
                 self.command(node, Command::ResumeSync { volume });
@@ -403,6 +413,7 @@ impl World {
             refused: false,
             late: Vec::new(),
             paused: None,
+            connections: BTreeMap::new(),
         });
         self.watch.forget(node);
         self.operator.started(node);

@@ -6,6 +6,7 @@ mod decided;
 mod failover;
 mod given_up;
 mod last_words;
+mod lessons;
 mod meeting;
 mod operator;
 mod patience;

@@ -1,0 +1,194 @@
+//! Disks that change without a word, and disks that people exchange.
+//!
+//! A block that has rotted, or that a write has missed or hit by mistake, is *spoiled*: nothing is promised of its contents, and all
+//! other laws go on around it. Law V1: in the end a verify marks those of them that differ, and a resync makes them equal.
+//!
+//! A disk is replaced, or restored from an image, only while the other one has everything. Who restores one invalidates it before it
+//! is connected, as `docs/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
+
+use bytes::Bytes;
+use shimai::model::state::{ConnectionState, DiskState};
+use shimai::replica::action::DiskOperation;
+use shimai::replica::event::Command;
+
+use crate::contents::{BLOCK, SECTOR};
+use crate::disk::{Disk, Span};
+use crate::host::Node;
+use crate::machine::is_dirty;
+use crate::profile::{SECOND, name};
+use crate::world::World;
+
+/// Of one volume; more would leave too little to be judged.
+const SPOILED_MAX: usize = 12;
+
+/// How long an operator waits for one step of a repair.
+const PATIENCE: u64 = 60 * SECOND;
+
+impl World {
+    fn spoil(&mut self, volume: usize, (start, end): Span) {
+        self.oracle.spoiled[volume].extend(start / BLOCK..end.div_ceil(BLOCK));
+    }
+
+    /// One bit of a sector that is in use turns over.
+    pub(crate) fn rot(&mut self, node: usize) {
+        let volume = self.rng.fault.below(self.volumes() as u64) as usize;
+        let sector = (*self.rng.fault.pick(&self.profile.load.hot)).min(self.layouts[volume].usable_sectors - 1);
+        if self.oracle.spoiled[volume].len() >= SPOILED_MAX {
+            return;
+        }
+        self.note(|| format!("{}: sector {sector} of disk {volume} rots", name(node)));
+        let disk = &mut self.nodes[node].disks[volume];
+        let mut bytes = disk.view.read(sector, 1).to_vec();
+        bytes[self.rng.fault.below(SECTOR) as usize] ^= 1 << self.rng.fault.below(8);
+        disk.prepare(sector * SECTOR, &Bytes::from(bytes));
+        self.spoil(volume, (sector, sector + 1));
+    }
+
+    /// If one is due, this write of data lands elsewhere, and its own place stays as it is.
+    pub(crate) fn misdirect(&mut self, node: usize, volume: usize, operation: &mut DiskOperation) {
+        let DiskOperation::Write { offset, payload, .. } = operation else { return };
+        let (start, sectors) = (*offset / SECTOR, payload.len() as u64 / SECTOR);
+        let has_room = self.oracle.spoiled[volume].len() < SPOILED_MAX && sectors <= 2 * BLOCK;
+        let is_judged = start + sectors <= self.layouts[volume].usable_sectors;
+        if !has_room || !is_judged || !std::mem::take(&mut self.nodes[node].strays) {
+            return;
+        }
+        let wrong = self.rng.fault.below(self.layouts[volume].usable_sectors - sectors);
+        self.note(|| format!("{}: the write to sector {start} of disk {volume} lands at {wrong}", name(node)));
+        self.count("writes that landed elsewhere");
+        let disk = &mut self.nodes[node].disks[volume];
+        disk.prepare(wrong * SECTOR, payload);
+        *payload = disk.view.read(start, sectors);
+        self.spoil(volume, (start, start + sectors));
+        self.spoil(volume, (wrong, wrong + sectors));
+    }
+
+    /// Law V1. The pair is whole, and nothing else happens any more.
+    pub(crate) fn repair_decay(&mut self) {
+        let spoiled = self.oracle.spoiled.iter().enumerate();
+        let spoiled: Vec<(usize, u64)> =
+            spoiled.flat_map(|(volume, blocks)| blocks.iter().map(move |block| (volume, *block))).collect();
+        if spoiled.is_empty() || self.watch.void || !self.wait("a Primary", |world| world.primary().is_some()) {
+            return;
+        }
+        self.operator.idle = true;
+        for &(volume, block) in &spoiled {
+            self.verify_block(volume, block);
+        }
+        let Some(primary) = self.primary() else { return };
+        (0..2).for_each(|node| self.operator.disconnected(node, self.now));
+        self.command(primary, Command::Disconnect { force: false });
+        self.wait("the parting", |world| world.operator.is_answered());
+        (0..2).for_each(|node| self.connect(node));
+        self.wait("the repair", Self::is_whole);
+        if let Some((volume, block)) = spoiled.into_iter().find(|&(volume, block)| self.differs_in(volume, block)) {
+            self.fail("V1", format!("block {block} of volume {volume} was marked, and differs after the resync"));
+        }
+        let calm = self.now + 6 * SECOND;
+        while self.step(calm) {}
+    }
+
+    fn verify_block(&mut self, volume: usize, block: u64) {
+        let is_marked = |world: &Self, node: usize| {
+            world.nodes[node].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block))
+        };
+        let (before, differs) = ([0, 1].map(|node| is_marked(self, node)), self.differs_in(volume, block));
+        let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
+        self.command((block % 2) as usize, Command::Verify { volume, start, stop });
+        self.wait("the verify", Self::is_whole);
+        self.count(if differs { "differences found by a verify" } else { "spoiled blocks that are equal" });
+        let after = [0, 1].map(|node| is_marked(self, node));
+        if after != before.map(|was_marked| was_marked || differs) {
+            self.fail("V1", format!("block {block} of volume {volume}: differs {differs}, marked {after:?}"));
+        }
+    }
+
+    fn differs_in(&self, volume: usize, block: u64) -> bool {
+        let end = ((block + 1) * BLOCK).min(self.layouts[volume].usable_sectors);
+        let [a, b] = [0, 1].map(|node| self.nodes[node].disks[volume].view.read(block * BLOCK, end - block * BLOCK));
+        a != b
+    }
+
+    fn wait(&mut self, what: &str, is_there: impl Fn(&Self) -> bool) -> bool {
+        let deadline = self.now + PATIENCE;
+        while !is_there(self) {
+            if !self.step(deadline) {
+                self.fail("V1", format!("{what} does not come: {}", crate::runner::describe(self)));
+                return false;
+            }
+        }
+        true
+    }
+
+    fn may_lose_a_disk(&self) -> bool {
+        let is_in_sync = |node| (0..self.volumes()).all(|it| self.facts(node, it).is_some_and(|it| it.is_in_sync()));
+        (0..2).all(is_in_sync) && !self.oracle.copies.iter().flatten().any(|copy| copy.given_up)
+    }
+
+    /// The host comes back with new disks, on which somebody has run `create-md`.
+    pub(crate) fn replace_disks(&mut self, node: usize) {
+        if self.may_lose_a_disk() {
+            self.count("disks replaced");
+            let blank = Node::disks(&self.profile, node, false);
+            self.exchange_disks(node, blank);
+        }
+    }
+
+    /// An image of the host is taken; the next time it comes back with that.
+    pub(crate) fn restore_disks(&mut self, node: usize) {
+        if self.nodes[node].image.is_none() {
+            return self.nodes[node].take_image(&self.profile, &mut self.rng.fault);
+        }
+        if self.may_lose_a_disk() {
+            self.count("disks restored from an image");
+            let image = self.nodes[node].image.take().unwrap_or_default();
+            self.exchange_disks(node, image);
+            (self.operator.restored, self.operator.gave_up_data) = (Some(node), true);
+        }
+    }
+
+    /// `down`, `create-md --force`, `up`: the data stays where it is, and means nothing any more.
+    pub(crate) fn create_metadata(&mut self, node: usize) {
+        self.count("metadata made anew");
+        let mut disks = Node::disks(&self.profile, node, false);
+        for (volume, disk) in disks.iter_mut().enumerate().take(self.volumes()) {
+            let old = &self.nodes[node].disks[volume].view;
+            for block in old.differing_blocks(&disk.view, self.layouts[volume].usable_sectors / BLOCK * BLOCK) {
+                disk.prepare(block * BLOCK * SECTOR, &old.read(block * BLOCK, BLOCK));
+            }
+        }
+        self.exchange_disks(node, disks);
+    }
+
+    pub(crate) fn exchange_disks(&mut self, node: usize, mut disks: Vec<Disk>) {
+        self.lose_power(node, None);
+        self.note(|| format!("{}: has other disks", name(node)));
+        let host = &mut self.nodes[node];
+        disks.iter_mut().zip(&host.disks).for_each(|(new, old)| new.follow(old));
+        host.disks = disks;
+        host.stores.clear();
+        self.watch.disturbed = true;
+        self.watch.forget_unflushed();
+        self.watch.full_sync_was_due.fill(true);
+        self.oracle.copies.iter_mut().for_each(|copies| copies[node].abandon());
+    }
+
+    /// One step on the way of a restored host to its peer. False once it may be treated like any other.
+    pub(crate) fn invalidate_restored(&mut self, node: usize) -> bool {
+        if self.operator.restored != Some(node) {
+            return false;
+        }
+        let mut is_done = self.is_up(node) && !self.operator.waits_for(node);
+        for volume in 0..self.volumes() {
+            self.attach(node, volume);
+            let Some(facts) = self.facts(node, volume) else { continue };
+            let is_invalid = self.is_stably_invalid(node, volume);
+            is_done &= is_invalid;
+            let is_ready = facts.disk >= DiskState::Inconsistent && facts.connection == ConnectionState::StandAlone;
+            if is_ready && !is_invalid && !self.operator.waits_for(node) {
+                self.command(node, Command::Invalidate { volume });
+            }
+        }
+        self.operator.restored.take_if(|_| is_done).is_none()
+    }
+}
