@@ -100,7 +100,7 @@ fn perform(work: &Work) -> Result<()> {
 }
 
 /// Build scripts see the same environment as under a cargo that was typed; else each would build everything anew for the other.
-fn cargo() -> Command {
+pub(crate) fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     let is_ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_ours)).for_each(|(name, _)| {
@@ -110,7 +110,7 @@ fn cargo() -> Command {
 }
 
 /// Sets the variables that the caller has not set.
-fn with_defaults<'a>(command: &'a mut Command, environment: &[(&str, &str)]) -> &'a mut Command {
+pub(crate) fn with_defaults<'a>(command: &'a mut Command, environment: &[(&str, &str)]) -> &'a mut Command {
     for (name, value) in environment {
         if std::env::var_os(name).is_none() {
             command.env(name, value);

@@ -61,13 +61,8 @@ pub(crate) const TEST: &[Step] = &[
     cargo("fmt", "the layout of the code", &["fmt", "--all", "--check"]),
     cargo(
         "clippy",
-        "lints, warnings denied",
-        &["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"],
-    ),
-    cargo(
-        "mutants-clippy",
-        "lints of the code with planted bugs, which nothing else of this run compiles",
-        &["clippy", "--all-targets", "--features", "mutants", "--locked", "--", "-D", "warnings"],
+        "lints, warnings denied; also of the planted bugs, which nothing else of this run compiles",
+        &["clippy", "--workspace", "--all-targets", "--features", "shimai/mutants", "--locked", "--", "-D", "warnings"],
     ),
     cargo("fuzz-fmt", "the layout of the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
     cargo("fuzz-clippy", "lints of the fuzz targets, which are a workspace of their own", FUZZ_CLIPPY),
@@ -116,6 +111,11 @@ pub(crate) const FULL: &[Step] = &[
             release: true,
             environment: &[("SHIMAI_SIM_SEEDS", "20000"), ("SHIMAI_MODEL_FAULTS", "4"), ("RUST_TEST_NOCAPTURE", "1")],
         },
+    },
+    Step {
+        name: "seeds",
+        heading: "a million worlds that depend on the commit (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
+        work: Work::Function(seeds_of_the_commit),
     },
     Step {
         name: "replay",
@@ -250,6 +250,18 @@ pub(crate) fn print() {
             println!("{command} {:12} {}", step.name, step.heading);
         }
     }
+}
+
+/// Each commit tries other worlds than the one before, and the same ones wherever it is tried.
+fn seeds_of_the_commit() -> Result<()> {
+    let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("git does not name the commit")?;
+    let commit = String::from_utf8_lossy(&said.stdout).trim().to_owned();
+    let base = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    let base = base.context("this is no checkout of git")?.to_string();
+    println!("commit {commit}");
+    let mut command = crate::run::cargo();
+    command.args(["test", "--locked", "--release", "--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
+    run(crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &base), ("SHIMAI_SIM_SEEDS", "1000000")]))
 }
 
 fn deny() -> Result<()> {
