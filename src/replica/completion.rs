@@ -69,6 +69,9 @@ impl Resource {
                 self.note_missing(volume);
             }
         }
+        if net == Net::Refused && !self.door.is_managed() {
+            self.part_from_refuser(volume, peer);
+        }
         if matches!(old, Net::Sent | Net::Accepted) && !matches!(net, Net::Sent | Net::Accepted) {
             let pending = &mut self.peers[peer].volumes[volume].pending_acks;
             *pending = pending.saturating_sub(1);

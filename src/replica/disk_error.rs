@@ -6,6 +6,7 @@ use super::Resource;
 use super::action::LogLevel;
 use super::event::DiskError;
 use super::handler::Handler;
+use super::request::Local;
 use super::resync::Side;
 use super::settings::OnIoError;
 use super::volume::Pending;
@@ -144,6 +145,11 @@ impl Resource {
     /// it: all that may have been written meanwhile counts as different. Returns the peers that must not hear from a later
     /// flush that what they sent is stable.
     fn doubt_unflushed(&mut self, volume: usize) -> Vec<usize> {
+        // Those that the peer has not confirmed are owed to it, even if this disk is back before the connection ends.
+        let cached = self.writes.iter_mut().map(|(_, write)| write);
+        for write in cached.filter(|write| write.volume == volume && write.completed && !write.fua) {
+            write.local = if write.local == Local::Done { Local::Failed } else { write.local };
+        }
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             let extents: Vec<_> = disk.log.named_extents().collect();
             disk.mark_extents(extents);

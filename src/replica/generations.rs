@@ -124,6 +124,15 @@ impl Resource {
         }
     }
 
+    /// A peer has refused a write. What it says of its disk comes on the other stream, perhaps after the write is answered and our own
+    /// disk has gone.
+    pub(super) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
+        let view = self.view(volume, peer);
+        if (view.conn, view.disk, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate) {
+            self.go_on_alone(volume, peer);
+        }
+    }
+
     /// Whether the peer may hold our generation as good.
     fn needs_generation(&self, volume: usize, peer: usize) -> bool {
         let index = self.generation_index(volume, peer);

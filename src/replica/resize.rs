@@ -419,6 +419,11 @@ impl Resource {
             let reason = format!("another size ({device} -> {sectors} sectors) while bitmaps are exchanged");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
+        if sectors > device && self.view(volume, peer).conn.is_syncing() {
+            // For the peer the resync is over, and it waits for one of what was added, which nobody would begin.
+            let reason = format!("another size ({device} -> {sectors} sectors) while a resync runs");
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
+        }
         self.set_size(volume, sectors, flags & Sizes::NO_RESYNC == 0);
         if sectors > device {
             self.plan_sync_of_added(volume, peer, flags);

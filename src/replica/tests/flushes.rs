@@ -35,6 +35,30 @@ fn a_flush_that_the_only_disk_has_failed_is_not_tried_again() {
     assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::Diskless, Some(&false)));
 }
 
+#[test]
+fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
+    let write = scene.write(3, 1);
+    let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
+    assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
+}
+
+/// The peer has not confirmed the write, and the disk that comes back may have lost it.
+#[test]
+fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_back() {
+    let mut scene = serving(ReplicationProtocol::A, OnIoError::Detach);
+    scene.write(3, 1);
+    scene.acknowledge();
+    scene.holds_back = is_data_flush;
+    let flush = scene.flush();
+    scene.fail_held();
+    scene.holds_back = |_| false;
+    scene.attach();
+    scene.cut();
+    assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::UpToDate, Some(&false)));
+}
+
 /// The Primary would answer by that disk what it has kept waiting.
 #[test]
 fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {

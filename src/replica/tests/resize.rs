@@ -144,6 +144,16 @@ fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
     assert_eq!(written.map(|id| scene.replies.contains_key(&id)), [false, false], "the peer has not written them");
 }
 
+/// The target was done, and has not said so yet.
+#[test]
+fn a_source_that_hears_of_another_size_connects_anew() {
+    let mut scene = Scene::begin();
+    scene.become_source(&[3]);
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    assert!(scene.state().conn < ConnectionState::Connected);
+}
+
 /// The peer knows nothing of what was written since its disk fell behind.
 #[test]
 fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
