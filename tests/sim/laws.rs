@@ -473,6 +473,7 @@ impl World {
             |it: Facts| matches!(it.connection, ConnectionState::SyncTarget | ConnectionState::PausedSyncT);
         if is_receiving(new) && !old.is_some_and(is_receiving) {
             self.check_no_excess(node, volume);
+            self.check_name(node, volume, new);
         }
         if new.connection == ConnectionState::SyncTarget && !self.is_stably_consistent(node, volume) {
             let copy = &mut self.oracle.copies[volume][node];
@@ -485,7 +486,13 @@ impl World {
         let came_in_sync = new.is_in_sync() && !old.is_some_and(|old| old.is_in_sync());
         if came_in_sync && self.watch.target[volume] == Some(node) {
             // The target is done before the source hears of it.
+            let is_parted = !self.facts(1 - node, volume).is_some_and(|source| source.is_connected());
+            let own = is_parted.then(|| self.oracle.copies[volume][node].clone());
             self.oracle.adopt(volume, node);
+            if let Some(own) = own {
+                // The source may have gone on alone long ago.
+                self.oracle.copies[volume][node].allow(own);
+            }
         }
         self.observe_pair(volume, node, new);
     }
@@ -518,6 +525,17 @@ impl World {
         {
             let text = format!("{} becomes target although it alone holds w{id} in sector {sector}", name(node));
             self.fail("G4", text);
+        }
+    }
+
+    /// A resync that is interrupted goes on from the bitmap only if its target carries the id that the source's bitmap counts from.
+    fn check_name(&mut self, target: usize, volume: usize, facts: Facts) {
+        let is_source = self.facts(1 - target, volume).is_some_and(|it| it.connection == ConnectionState::SyncSource);
+        let Some(source) = self.stable_superblock(1 - target, volume).ok().filter(|_| is_source) else { return };
+        let index = if source.format == shimai::metadata::layout::Format::V08 { 0 } else { target };
+        let id = source.generations.bitmap[index];
+        if facts.current.is_some_and(|current| !current.same_as(id)) {
+            self.fail("G6", format!("{} is the target of resync {id} under {:?}", name(target), facts.current));
         }
     }
 

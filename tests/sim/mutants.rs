@@ -39,7 +39,7 @@ const PLANTED: &[Planted<Profile>] = &[
     (26, "promotion with the peer's writes still queued", 500, queued_at_peer),
     (27, "source writes on under the generation that its lost target may have", 500, short_resyncs),
     (28, "flush does not wait for the peer", 500, Profile::draw),
-    (29, "interrupted resync leaves no id on the target", 500, crash_after_loss),
+    (29, "interrupted resync leaves no id on the target", 20, Profile::draw),
     (30, "history too short", 500, crash_after_loss),
     (31, "discard granularity not rounded to blocks", 500, Profile::draw),
     (32, "no new generation on a fresh disk", 500, Profile::draw),

@@ -382,8 +382,7 @@ impl World {
         let apart = self.operator.apart_until[node] > self.now
             || [self.operator.loser, self.operator.restored].contains(&Some(node));
         // What it would say of its state is old.
-        let is_paused = self.nodes[node].process.as_ref().is_some_and(|process| process.paused.is_some());
-        let Some(facts) = self.facts(node, 0).filter(|_| !is_paused) else { return };
+        let Some(facts) = self.facts(node, 0).filter(|_| !self.is_paused(node)) else { return };
         let refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
         if facts.connection == ConnectionState::StandAlone && !apart && !refused {
             self.operator.disconnected[node] = false;
@@ -623,12 +622,12 @@ impl World {
         }
     }
 
-    /// A Primary without a disk and without its peer serves nobody, and may not take its old disk back: it is demoted.
+    /// A Primary without a good disk and without its peer serves nobody, and may not take its old disk back: it is demoted.
     fn give_up_diskless_primary(&mut self) {
         for node in 0..2 {
             // One such volume keeps the others apart too: the connection is the whole resource's.
             let useless = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).any(|facts| {
-                facts.role == Role::Primary && facts.disk < DiskState::Inconsistent && !facts.is_connected()
+                facts.role == Role::Primary && facts.disk <= DiskState::Inconsistent && !facts.is_connected()
             });
             if useless && self.rng.operator.chance(50) {
                 self.demote(node);

@@ -52,6 +52,11 @@ pub(crate) struct Copy {
 }
 
 impl Copy {
+    /// What was legal on that one is legal here, too.
+    pub(crate) fn allow(&mut self, other: Self) {
+        other.legal.into_iter().for_each(|(sector, ids)| self.legal.entry(sector).or_default().extend(ids));
+    }
+
     /// Its disk is another one now.
     pub(crate) fn abandon(&mut self) {
         *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, ..Self::default() };
@@ -228,8 +233,7 @@ impl Oracle {
                 everywhere[node] &= holds[node];
                 // Where zeroes were before, an older write may still come: they need not be this write's, nor a later one's.
                 let is_blank = views[node].is_some_and(|view| look(sector, view.sector(sector)) == Seen::Zeroes);
-                let may_come = sender == Some(1 - node) || self.copies[volume][1 - node].transit.contains_key(&sector);
-                if holds[node] && !((zeroes || is_blank && may_come) && self.had_zeroes(volume, node, sector, id)) {
+                if holds[node] && !((zeroes || is_blank) && self.had_zeroes(volume, node, sector, id)) {
                     self.settle(volume, node, sector, id);
                 }
             }

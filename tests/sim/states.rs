@@ -38,6 +38,10 @@ impl World {
     pub(crate) fn on_check(&mut self) {
         self.check_snapshots();
         (0..2).for_each(|node| self.check_why(node));
+        if (0..2).any(|node| self.is_paused(node)) {
+            // It has not heard yet what its disk has done.
+            return;
+        }
         for volume in 0..self.volumes() {
             let facts = [0, 1].map(|node| self.facts(node, volume));
             let [Some(a), Some(b)] = facts else { continue };

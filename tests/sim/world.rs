@@ -327,6 +327,10 @@ impl World {
         self.nodes[node].process.is_some()
     }
 
+    pub(crate) fn is_paused(&self, node: usize) -> bool {
+        self.nodes[node].process.as_ref().is_some_and(|process| process.paused.is_some())
+    }
+
     pub(crate) fn facts(&self, node: usize, volume: usize) -> Option<Facts> {
         self.nodes[node].process.as_ref().map(|process| facts(&process.resource, volume))
     }
