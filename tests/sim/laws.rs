@@ -23,7 +23,7 @@ use crate::disk::span_of;
 use crate::fork;
 use crate::machine::{Facts, words};
 use crate::oracle::{Seen, look};
-use crate::profile::{Fault, name};
+use crate::profile::name;
 use crate::world::World;
 
 /// What the checkers remember from event to event.
@@ -52,6 +52,8 @@ pub(crate) struct Watch {
     pub(crate) full_sync_was_due: Vec<bool>,
     /// By volume: `crashes` when a resync first took every block because nobody had counted; the same goes for its bits.
     all_counted_at: Vec<Option<u64>>,
+    /// By node: its process has logged that an answered write may be lost.
+    pub(crate) has_warned: [bool; 2],
     /// A resize has been asked for.
     pub(crate) grows: Vec<bool>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
@@ -76,6 +78,7 @@ impl Watch {
             crashes: 0,
             full_sync_was_due: vec![!born_in_sync; volumes],
             all_counted_at: vec![None; volumes],
+            has_warned: [false; 2],
             grows: vec![false; volumes],
             disturbed: false,
             void: false,
@@ -84,6 +87,7 @@ impl Watch {
 
     /// The node's process is new.
     pub(crate) fn forget(&mut self, node: usize) {
+        self.has_warned[node] = false;
         self.sessions += 1;
         self.last.iter_mut().for_each(|last| last[node] = None);
         self.bitmaps.iter_mut().for_each(|bitmaps| bitmaps[node].clear());
@@ -248,7 +252,7 @@ impl World {
         if self.watch.losses > outstanding.losses {
             return;
         }
-        let is_kept = !self.oracle.copies[volume][1 - node].given_up;
+        let is_kept = !self.oracle.copies[volume][1 - node].is_new;
         let peer_counts = !self.profile.is_asynchronous()
             && peer_is_good
             && is_kept
@@ -338,9 +342,8 @@ impl World {
             && outstanding.session == Some(self.watch.sessions);
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
         let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate);
-        // A disk may have lost a write while it was the only one; the next flush says so, however late.
-        let may_have_lost = self.operator.weak == Some(node) || self.profile.has(Fault::Detach);
-        let is_late_news = may_have_lost && matches!(outstanding.asked, Asked::Flush);
+        // A disk may have lost a write while it was the only one; its log says so at once, and the next flush however late.
+        let is_late_news = self.watch.has_warned[node] && matches!(outstanding.asked, Asked::Flush);
         if disk_fault && !is_late_news && good_peer && still_good && self.operator.weak != Some(1 - node) {
             self.fail("D9", format!("{} answers {error:?} although its peer is good ({})", name(node), facts.short()));
         }

@@ -49,6 +49,8 @@ pub(crate) struct Copy {
     pub(crate) left_behind: Option<u64>,
     /// The operator has given this copy up.
     pub(crate) given_up: bool,
+    /// Its disk was exchanged since both copies were last the same.
+    pub(crate) is_new: bool,
 }
 
 impl Copy {
@@ -59,7 +61,7 @@ impl Copy {
 
     /// Its disk is another one now.
     pub(crate) fn abandon(&mut self) {
-        *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, ..Self::default() };
+        *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, is_new: true, ..Self::default() };
     }
 
     /// The other copy holds all of it, or this one is to be thrown away.
@@ -454,7 +456,7 @@ impl Oracle {
         for copy in &mut self.copies[volume] {
             copy.forget_others_lack();
             copy.alone = false;
-            copy.given_up = false;
+            (copy.given_up, copy.is_new) = (false, false);
         }
     }
 

@@ -38,7 +38,7 @@ impl World {
     pub(crate) fn on_check(&mut self) {
         self.check_snapshots();
         (0..2).for_each(|node| self.check_why(node));
-        if (0..2).any(|node| self.is_paused(node)) {
+        if !self.profile.is_managed && self.operator.weak.is_some_and(|node| self.is_paused(node)) {
             // It has not heard yet what its disk has done.
             return;
         }
@@ -108,7 +108,7 @@ impl World {
         if let Some(block) = missed {
             // While a disk is being attached its activity log has not been applied.
             // Nor has it been compared with one that is new.
-            let is_new = self.oracle.copies[volume].iter().any(|copy| copy.given_up);
+            let is_new = self.oracle.copies[volume].iter().any(|copy| copy.is_new);
             let is_known = |it: Facts| {
                 it.disk >= DiskState::Negotiating && !(is_new && it.connection == ConnectionState::Connected)
             };
