@@ -70,6 +70,7 @@ fn a_resync_keeps_the_pace_that_the_peer_told() {
         profile.own_pace(slow_node, ResyncSettings { rate_kib: 300, plan_ahead: 0, ..PACE });
         let mut story = Story::begin_with(profile);
         story.until_connected(0);
+        (0..2).for_each(|node| story.until_disk(node, DiskState::Inconsistent));
         story.promote(0, true);
         let since = story.world.now;
         story.until_in_sync();
