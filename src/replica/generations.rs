@@ -14,7 +14,9 @@ use super::state::View;
 use super::tenure::OnLoss;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
+use crate::metadata::flags::PeerFlags;
 use crate::metadata::layout::Format;
+use crate::model::generation_id::GenerationSet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
@@ -139,6 +141,29 @@ impl Resource {
         let disk = self.volumes[volume].disk.as_ref();
         let counts = disk.is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
         self.peers[peer].volumes[volume].target_may_be_done || !counts
+    }
+
+    /// Whether a resync from this disk may have come to its end unheard, from metadata that has not been written since.
+    ///
+    /// The generations tell of it only until another one is begun under the same resync's id: by a promotion, or by going Ahead. So whoever
+    /// was connected with a bitmap that counts from something is suspected, too. A generation too many costs nothing, since the bitmap
+    /// goes on counting from where it did.
+    pub(super) fn recall_target(&mut self, volume: usize, peer: usize) {
+        let index = self.generation_index(volume, peer);
+        let Some(superblock) = self.superblock(volume) else { return };
+        let was_followed =
+            superblock.peer_flag(index, PeerFlags::CONNECTED) && !superblock.generations.bitmap[index].is_none();
+        let may_be_done = was_followed || generation::resync_may_have_ended(&superblock.generations, index);
+        self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
+    }
+
+    /// Whether the superblock has to go on saying that it was connected, since nothing else in it would tell [`Self::recall_target`].
+    pub(super) fn hides_a_target(&self, volume: usize, peer: usize) -> bool {
+        let index = self.generation_index(volume, peer);
+        let is_untold =
+            |set: &GenerationSet| !set.bitmap[index].is_none() && !generation::resync_may_have_ended(set, index);
+        self.peers[peer].volumes[volume].target_may_be_done
+            && self.superblock(volume).is_some_and(|superblock| is_untold(&superblock.generations))
     }
 
     /// Frozen, with a peer that does not understand why our bits should count between equal generations: the next attempt

@@ -5,11 +5,7 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[
-    // A source that was promoted before its resync began loses power just after the target's end, and is promoted again alone under the
-    // generation that the target has, too.
-    (54528, "G4"),
-];
+pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

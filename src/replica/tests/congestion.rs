@@ -286,3 +286,23 @@ fn what_a_source_had_heard_of_before_it_went_ahead_is_not_copied_again() {
         assert_eq!(scene.bits(), if hears { vec![9, 14] } else { vec![3, 9, 14] });
     }
 }
+
+/// Its generations no longer show that the bitmap counts from a resync's id.
+#[test]
+fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done() {
+    for restarts in [1, 2] {
+        let mut scene = Scene::begin_with(impatient());
+        scene.become_source(&[1, 2]);
+        let name = scene.generations().bitmap[0];
+        scene.write(8, 1);
+        scene.write(9, 1);
+        assert_eq!(scene.state().conn, ConnectionState::Ahead);
+        let told = scene.generations();
+        assert!(told.bitmap[0] == name && !crate::generation::resync_may_have_ended(&told, 0));
+
+        (0..restarts).for_each(|_| scene.lose_power());
+        scene.promote();
+        assert!(!scene.generations().current.same_as(told.current));
+        assert_eq!(scene.generations().bitmap[0], name, "the bits count from where they did");
+    }
+}
