@@ -492,6 +492,8 @@ impl World {
             let is_parted = !self.facts(1 - node, volume).is_some_and(|source| source.is_connected());
             let own = is_parted.then(|| self.oracle.copies[volume][node].clone());
             self.oracle.adopt(volume, node);
+            // The source may never be seen in sync, if the target goes on alone at once.
+            self.oracle.share(volume, 1 - node, [0, 1].map(|on| &self.nodes[on].disks[volume].view));
             if let Some(own) = own {
                 // The source may have gone on alone long ago.
                 self.oracle.copies[volume][node].allow(own);

@@ -418,6 +418,16 @@ impl Oracle {
             .collect()
     }
 
+    /// What the other copy has by now is that node's own no longer, whatever becomes of it there.
+    pub(crate) fn share(&mut self, volume: usize, node: usize, views: [&Contents; 2]) {
+        let mut exclusive = std::mem::take(&mut self.copies[volume][node].exclusive);
+        let other = 1 - node;
+        exclusive.retain(|&sector, id| {
+            !self.is_at_least((volume, other), sector, look(sector, views[other].sector(sector)), *id)
+        });
+        self.copies[volume][node].exclusive = exclusive;
+    }
+
     /// Groups of `grain` blocks of a volume that any write has touched.
     pub(crate) fn written(&self, volume: usize, grain: u64) -> BTreeSet<u64> {
         let spans = self.records.iter().filter(|record| record.volume == volume).map(|record| record.span);
