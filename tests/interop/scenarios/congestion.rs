@@ -60,7 +60,8 @@ pub(crate) fn again_and_again(lab: &mut Lab, actor: Side) {
         (0..16)
             .for_each(|number| pair.write(actor, (number * 3 + round) * MIB, &bytes(round * 100 + number, 64 << 10)));
         pair.wait("ahead, or held up by a resync", |ours, theirs| match actor {
-            Side::Ours => ours.starts_with("Ahead"),
+            // A write waits for the acknowledgement of what a resync has sent of its place, which no silent cable brings.
+            Side::Ours => ours.starts_with("Ahead") || (round > 0 && ours.starts_with("WFConnection")),
             // What a kernel has not sent does not count: behind blocks of a resync that fill its socket, writes wait, until the
             // connection is given up after all.
             Side::Kernels => theirs.connection == "Ahead" || (round > 0 && theirs.connection != "Connected"),
