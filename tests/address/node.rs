@@ -158,7 +158,7 @@ async fn answer(line: &str, addresses: &Addresses, renewals: &mut BTreeMap<Strin
 async fn renew(addresses: Addresses, service: String) {
     loop {
         tokio::time::sleep(RENEWAL).await;
-        addresses.extend(&service, clock::now() + LEASE).await;
+        addresses.extend(&service, clock::now() + LEASE);
     }
 }
 

@@ -175,7 +175,11 @@ impl Holder {
         match self.state {
             State::Asking { next, .. } => Some(next),
             State::Waiting { .. } => end,
-            State::Held(held) => [end, held.prolong, Some(held.announce)].into_iter().flatten().min(),
+            State::Held(held) => {
+                // Nobody is woken to find the lease too short: a longer one is an event.
+                let prolong = held.prolong.filter(|at| self.seconds(*at).is_some());
+                [end, prolong, Some(held.announce)].into_iter().flatten().min()
+            }
             State::Putting { .. } | State::Lapsed | State::Ended => None,
         }
     }

@@ -6,7 +6,7 @@
 //! let addresses = Addresses::begin()?;                          // once, within a runtime
 //! let parameters = Parameters::parse(&primitive.parameters)?;
 //! let report = addresses.start("web-ip", &parameters, Lease::Until(end)).await;
-//! addresses.extend("web-ip", later).await;                      // whenever the lease was renewed
+//! addresses.extend("web-ip", later);                            // whenever the lease was renewed
 //! let report = addresses.monitor("web-ip", &parameters).await;  // 0, 7, or what is wrong
 //! let report = addresses.stop("web-ip", &parameters).await;
 //! ```
@@ -87,9 +87,9 @@ impl Addresses {
 
     /// The service's lease now lasts until then. To be told after each renewal, before the lease has less than a second to go: from
     /// then on the addresses are no longer prolonged. A pair that is frozen while it fences goes on extending it.
-    pub async fn extend(&self, service: &str, until: Instant) {
-        // Without the task there are no addresses to prolong.
-        let _ = self.requests.send(Request::Extend { service: service.to_owned(), until }).await;
+    pub fn extend(&self, service: &str, until: Instant) {
+        // Without the task there are no addresses to prolong, and one that is so far behind would hear of it too late.
+        let _ = self.requests.try_send(Request::Extend { service: service.to_owned(), until });
     }
 
     /// Parts of the network that did not hear each other do so again: all of them are told where the addresses are.

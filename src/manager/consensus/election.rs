@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::{Inner, Leadership, Timing, ballots};
 use crate::io::alarm::Alarm;
@@ -23,8 +23,11 @@ fn ago(last: &Mutex<Option<Instant>>) -> Option<Duration> {
 
 impl Inner {
     /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
-    pub(super) fn hear_leader(&self, has_majority: bool) {
+    pub(super) fn hear_leader(&self, node: &str, has_majority: bool) {
         *self.led.lock().unwrap_or_else(PoisonError::into_inner) = has_majority.then(clock::now);
+        if has_majority {
+            self.transport.hear_leader(node);
+        }
         self.transport.pulse().beat();
     }
 
@@ -51,14 +54,18 @@ impl Inner {
     /// Allows and forbids elections, and tells others and the manager whether there is a leader.
     pub(super) async fn judge_elections(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
-        let Timing { election: (_, patience), heartbeat, .. } = self.settings.timing;
+        let Timing { silence: patience, heartbeat, .. } = self.settings.timing;
         let (mut told, mut pause) = (clock::now(), heartbeat);
         loop {
             // Raft says how it does at each of its ticks, unless it waits for its disk.
-            match timeout(pause, metrics.changed()).await {
-                Ok(Ok(())) => told = clock::now(),
-                Ok(Err(_)) => break,
-                Err(_) => {}
+            tokio::select! {
+                changed = metrics.changed() => match changed {
+                    Ok(()) => told = clock::now(),
+                    Err(_) => break,
+                },
+                // Its time begins anew, and no timer has to find that out.
+                () = self.has_spoken.notified() => {}
+                () = sleep(pause) => {}
             }
             let (is_leader, acknowledged, membership) = {
                 let metrics = metrics.borrow();

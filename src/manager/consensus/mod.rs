@@ -81,8 +81,12 @@ pub struct Timing {
     pub election: (Duration, Duration),
     /// How often a leader speaks.
     pub heartbeat: Duration,
-    /// The same while a majority answers it. Less than half of the longest wait: one that is late is no reason to miss it.
+    /// The same while a majority answers it. Renewals of a lease count as beats; at a little more than half their distance one is
+    /// needed between two of them.
     pub calm_heartbeat: Duration,
+    /// A leader that was not heard for so long is missed, and misses its majority. Raft elects no sooner than both times of `election`
+    /// together have passed; up to that it delays no successor. Addresses are lent in the belief that it is a quarter of a lease at most.
+    pub silence: Duration,
 }
 
 impl Timing {
@@ -91,6 +95,7 @@ impl Timing {
         election: (Duration::from_millis(50), Duration::from_millis(100)),
         heartbeat: Duration::from_millis(20),
         calm_heartbeat: Duration::from_millis(35),
+        silence: Duration::from_millis(100),
     };
 
     fn raft_config(self) -> Result<openraft::Config, StartError> {
@@ -117,8 +122,12 @@ impl Timing {
 
 impl Default for Timing {
     fn default() -> Self {
-        let election = (Duration::from_millis(150), Duration::from_millis(300));
-        Self { election, heartbeat: Duration::from_millis(50), calm_heartbeat: Duration::from_millis(130) }
+        Self {
+            election: (Duration::from_millis(150), Duration::from_millis(300)),
+            heartbeat: Duration::from_millis(50),
+            calm_heartbeat: Duration::from_millis(195),
+            silence: Duration::from_millis(375),
+        }
     }
 }
 
@@ -420,7 +429,7 @@ impl Consensus {
         self.inner().ways.leadership.subscribe()
     }
 
-    /// Whether this member and a majority of the voters follow the same leader, within the time of an election.
+    /// Whether this member and a majority of the voters follow the same leader, within [`Timing::silence`].
     #[must_use]
     pub fn has_quorum(&self) -> watch::Receiver<bool> {
         self.inner().ways.has_quorum.subscribe()
@@ -459,9 +468,12 @@ impl Consensus {
     /// # Errors
     /// It does not, or cannot know within `limit`.
     pub async fn confirm(&self, limit: Duration) -> Result<(), ConfirmError> {
-        // Where raft runs: its timers wake nobody else.
-        let round = self.0.runtime.spawn(self.inner().confirm(limit));
-        round.await.unwrap_or(Err(ConfirmError::NotLeader))
+        self.inner().confirm(limit).await
+    }
+
+    /// Where raft runs: what waits for nothing else wakes no other thread there.
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.0.runtime
     }
 
     /// Asks another member, or this one, something that only the rest of the manager understands.

@@ -35,11 +35,11 @@ impl Inner {
             return Err("this member is about to decide whether it goes on alone".into());
         }
         match (caller, topic) {
-            (Caller::Member(_), "append") => {
+            (Caller::Member(node), "append") => {
                 let network::Append { request, has_majority } = decode(body)?;
                 let answer = self.raft.append_entries(request).await.map_err(words)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
-                    self.hear_leader(has_majority);
+                    self.hear_leader(node, has_majority);
                 }
                 encode(&answer)
             }

@@ -467,11 +467,28 @@ fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
     assert!(!late.folder.path().join("authority.key").exists(), "an arbiter signs nothing");
 }
 
+fn patient(shortest: Duration, longest: Duration) -> Timing {
+    Timing {
+        election: (shortest, longest),
+        heartbeat: Duration::from_millis(100),
+        silence: longest,
+        ..Timing::default()
+    }
+}
+
+#[test]
+fn a_leader_is_missed_before_an_election_is_due_and_before_addresses_outlast_a_lease() {
+    use crate::cluster::grants;
+    for (timing, lease) in [(Timing::default(), grants::Timing::default()), (Timing::TIGHT, grants::Timing::TIGHT)] {
+        assert!(timing.silence <= timing.election.0 + timing.election.1);
+        assert!(timing.silence <= lease.renewal());
+    }
+}
+
 #[test]
 fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
     // A vote has to reach a disk that others may be using.
-    let timing =
-        Timing { election: (seconds(1), seconds(3)), heartbeat: Duration::from_millis(100), ..Timing::default() };
+    let timing = patient(seconds(1), seconds(3));
     let nodes = cluster_of(TRIO.map(|(name, kind)| Node { timing, ..Node::new(name, kind) }).into());
     let leader = leader_of(&nodes);
     nodes[leader].run().inner().log.close();
@@ -487,8 +504,7 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
 
 #[test]
 fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
-    let timing =
-        Timing { election: (seconds(2), seconds(4)), heartbeat: Duration::from_millis(100), ..Timing::default() };
+    let timing = patient(seconds(2), seconds(4));
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
         Node { cables: vec![Cable::to(node.address), Cable::to(node.address)], timing, ..node }

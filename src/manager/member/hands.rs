@@ -101,7 +101,7 @@ impl Member {
         if !self.has_quorum && !self.is_frozen() {
             return;
         }
-        // What is known about the majority is as old as an election takes, at the most.
+        // What is known about the majority is as old as a renewal, at the most (`Timing::silence`).
         let now = clock::now();
         let until = now + (self.timing.lease() - self.timing.renewal()).max(LENT_LEAST);
         if self.quorate_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
@@ -111,14 +111,9 @@ impl Member {
             self.insist(Entry::Start { node, incarnation }, || Some(Event::CaughtUp));
         }
         let is_due = !self.held.is_empty() && self.lapses == 0 && until >= self.extended + EXTENSION_LEAST;
-        let Some(addresses) = self.addresses.clone().filter(|_| is_due) else { return };
+        let Some(addresses) = self.addresses.as_ref().filter(|_| is_due) else { return };
         self.extended = until;
-        let held: Vec<String> = self.held.keys().cloned().collect();
-        tokio::spawn(async move {
-            for service in held {
-                addresses.extend(&service, until).await;
-            }
-        });
+        self.held.keys().for_each(|service| addresses.extend(service, until));
     }
 
     /// Addresses whose time was over come back, unless this node was given up meanwhile.

@@ -88,10 +88,10 @@ impl Member {
     }
 
     fn confirm(&self, round: u64) {
-        let (consensus, patience) = (self.consensus.clone(), self.timing.renewal());
-        self.come_back_with(async move {
+        let (consensus, events, patience) = (self.consensus.clone(), self.events.clone(), self.timing.renewal());
+        self.consensus.runtime().spawn(async move {
             let is_confirmed = consensus.confirm(patience).await.is_ok();
-            Some(controller::Event::Confirmed { round, is_confirmed })
+            let _ = events.send(Event::Controller(Box::new(controller::Event::Confirmed { round, is_confirmed })));
         });
     }
 

@@ -31,14 +31,14 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_
 /// After so long without a word a connection is given up, if there are urgent things to say on it.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The same where long things are said, and how often a word is asked for there.
+/// The same where long things are said.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// While there is a leader a word is asked for after so many heartbeats. With two late beats that is well within a lease, after which
 /// one of two voters takes the other for lost.
 const CALM_PAUSE_BEATS: u32 = 10;
 
-/// How old the round trip may be that the status shows.
+/// How old the round trip may be that the status shows: no connection goes untried for longer.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Questions without an answer are looked through when there are so many.
@@ -103,6 +103,15 @@ impl Link {
     /// Whether questions have waited here for so long that another way is better.
     pub(super) fn is_stalled(&self, patience: Duration) -> bool {
         held(&self.view).asked.is_some_and(|asked| clock::now().since(asked) > patience)
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        held(&self.view).queue.is_some()
+    }
+
+    /// The other one has spoken on a connection of its own. This one is tried all the same when its round trip is too old.
+    pub(super) fn overhear(&self) {
+        held(&self.view).heard = Some(clock::now());
     }
 
     /// Takes a question, or gives it back.
@@ -248,7 +257,7 @@ impl Link {
     async fn ask_for_words(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> Break {
         let (interval, patience) = match self.lane {
             Lane::Urgent => (shared.heartbeat, SILENCE_MAX),
-            Lane::Bulk => (BULK_SILENCE_MAX / 4, BULK_SILENCE_MAX),
+            Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_SILENCE_MAX),
         };
         let mut has_leader = shared.has_leader.subscribe();
         loop {

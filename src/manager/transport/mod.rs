@@ -320,6 +320,15 @@ impl Transport {
         self.shared.pulse.set_calm(has_leader);
     }
 
+    /// That member has spoken as a leader that is well. So it need not be woken to say that, too, as long as there is a way to it.
+    pub(super) fn hear_leader(&self, node: &str) {
+        let peers = held(&self.peers);
+        let mut links = peers.get(node).into_iter().flat_map(|peer| &peer.links);
+        if let Some(link) = links.find(|link| link.lane == Lane::Urgent && link.is_up()) {
+            link.overhear();
+        }
+    }
+
     /// What connections go by while there is such a leader.
     pub(super) fn pulse(&self) -> Arc<Pulse> {
         Arc::clone(&self.shared.pulse)
