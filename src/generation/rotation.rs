@@ -179,7 +179,21 @@ fn orphan_sync_id(current: GenerationId) -> GenerationId {
 pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     let bitmap = set.bitmap[peer];
     let begun = [derived(set.history[0]), orphan_sync_id(set.current)];
-    !bitmap.is_none() && begun.into_iter().any(|id| id.same_as(bitmap))
+    let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
+    !bitmap.is_none() && (is_followed || begun.into_iter().any(|id| id.same_as(bitmap)))
+}
+
+/// Bits of a generation that [`to_be_followed`] sets. One in 16 million other generations has them too, and is followed by one too many.
+const FOLLOWED_BITS: u64 = 0x01ff_fffe;
+
+/// The random bits for a generation that the target of a resync is going to have. If the resync has its id already, the history will
+/// no longer show where that comes from; so the generation itself shows the id, for [`resync_may_have_ended`].
+#[must_use]
+pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
+    match set.bitmap[peer] {
+        id if id.is_none() => random,
+        id => random & !FOLLOWED_BITS | mix(id.masked()) & FOLLOWED_BITS,
+    }
 }
 
 /// A resync to here begins, under the id the peer sent. Our data is a mix from now on, which only this id names.

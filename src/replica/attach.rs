@@ -27,6 +27,7 @@ use super::volume::{Disk, Pending, WRITE_BACK_INTERVAL};
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::generation;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::{Replay, initialised_block, replay, slots_limit};
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
@@ -426,7 +427,10 @@ impl Resource {
             return self.fail_attach(volume, attach.command, refusal);
         }
         for peer in 0..self.peers.len() {
-            self.recall_target(volume, peer);
+            let index = self.generation_index(volume, peer);
+            let disk = self.volumes[volume].disk.as_ref().expect("attached");
+            let may_be_done = generation::resync_may_have_ended(&disk.superblock.generations, index);
+            self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
         }
         // The handshake compares what the peer sends in answer to our offer, not what it sent before.
         (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].uuids = None);

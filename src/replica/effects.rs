@@ -292,7 +292,7 @@ impl Resource {
             .enumerate()
             .map(|(peer, view)| {
                 let outdated = (DiskState::Inconsistent..=DiskState::Outdated).contains(&view.pdsk);
-                let connected = view.conn > ConnectionState::WfReportParams || self.hides_a_target(volume, peer);
+                let connected = view.conn > ConnectionState::WfReportParams;
                 (self.peers[peer].settings.node_id.index(), connected, outdated)
             })
             .collect();

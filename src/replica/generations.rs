@@ -14,9 +14,7 @@ use super::state::View;
 use super::tenure::OnLoss;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
-use crate::metadata::flags::PeerFlags;
 use crate::metadata::layout::Format;
-use crate::model::generation_id::GenerationSet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
@@ -143,29 +141,6 @@ impl Resource {
         self.peers[peer].volumes[volume].target_may_be_done || !counts
     }
 
-    /// Whether a resync from this disk may have come to its end unheard, from metadata that has not been written since.
-    ///
-    /// The generations tell of it only until another one is begun under the same resync's id: by a promotion, or by going Ahead. So whoever
-    /// was connected with a bitmap that counts from something is suspected, too. A generation too many costs nothing, since the bitmap
-    /// goes on counting from where it did.
-    pub(super) fn recall_target(&mut self, volume: usize, peer: usize) {
-        let index = self.generation_index(volume, peer);
-        let Some(superblock) = self.superblock(volume) else { return };
-        let was_followed =
-            superblock.peer_flag(index, PeerFlags::CONNECTED) && !superblock.generations.bitmap[index].is_none();
-        let may_be_done = was_followed || generation::resync_may_have_ended(&superblock.generations, index);
-        self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
-    }
-
-    /// Whether the superblock has to go on saying that it was connected, since nothing else in it would tell [`Self::recall_target`].
-    pub(super) fn hides_a_target(&self, volume: usize, peer: usize) -> bool {
-        let index = self.generation_index(volume, peer);
-        let is_untold =
-            |set: &GenerationSet| !set.bitmap[index].is_none() && !generation::resync_may_have_ended(set, index);
-        self.peers[peer].volumes[volume].target_may_be_done
-            && self.superblock(volume).is_some_and(|superblock| is_untold(&superblock.generations))
-    }
-
     /// Frozen, with a peer that does not understand why our bits should count between equal generations: the next attempt
     /// tells it of another one. True if this one must end.
     pub(super) fn begin_due_generations(&mut self, peer: usize) -> bool {
@@ -199,7 +174,14 @@ impl Resource {
         }
         let pending = state.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
         let parent = generations.bitmap[index];
-        state.exposed = if pending && !parent.is_none() { parent } else { generations.current };
+        let is_unnamed = pending && !parent.is_none();
+        state.exposed = if is_unnamed { parent } else { generations.current };
+        // The peer's disk will be taken for what applications have seen, though it lacks what it had not confirmed.
+        let at = &self.peers[peer];
+        let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
+        if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].generation_due) {
+            self.note_missing(volume);
+        }
     }
 
     /// What is written now is on the peer's disk only, and ours still says that it is as good. If both nodes lost power before
@@ -307,9 +289,14 @@ impl Resource {
     pub(super) fn begin_generation(&mut self, volume: usize, peer: usize) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
-        let random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
+        let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
+        let view = self.view(volume, peer);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        // The manager's names are its own; under it nobody goes on alone without another one.
+        if given.is_none() && view.conn > ConnectionState::Connected && view.pdsk > DiskState::Failed {
+            random = generation::to_be_followed(&disk.superblock.generations, index, random);
+        }
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
         let current = disk.superblock.generations.current;
         let version = self.superblock_changed(volume);

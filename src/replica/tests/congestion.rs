@@ -287,7 +287,7 @@ fn what_a_source_had_heard_of_before_it_went_ahead_is_not_copied_again() {
     }
 }
 
-/// Its generations no longer show that the bitmap counts from a resync's id.
+/// Its history no longer shows that the bitmap counts from a resync's id.
 #[test]
 fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done() {
     for restarts in [1, 2] {
@@ -298,11 +298,16 @@ fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done()
         scene.write(9, 1);
         assert_eq!(scene.state().conn, ConnectionState::Ahead);
         let told = scene.generations();
-        assert!(told.bitmap[0] == name && !crate::generation::resync_may_have_ended(&told, 0));
+        assert_eq!(told.bitmap[0], name);
 
         (0..restarts).for_each(|_| scene.lose_power());
         scene.promote();
         assert!(!scene.generations().current.same_as(told.current));
         assert_eq!(scene.generations().bitmap[0], name, "the bits count from where they did");
+
+        let parted = scene.generations();
+        scene.lose_power();
+        scene.promote();
+        assert_eq!(scene.generations(), parted, "another one would push out of the history what the target has");
     }
 }

@@ -469,3 +469,19 @@ fn a_secondary_that_is_left_by_a_fencing_primary_is_outdated() {
     assert_eq!(scene.state().disk, DiskState::Outdated);
     assert!(scene.state().conn < ConnectionState::Connected);
 }
+
+/// Frozen, it has begun no generation: the peer's disk will be taken for as good as the one that has gone.
+#[test]
+fn a_flush_tells_of_a_write_that_went_with_the_disk_before_a_generation_did() {
+    for is_confirmed in [true, false] {
+        let mut scene = primary(Fencing::ResourceAndStonith);
+        scene.write(3, 1);
+        scene.acknowledge();
+        if is_confirmed {
+            scene.confirm(1);
+        }
+        lose(&mut scene);
+        scene.order(Command::Detach { volume: 0, force: true });
+        assert_eq!(scene.machine.volumes[0].is_missing_writes, !is_confirmed);
+    }
+}
