@@ -223,6 +223,11 @@ impl Snapshots {
         self.making.as_mut().filter(|making| making.number == number)
     }
 
+    /// Whether a resync does not begin without that one.
+    pub(super) fn holds_up_resync(&self, number: u64) -> bool {
+        self.making.as_ref().is_some_and(|making| making.number == number && !making.is_invalidated)
+    }
+
     pub(super) fn making_number(&self) -> Option<u64> {
         self.making.as_ref().map(|making| making.number)
     }

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::action::{Action, Area, DiskOperation};
+use super::action::{Action, Area, DiskOperation, LogLevel};
 use super::event::DiskError;
 use super::mutant;
 use super::snapshot::{StoreOperation, StorePending};
@@ -242,6 +242,12 @@ impl Resource {
                     copies.failed(first, end);
                 }
                 self.fail_held(volume, first, end, &error);
+            }
+            // Nobody is there to connect again; the manager tries a disk that has gone from time to time.
+            Err(error) if self.door.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
+                let volume_number = self.volumes[volume].settings.number;
+                self.log(LogLevel::Error, format!("volume {volume_number}: local {error}"));
+                self.fail_disk(volume);
             }
             Err(error) => {
                 self.on_store_error(volume, number, &format!("what is to be kept cannot be read: {error}"));
