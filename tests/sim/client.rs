@@ -89,9 +89,14 @@ impl World {
         let gap = self.profile.load.gap;
         let next = self.rng.client.spread((gap / 4).max(1), gap * 3);
         self.after(next, Happening::Burst { volume });
+        self.stir(volume);
+    }
+
+    /// Applications ask a Primary for some things at once.
+    pub(crate) fn stir(&mut self, volume: usize) {
         let primaries: Vec<usize> =
             (0..2).filter(|&node| self.facts(node, 0).is_some_and(|facts| facts.role == Role::Primary)).collect();
-        if primaries.is_empty() || self.client.paused {
+        if primaries.is_empty() || self.client.paused || self.healing {
             return;
         }
         let node = *self.rng.client.pick(&primaries);

@@ -1,4 +1,7 @@
-//! What breaks: each class by its own clock, as the profile says.
+//! What breaks: each class by its own clock, as the profile says, and in ambush.
+//!
+//! A request or a handshake takes milliseconds, and a fault that comes at any time seldom meets one. So applications ask for something just
+//! before each fault, and in half of the worlds faults wait for changes of state.
 
 use shimai::model::state::Role;
 use shimai::replica::event::Command;
@@ -7,16 +10,39 @@ use crate::contents::Contents;
 use crate::disk::Span;
 use crate::operator::Plan;
 use crate::oracle::look;
-use crate::profile::{Fault, MILLISECOND, SECOND, name};
+use crate::profile::{Fault, MICROSECOND, MILLISECOND, SECOND, name};
 use crate::world::{Happening, World};
+
+/// Ambushes of one world: each changes states, and so invites the next.
+const AMBUSHES_MAX: u64 = 8;
 
 impl World {
     pub(crate) fn begin_faults(&mut self) {
         let faults: Vec<(Fault, u64)> = self.profile.faults.iter().map(|(&fault, &gap)| (fault, gap)).collect();
         for (fault, gap) in faults {
             let first = self.rng.fault.spread((gap / 4).max(1), gap * 2);
-            self.after(first, Happening::Fault(fault));
+            self.announce(first, Happening::Fault(fault));
         }
+    }
+
+    /// A fault after so long, and requests that are under way then.
+    fn announce(&mut self, delay: u64, fault: Happening) {
+        let lead = self.rng.fault.spread(20 * MICROSECOND, 10 * MILLISECOND);
+        let volume = self.rng.fault.below(self.volumes() as u64) as usize;
+        self.after(delay.saturating_sub(lead), Happening::Stir { volume });
+        self.after(delay, fault);
+    }
+
+    /// A node's state has changed.
+    pub(crate) fn lie_in_wait(&mut self) {
+        let kinds = self.profile.faults.len() as u64;
+        if kinds == 0 || self.healing || self.ambushes == AMBUSHES_MAX || !self.rng.fault.chance(self.profile.ambush) {
+            return;
+        }
+        self.ambushes += 1;
+        let fault = self.profile.faults.keys().nth(self.rng.fault.below(kinds) as usize).copied();
+        let delay = self.rng.fault.spread(MICROSECOND, 20 * MILLISECOND);
+        self.announce(delay, Happening::Ambush(fault.expect("it is one of them")));
     }
 
     pub(crate) fn on_fault(&mut self, fault: Fault) {
@@ -25,13 +51,20 @@ impl World {
         }
         let Some(&gap) = self.profile.faults.get(&fault) else { return };
         let next = self.rng.fault.spread((gap / 4).max(1), gap * 3);
-        self.after(next, Happening::Fault(fault));
-        self.count(&fault.name());
-        self.note(|| format!("FAULT {fault:?}"));
+        self.announce(next, Happening::Fault(fault));
         self.inflict(fault);
     }
 
+    pub(crate) fn on_ambush(&mut self, fault: Fault) {
+        if !self.healing {
+            self.count("ambushes");
+            self.inflict(fault);
+        }
+    }
+
     fn inflict(&mut self, fault: Fault) {
+        self.count(&fault.name());
+        self.note(|| format!("FAULT {fault:?}"));
         let node = self.rng.fault.below(2) as usize;
         let weak = self.operator.weak.unwrap_or(0);
         match fault {

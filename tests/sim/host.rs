@@ -113,7 +113,8 @@ impl World {
         }
         if let Some((before, spans)) = ended.lost.filter(|_| device < self.volumes()) {
             self.watch.losses += 1;
-            self.note_lost(node, device, &before, spans, false);
+            // Under the manager it may be sent again.
+            self.note_lost(node, device, &before, spans, self.profile.is_managed && self.is_up(1 - node));
         }
         let may_arrive = self.profile.is_asynchronous() && device < self.volumes();
         if let Some(span) = ended.changed.filter(|_| may_arrive) {

@@ -54,6 +54,8 @@ pub(crate) struct Watch {
     all_counted_at: Vec<Option<u64>>,
     /// By node: its process has logged that an answered write may be lost.
     pub(crate) has_warned: [bool; 2],
+    /// The node that has sent unconfirmed writes again in this event.
+    pub(crate) resends: Option<usize>,
     /// A resize has been asked for.
     pub(crate) grows: Vec<bool>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
@@ -79,6 +81,7 @@ impl Watch {
             full_sync_was_due: vec![!born_in_sync; volumes],
             all_counted_at: vec![None; volumes],
             has_warned: [false; 2],
+            resends: None,
             grows: vec![false; volumes],
             disturbed: false,
             void: false,
@@ -427,8 +430,10 @@ impl World {
             let Some(facts) = self.facts(node, volume) else { return };
             let old = self.watch.last[volume][node];
             if old != Some(facts) {
-                if self.verbose && old.is_none_or(|old| old.short() != facts.short()) {
+                let state = |it: Facts| (it.role, it.connection, it.disk, it.peer_disk);
+                if old.map(state) != Some(state(facts)) {
                     self.note(|| format!("{}: volume {volume} is {}", name(node), facts.short()));
+                    self.lie_in_wait();
                 }
                 self.on_change(node, volume, old, facts);
                 self.watch.last[volume][node] = Some(facts);
@@ -438,6 +443,7 @@ impl World {
             self.observe_connection(node, facts);
         }
         self.watch.forced &= self.operator.is_forcing();
+        self.watch.resends = None;
     }
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
@@ -452,6 +458,9 @@ impl World {
         }
         if was_connected != new.is_connected() || new.requests == 0 {
             self.oracle.end_transit(volume, node);
+        }
+        if self.watch.resends == Some(node) && new.requests > 0 {
+            self.oracle.send_again(volume, node);
         }
         // A Primary may lose its peer and be demoted in one event.
         let was_written = old.is_some_and(|old| old.role == Role::Primary || old.peer_role == Role::Primary);

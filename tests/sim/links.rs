@@ -5,8 +5,8 @@ use shimai::model::ids::{HandlerId, SocketId};
 use shimai::replica::action::Closing;
 use shimai::replica::event::Event;
 
-use crate::network::{Arrived, EndState, Later};
-use crate::profile::{MICROSECOND, MILLISECOND, SECOND, name};
+use crate::network::{Arrived, EndState};
+use crate::profile::{MILLISECOND, SECOND, name};
 use crate::rng::mix;
 use crate::world::{Happening, World};
 
@@ -26,38 +26,45 @@ impl World {
     }
 
     pub(crate) fn pump(&mut self, link: u64, side: usize) {
-        let mut later = Vec::new();
-        self.network.pump(link, side, self.now, &mut self.rng.wire, &mut later);
-        for item in later {
-            match item {
-                Later::Arrival { link, side, at } => {
-                    self.at(at, Happening::Arrival { link, side });
-                }
-                Later::Taken { link, side } => self.after(MICROSECOND, Happening::Taken { link, side }),
-            }
+        let Some(arrival) = self.network.pump(link, side, self.now, &mut self.rng.wire) else { return };
+        self.look_at(arrival, link, 1 - side);
+        let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
+        if !std::mem::replace(&mut end.is_told_soon, true) {
+            self.after(self.profile.wire.taking, Happening::Taken { link, side });
+        }
+    }
+
+    /// Has an end looked at then, unless that happens before.
+    fn look_at(&mut self, time: u64, link: u64, side: usize) {
+        let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
+        let time = time.max(self.now);
+        if end.looks_at.is_none_or(|planned| time < planned) {
+            end.looks_at = Some(time);
+            self.at(time, Happening::Arrival { link, side });
         }
     }
 
     pub(crate) fn on_arrival(&mut self, link: u64, side: usize) {
+        let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
+        end.looks_at.take_if(|planned| *planned <= self.now);
+        let (node, socket) = (end.node, end.socket);
         match self.network.arrive(link, side, self.now) {
             Arrived::Nothing => {}
-            Arrived::Wait(until) => {
-                self.at(until, Happening::Arrival { link, side });
-            }
+            Arrived::Wait(until) => self.look_at(until, link, side),
             Arrived::End => self.tell_closed(link, side, "closed by the peer"),
             Arrived::Piece(bytes) => {
-                let Some(end) = self.network.links.get(&link).map(|link| &link.ends[side]) else { return };
-                let (node, socket) = (end.node, end.socket);
                 self.pump(link, 1 - side);
-                // What waited behind a stall, or the end itself.
-                self.at(self.now, Happening::Arrival { link, side });
+                if let Some(next) = self.network.next_arrival(link, side) {
+                    self.look_at(next, link, side);
+                }
                 self.deliver(node, Event::Received { socket, bytes });
             }
         }
     }
 
     pub(crate) fn on_taken(&mut self, link: u64, side: usize) {
-        let Some(end) = self.network.links.get(&link).map(|link| &link.ends[side]) else { return };
+        let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
+        end.is_told_soon = false;
         if end.state == EndState::Open {
             let (node, event) =
                 (end.node, Event::Sent { socket: end.socket, total: end.taken.saturating_sub(end.slipped_in) });

@@ -29,6 +29,10 @@ pub(crate) struct End {
     pub(crate) wire: VecDeque<(u64, Bytes)>,
     wire_bytes: u64,
     last_arrival: u64,
+    /// When it is next looked at what has arrived here.
+    pub(crate) looks_at: Option<u64>,
+    /// Its process is about to hear what was taken.
+    pub(crate) is_told_soon: bool,
     pub(crate) throttled: bool,
     /// Nothing arrives here until that is taken back.
     pub(crate) deaf: bool,
@@ -72,6 +76,8 @@ pub(crate) struct Wire {
     pub(crate) window: u64,
     /// Largest piece.
     pub(crate) piece_max: u64,
+    /// Until a process hears that bytes were taken; of all that are taken meanwhile it hears at once.
+    pub(crate) taking: u64,
 }
 
 /// All links.
@@ -82,14 +88,6 @@ pub(crate) struct Network {
     pub(crate) blocked: [bool; 2],
     by_socket: BTreeMap<SocketId, (u64, usize)>,
     next: u64,
-}
-
-/// Something to be looked at later.
-pub(crate) enum Later {
-    /// The first piece on the wire to that end may have arrived.
-    Arrival { link: u64, side: usize, at: u64 },
-    /// Bytes of that end were taken.
-    Taken { link: u64, side: usize },
 }
 
 /// What is there for an end now.
@@ -121,6 +119,8 @@ impl Network {
             wire: VecDeque::new(),
             wire_bytes: 0,
             last_arrival: 0,
+            looks_at: None,
+            is_told_soon: false,
             throttled: false,
             deaf: false,
             slipped_in: 0,
@@ -154,9 +154,9 @@ impl Network {
         end.queue.extend(parts.into_iter().flatten().filter(|bytes| !bytes.is_empty()));
     }
 
-    /// Lets the transport take what it has room for.
-    pub(crate) fn pump(&mut self, number: u64, side: usize, now: u64, rng: &mut Rng, later: &mut Vec<Later>) {
-        let Some(link) = self.links.get_mut(&number) else { return };
+    /// Lets the transport take what it has room for. If there was any: when the first piece on the wire arrives.
+    pub(crate) fn pump(&mut self, number: u64, side: usize, now: u64, rng: &mut Rng) -> Option<u64> {
+        let link = self.links.get_mut(&number)?;
         let cut = link.cut;
         let end = &mut link.ends[side];
         let before = end.taken;
@@ -180,12 +180,9 @@ impl Network {
             end.last_arrival = arrival;
             if !cut {
                 end.wire.push_back((arrival, piece));
-                later.push(Later::Arrival { link: number, side: 1 - side, at: arrival });
             }
         }
-        if end.taken > before {
-            later.push(Later::Taken { link: number, side });
-        }
+        (end.taken > before).then(|| end.wire.front().map_or(now, |(arrival, _)| *arrival))
     }
 
     /// What has arrived at an end.
@@ -207,7 +204,7 @@ impl Network {
         }
         let end = &mut link.ends[1 - side];
         match end.wire.front() {
-            Some((at, _)) if *at > now => Arrived::Nothing,
+            Some((at, _)) if *at > now => Arrived::Wait(*at),
             Some(_) => {
                 let piece = end.wire.pop_front().map(|(_, piece)| piece).unwrap_or_default();
                 end.wire_bytes -= piece.len() as u64;
@@ -216,6 +213,12 @@ impl Network {
             None if end.finishing && end.queue.is_empty() => Arrived::End,
             None => Arrived::Nothing,
         }
+    }
+
+    /// When the next piece arrives at an end, or the other one's close.
+    pub(crate) fn next_arrival(&self, number: u64, side: usize) -> Option<u64> {
+        let sender = &self.links.get(&number)?.ends[1 - side];
+        sender.wire.front().map(|(arrival, _)| *arrival).or(sender.finishing.then_some(0))
     }
 
     /// The process wants to hear nothing more; the other end is not told yet.
@@ -275,6 +278,7 @@ mod tests {
             bandwidth: rng.within(1000, 100_000),
             window: rng.within(10, 5000),
             piece_max: rng.within(1, 3000),
+            taking: 0,
         };
         let mut network = Network::new(wire);
         let link = network.connect((0, 1), (1, 1));
@@ -287,7 +291,7 @@ mod tests {
         let (mut bytes, mut now) = (Vec::new(), 0);
         for _ in 0..100_000 {
             now += 500_000;
-            network.pump(link, 0, now, rng, &mut Vec::new());
+            network.pump(link, 0, now, rng);
             match network.arrive(link, 1, now + 10_000_000) {
                 Arrived::Piece(piece) => bytes.extend_from_slice(&piece),
                 Arrived::End => return (bytes, true),
@@ -317,7 +321,7 @@ mod tests {
         let mut rng = Rng::new(3);
         let (mut network, link) = network(&mut rng);
         network.send(link, 0, [Some(Bytes::from_static(&[1; 100])), None]);
-        network.pump(link, 0, 0, &mut rng, &mut Vec::new());
+        network.pump(link, 0, 0, &mut rng);
         network.blocked = [true, false];
         assert!(matches!(network.arrive(link, 1, 1 << 40), Arrived::Wait(_)));
         network.blocked = [false; 2];

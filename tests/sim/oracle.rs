@@ -331,6 +331,12 @@ impl Oracle {
         }
     }
 
+    /// What the other copy has lost since it was acknowledged is on its way again.
+    pub(crate) fn send_again(&mut self, volume: usize, node: usize) {
+        let copy = &mut self.copies[volume][node];
+        copy.transit.extend(&copy.owed);
+    }
+
     /// Nothing is on its way from this node any more.
     pub(crate) fn end_transit(&mut self, volume: usize, node: usize) {
         self.copies[volume][node].transit.clear();

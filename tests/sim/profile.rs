@@ -172,6 +172,8 @@ pub(crate) struct Profile {
     pub(crate) clock_rate: [u64; 2],
     /// Mean time between two faults of the class.
     pub(crate) faults: BTreeMap<Fault, u64>,
+    /// In so many of 1000 cases a change of a node's state is followed by a fault at once.
+    pub(crate) ambush: u64,
     pub(crate) down_max: u64,
     /// `None`: at the end of the data's device.
     pub(crate) external: Option<ExternalMetadata>,
@@ -203,7 +205,7 @@ impl Profile {
     pub(crate) fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(mix(seed));
         let rng = &mut rng;
-        let large = rng.chance(60);
+        let large = rng.chance(30);
         let volumes = if !large && rng.chance(150) { 2 } else { 1 };
         let born_in_sync = large || rng.chance(750);
         let mebibytes = if large {
@@ -232,6 +234,7 @@ impl Profile {
             wire: draw_wire(device_bytes[0], rng),
             clock_rate: [rng.within(900, 1100), rng.within(900, 1100)],
             faults,
+            ambush: if rng.coin() { rng.spread(5, 100) } else { 0 },
             down_max: rng.spread(10 * MILLISECOND, 8 * SECOND),
             external: None,
             other_pace: None,
@@ -333,7 +336,9 @@ impl Profile {
             self.volume.read_balancing = *rng.pick(&policies);
         }
         if rng.chance(300) {
-            self.volume.discard_granularity = *rng.pick(&[8192, 10 << 10, 64 << 10, 1 << 20]);
+            // A resync asks for each such piece by itself.
+            let least = if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX { 0 } else { 2 };
+            self.volume.discard_granularity = *rng.pick(&[8192, 10 << 10, 64 << 10, 1 << 20][least..]);
         }
         self.peer.csums_after_crash_only = rng.coin();
     }
@@ -377,6 +382,7 @@ impl Profile {
         profile.device_bytes = vec![mebibytes << 20];
         profile.born_in_sync = born_in_sync;
         profile.faults.clear();
+        profile.ambush = 0;
         profile.handlers.clear();
         profile.peer.fencing = Fencing::DontCare;
         profile.peer.congestion = Congestion::DEFAULT;
@@ -401,6 +407,7 @@ impl Profile {
         profile.other_pace = None;
         profile.disks = [manner(), manner()];
         profile.wire = Wire {
+            taking: MICROSECOND,
             latency_min: 50 * MICROSECOND,
             latency_max: 100 * MICROSECOND,
             bandwidth: 500_000,
@@ -586,7 +593,7 @@ fn draw_load(usable: u64, large: bool, horizon: u64, rng: &mut Rng) -> Load {
         gap: if large {
             rng.spread(4 * MILLISECOND, 30 * MILLISECOND)
         } else {
-            rng.spread(horizon / 400, horizon / 20)
+            rng.spread(horizon / 120, horizon / 10)
         },
         burst_max: rng.spread(1, 16),
         sectors_max: if large { 8 } else { *rng.pick(&[1, 8, 8, 16, 32, 128]) },
@@ -613,6 +620,7 @@ fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
         window: rng.spread(32 << 10, 4 << 20),
         // A full resync should not take a million pieces.
         piece_max: rng.spread(1 << 10, 256 << 10).max(device_bytes / 2000),
+        taking: rng.spread(latency_min / 16, latency_min * 4),
     }
 }
 

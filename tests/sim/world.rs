@@ -109,8 +109,14 @@ pub(crate) enum Happening {
     Burst {
         volume: usize,
     },
+    /// One burst out of turn.
+    Stir {
+        volume: usize,
+    },
     Manage,
     Fault(Fault),
+    /// One fault out of turn.
+    Ambush(Fault),
     PartitionEnds,
     PauseEnds {
         node: usize,
@@ -143,7 +149,7 @@ impl Happening {
             Self::Notice { .. } => 4,
             Self::Dial { .. } | Self::DialFailed { .. } => 5,
             Self::Timer { .. } => 6,
-            Self::Burst { .. } => 7,
+            Self::Burst { .. } | Self::Stir { .. } => 7,
             Self::Manage => 8,
             Self::Check | Self::Fork => 9,
             _ => 10,
@@ -216,6 +222,7 @@ pub(crate) struct World {
     pub(crate) oracle: Oracle,
     pub(crate) watch: Watch,
     pub(crate) healing: bool,
+    pub(crate) ambushes: u64,
     pub(crate) failure: Option<Failure>,
     pub(crate) events: u64,
     pub(crate) counts: BTreeMap<String, u64>,
@@ -261,6 +268,7 @@ impl World {
             },
             nodes,
             healing: false,
+            ambushes: 0,
             failure: None,
             events: 0,
             counts: BTreeMap::new(),
@@ -385,6 +393,8 @@ impl World {
             Happening::DialFailed { node, life, peer } => self.on_dial_failed(node, life, peer),
             Happening::Timer { node, life } => self.on_timer(node, life),
             Happening::Burst { volume } => self.on_burst(volume),
+            Happening::Stir { volume } => self.stir(volume),
+            Happening::Ambush(fault) => self.on_ambush(fault),
             Happening::Manage => self.on_manage(),
             Happening::Fault(fault) => self.on_fault(fault),
             Happening::PartitionEnds => self.network.blocked = [false; 2],
@@ -495,10 +505,8 @@ impl World {
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.begin_store(node, volume, ticket, snapshot, operation);
             }
-            Action::NoteGeneration { .. }
-            | Action::TellLoss(_)
-            | Action::TellReturn { .. }
-            | Action::TellOvertaken { .. } => {}
+            Action::TellReturn { .. } => self.watch.resends = Some(node),
+            Action::NoteGeneration { .. } | Action::TellLoss(_) | Action::TellOvertaken { .. } => {}
             Action::ReleaseDisk { volume } => self.release_disk(node, volume),
             Action::Measure { volume } => {
                 let life = self.nodes[node].life;

@@ -168,6 +168,7 @@ impl Profile {
             features: u32::MAX,
             is_managed: true,
             grows: None,
+            ambush: 0,
             ..drawn
         };
         (pair.peer.version_max, pair.peer.fencing, pair.peer.congestion) =
