@@ -89,7 +89,8 @@ impl Places {
             precedence: match (counted.contains(&own.node), counted.contains(peer)) {
                 (true, false) => Precedence::Own,
                 (true, true) => Precedence::NextHolder,
-                (false, _) => Precedence::Generations,
+                (false, true) => Precedence::Theirs,
+                (false, false) => Precedence::Generations,
             },
             peer: peer.clone(),
             epoch: *epoch,

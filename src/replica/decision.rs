@@ -273,10 +273,12 @@ impl Resource {
         }
         // A disk that is being attached is refused by itself; operators decide between nodes that meet.
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
-        if (meets || [own_disk, theirs.disk].contains(&DiskState::Negotiating))
-            && matches!(decision.outcome, Outcome::Target { .. })
-            && let Some(why) = self.objection_to_resync(volume, peer, theirs.role)
-        {
+        let objection = match decision.outcome {
+            Outcome::Target { .. } => self.objection_to_resync(volume, peer, theirs.role),
+            Outcome::Source { .. } => self.objection_to_source(peer, theirs.role, &other),
+            _ => None,
+        };
+        if let Some(why) = objection.filter(|_| meets || [own_disk, theirs.disk].contains(&DiskState::Negotiating)) {
             return Err(NoWay::AgainstRecord(why));
         }
         if let Outcome::Refuse(reason) = decision.outcome {

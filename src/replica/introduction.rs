@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::Resource;
 use super::action::Action;
 use super::mutant;
+use crate::generation::Tuple;
 use crate::model::member::{Charter, Incarnation, Introduction};
 use crate::model::state::{ConnectionState, Role};
 use crate::wire::framing::{Features, Stream};
@@ -26,6 +27,10 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// Why nobody syncs, if the two ways to know who has the data do not agree.
 const AGAINST_RECORD: &str = "by their generations the peer has the newer data, by the cluster's record only this node has all that was \
                               acknowledged; `shimai primary --force` there keeps the peer's, `shimai invalidate` there this node's";
+
+/// The same on the other node.
+const AGAINST_OUR_RECORD: &str = "by their generations this node has the newer data, by the cluster's record only the peer has all that was \
+                                  acknowledged; `shimai primary --force` here keeps this node's, `shimai invalidate` here the peer's";
 
 /// Why nobody syncs yet.
 const BEFORE_GRANT: &str = "both copies count, and are made equal when the cluster has promoted one of them";
@@ -48,8 +53,10 @@ pub struct Expectation {
 /// What the manager's record says about whose copy may replace whose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precedence {
-    /// Ours does not count: their generations decide.
+    /// Neither counts: their generations decide.
     Generations,
+    /// The peer's counts, and ours does not.
+    Theirs,
     /// Ours counts, and the peer's does not.
     Own,
     /// Both count. The next grant may come here at any moment, and leave ours the only copy that counts: it must
@@ -212,7 +219,17 @@ impl Resource {
         match self.expected.get(peer)?.precedence {
             Precedence::Own => Some(AGAINST_RECORD),
             Precedence::NextHolder if is_candidate => Some(BEFORE_GRANT),
-            Precedence::NextHolder | Precedence::Generations => None,
+            Precedence::NextHolder | Precedence::Theirs | Precedence::Generations => None,
+        }
+    }
+
+    /// Why the record forbids that the peer's volume becomes our target. The peer would say so itself, but its log may lag.
+    pub(super) fn objection_to_source(&self, peer: usize, peer_role: Role, theirs: &Tuple) -> Option<&'static str> {
+        let is_candidate = self.role != Role::Primary && peer_role != Role::Primary && !theirs.inconsistent;
+        match self.expected.get(peer).filter(|_| is_candidate)?.precedence {
+            Precedence::Theirs => Some(AGAINST_OUR_RECORD),
+            Precedence::NextHolder => Some(BEFORE_GRANT),
+            Precedence::Own | Precedence::Generations => None,
         }
     }
 

@@ -128,7 +128,11 @@ impl Resource {
     /// the record has gone on there after all, it is no split brain.
     pub(super) fn yields_to_record(&self, peer: usize, own: &Tuple) -> bool {
         let peer_may_count = self.expected.get(peer).is_some_and(|expected| expected.precedence != Precedence::Own);
-        peer_may_count && self.role == Role::Secondary && own.current.is_secondarys_interim_of(own.bitmap)
+        // A resync that was named and never begun has moved what the bitmap counted from to the history.
+        let origins = [own.bitmap, own.history[0]];
+        let is_interim =
+            !own.bitmap.is_none() && origins.iter().any(|origin| own.current.is_secondarys_interim_of(*origin));
+        peer_may_count && self.role == Role::Secondary && is_interim
     }
 
     /// Whether the replica here counts, as the record says: a disk of which nobody else knows more is current, or old.

@@ -295,3 +295,21 @@ fn who_has_invalidated_a_disk_gets_the_peers_data_also_without_room_for_a_copy()
         assert_eq!((scene.state().conn, scene.machine.snapshot(0)), (ConnectionState::WfSyncUuid, None));
     }
 }
+
+/// Alone, it would wait for an operator, who is not there under a manager.
+#[test]
+fn a_disk_that_cannot_be_read_for_a_snapshot_goes_under_a_manager() {
+    for is_managed in [false, true] {
+        let mut scene = Scene::begin();
+        scene.write_alone();
+        scene.holds_back = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, .. });
+        scene.meet_again(false);
+        scene.machine.door = super::super::permission::Door::new(is_managed);
+        scene.fail_held();
+        let state = scene.state();
+        assert_eq!(
+            (state.disk == DiskState::Diskless, state.conn == ConnectionState::StandAlone),
+            (is_managed, !is_managed)
+        );
+    }
+}

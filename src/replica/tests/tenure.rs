@@ -405,6 +405,20 @@ fn a_copy_that_counts_is_not_overwritten_by_a_secondary() {
     }
 }
 
+/// The peer's log lags: it does not know that it counts, and may be granted the volume at any moment.
+#[test]
+fn a_secondary_is_no_source_for_a_copy_that_counts() {
+    use Precedence::{Generations, NextHolder, Own, Theirs};
+    for precedence in [Generations, Own, Theirs, NextHolder] {
+        let mut scene = Scene::begin_with(managed());
+        scene.machine.begin_generation(0, 0);
+        scene.greet(&EQUAL);
+        scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 1) }]));
+        scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+        assert_eq!(scene.state().conn == ConnectionState::WfBitMapS, matches!(precedence, Generations | Own));
+    }
+}
+
 #[test]
 fn no_policy_solves_a_split_brain_under_a_manager() {
     let mut settings = managed();
@@ -534,6 +548,9 @@ fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
         scene.event(Event::Acquainted(vec![Expectation { precedence, ..acquaintance(None, 0) }]));
         scene.machine.begin_generation(0, 0);
         assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields));
+        let generations = &mut scene.machine.volumes[0].disk.as_mut().expect("attached").superblock.generations;
+        crate::generation::resync_started_source(generations, 0, COMMON, crate::generation::HistoryRules::V08);
+        assert_eq!(scene.machine.own_tuple(0, 0).map(|own| own.discard_my_data), Some(yields), "with a resync's id");
     }
 }
 
