@@ -27,6 +27,8 @@ pub(crate) struct Outstanding {
     pub(crate) order: u64,
     /// Power losses (of either host) before.
     pub(crate) losses: u64,
+    /// Disks that had come to the other node.
+    pub(crate) attaches: u64,
     /// The node was connected to a good peer at submission, in that session.
     pub(crate) session: Option<u64>,
     /// The node's own disk was good at submission.
@@ -196,6 +198,7 @@ impl World {
             asked,
             order: self.oracle.order,
             losses: self.watch.losses,
+            attaches: self.watch.attaches[1 - node],
             session: good.then_some(self.watch.sessions),
             own_disk_good: facts.is_some_and(|facts| facts.disk == DiskState::UpToDate),
         };

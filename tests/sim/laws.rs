@@ -52,6 +52,8 @@ pub(crate) struct Watch {
     pub(crate) full_sync_was_due: Vec<bool>,
     /// By volume: `crashes` when a resync first took every block because nobody had counted; the same goes for its bits.
     all_counted_at: Vec<Option<u64>>,
+    /// By node: how often a disk has come there.
+    pub(crate) attaches: [u64; 2],
     /// By node: its process has logged that an answered write may be lost.
     pub(crate) has_warned: [bool; 2],
     /// The node that has sent unconfirmed writes again in this event.
@@ -80,6 +82,7 @@ impl Watch {
             crashes: 0,
             full_sync_was_due: vec![!born_in_sync; volumes],
             all_counted_at: vec![None; volumes],
+            attaches: [0; 2],
             has_warned: [false; 2],
             resends: None,
             grows: vec![false; volumes],
@@ -344,7 +347,8 @@ impl World {
             && facts.peer_disk == DiskState::UpToDate
             && outstanding.session == Some(self.watch.sessions);
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
-        let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate);
+        let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate)
+            && outstanding.attaches == self.watch.attaches[1 - node];
         // A disk may have lost a write while it was the only one; its log says so at once, and the next flush however late.
         let is_late_news = self.watch.has_warned[node] && matches!(outstanding.asked, Asked::Flush);
         if disk_fault && !is_late_news && good_peer && still_good && self.operator.weak != Some(1 - node) {
@@ -476,6 +480,8 @@ impl World {
         // A disk that fails leaves its activity log behind as a process does that dies.
         let went = new.disk <= DiskState::Failed && old.is_some_and(|old| old.disk > DiskState::Failed);
         self.watch.crashes += u64::from(went);
+        let came = new.disk > DiskState::Failed && old.is_none_or(|old| old.disk <= DiskState::Failed);
+        self.watch.attaches[node] += u64::from(came);
         // Detached, or failed.
         self.watch.disturbed |= old.is_some_and(|old| old.disk > new.disk && new.disk <= DiskState::Inconsistent);
         if new.is_target() && !old.is_some_and(|old| old.is_target()) {

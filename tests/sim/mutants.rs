@@ -44,8 +44,8 @@ const PLANTED: &[Planted<Profile>] = &[
     (31, "discard granularity not rounded to blocks", 500, Profile::draw),
     (32, "no new generation on a fresh disk", 500, Profile::draw),
     (33, "the source misses the end of a resync", 500, Profile::draw),
-    (34, "loser of a split brain overwritten without a snapshot", 500, crash_after_loss),
-    (35, "overwritten before the snapshot is durable", 500, crash_after_loss),
+    (34, "loser of a split brain overwritten without a snapshot", 500, split_brains),
+    (35, "overwritten before the snapshot is durable", 500, split_brains),
 ];
 
 /// The same for the manager, and for what the replica does under it.
@@ -152,6 +152,15 @@ fn short_resyncs(seed: u64) -> Profile {
     profile.faults = [(Fault::Cut, 500 * MILLISECOND)].into();
     profile.disks.fill(DiskManner { latency_min: 10 * MILLISECOND, latency_max: 30 * MILLISECOND, tail: 0 });
     (profile.horizon, profile.load.gap, profile.load.burst_max) = (10 * SECOND, 50 * MILLISECOND, 1);
+    profile
+}
+
+/// Both write a little alone, and later elsewhere. Nobody crashes: then whole extents would be kept at once.
+fn split_brains(seed: u64) -> Profile {
+    let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
+    profile.faults = [(Fault::Disconnect, 2 * SECOND), (Fault::Reckless, 300 * MILLISECOND)].into();
+    profile.load.hot = (0..100).map(|place| place * 16).collect();
+    (profile.horizon, profile.load.gap, profile.load.burst_max) = (10 * SECOND, 100 * MILLISECOND, 2);
     profile
 }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shimai::cluster::grants::{self, Record};
 use shimai::cluster::history::Report;
@@ -135,11 +136,9 @@ impl World {
                 self.fail("C8", format_args!("grant {} follows {}", after.epoch, before.epoch));
             }
             let permit = self.hosts[other].replica.permit.as_ref().filter(|permit| permit.epoch == before.epoch);
-            if before.holder.is_some()
-                && permit.is_some_and(|it| self.clock(other) < it.ends)
-                && self.is_reliable(other)
-            {
-                self.fail("C1", format_args!("{} is followed while its lease lives", NAMES[other]));
+            let left = permit.map_or(Duration::ZERO, |it| it.ends.since(self.clock(other)));
+            if before.holder.is_some() && !left.is_zero() && self.is_reliable(other) {
+                self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
             }
         }
         self.check_counted();

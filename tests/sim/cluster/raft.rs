@@ -309,7 +309,8 @@ impl Raft {
     fn become_leader(&mut self, now: u64) {
         let next = self.store.log.len();
         let peers = self.others().map(|host| (host, Progress { next, ..Progress::default() })).collect();
-        self.role = Role::Leader(Lead { peers, beat: 0, sent_at: 0, reads: Vec::new() });
+        // Who leads again in the same term must not take an answer to its former self for one to a later beat.
+        self.role = Role::Leader(Lead { peers, beat: now, sent_at: 0, reads: Vec::new() });
         (self.store.has_led, self.leader, self.heard_at) = (true, Some(self.me), now);
     }
 
