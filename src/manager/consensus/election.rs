@@ -38,14 +38,15 @@ impl Inner {
     }
 
     /// A leader has nobody to hear its beats from. One round that renews a lease puts the next beat off, and no more than one: it
-    /// reaches only voters, and brings nobody up to date.
+    /// brings nobody up to date. It reaches only voters, and so puts nothing off while there are others.
     pub(super) async fn beat_while_leading(self: Arc<Self>, mut alarm: Alarm) {
         let mut leadership = self.ways.leadership.subscribe();
         while leadership.wait_for(Leadership::is_ours).await.is_ok() {
             let pause = self.settings.timing.calm_heartbeat;
+            let all_vote = self.raft.metrics().borrow().membership_config.membership().learner_ids().next().is_none();
             tokio::select! {
                 () = alarm.at(clock::now() + pause) => {}
-                () = self.has_spoken.notified() => alarm.at(clock::now() + pause).await,
+                () = self.has_spoken.notified(), if all_vote => alarm.at(clock::now() + pause).await,
             }
             self.transport.pulse().beat();
         }

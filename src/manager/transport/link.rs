@@ -105,13 +105,13 @@ impl Link {
         held(&self.view).asked.is_some_and(|asked| clock::now().since(asked) > patience)
     }
 
-    pub(super) fn is_up(&self) -> bool {
-        held(&self.view).queue.is_some()
-    }
-
-    /// The other one has spoken on a connection of its own. This one is tried all the same when its round trip is too old.
+    /// The other one has spoken on a connection of its own. That says nothing of this one, which is tried all the same when a question
+    /// is without its answer, or its round trip too old.
     pub(super) fn overhear(&self) {
-        held(&self.view).heard = Some(clock::now());
+        let mut view = held(&self.view);
+        if view.queue.is_some() && view.asked.is_none() {
+            view.heard = Some(clock::now());
+        }
     }
 
     /// Takes a question, or gives it back.

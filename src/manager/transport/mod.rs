@@ -320,13 +320,12 @@ impl Transport {
         self.shared.pulse.set_calm(has_leader);
     }
 
-    /// That member has spoken as a leader that is well. So it need not be woken to say that, too, as long as there is a way to it.
+    /// That member has spoken as a leader that is well, and need not be woken to say so. Of several addresses each is tried by itself.
     pub(super) fn hear_leader(&self, node: &str) {
         let peers = held(&self.peers);
-        let mut links = peers.get(node).into_iter().flat_map(|peer| &peer.links);
-        if let Some(link) = links.find(|link| link.lane == Lane::Urgent && link.is_up()) {
-            link.overhear();
-        }
+        let peer = peers.get(node).filter(|peer| peer.member.addresses.len() == 1);
+        let links = peer.into_iter().flat_map(|peer| &peer.links);
+        links.filter(|link| link.lane == Lane::Urgent).for_each(|link| link.overhear());
     }
 
     /// What connections go by while there is such a leader.
