@@ -43,10 +43,12 @@ impl Resource {
     }
 
     pub(super) fn rules(&self, volume: usize) -> Rules {
+        let may_wait = self.settings.suspend_without_data || self.rejoin_deadline().is_some();
         Rules {
             allow_two_primaries: (0..self.peers.len()).all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
-            suspend_without_data: self.settings.suspend_without_data || self.rejoin_deadline().is_some(),
+            // After the tenure no data comes, and what waited for it would keep this node Primary.
+            suspend_without_data: may_wait && !self.door.is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
             differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),

@@ -298,6 +298,17 @@ fn after_the_tenure_all_fails_and_no_generation_begins() {
     assert_eq!(replied(&scene, late), Some(false));
 }
 
+#[test]
+fn a_disk_that_fails_after_the_tenure_makes_nothing_wait_for_data() {
+    let mut scene = primary();
+    scene.machine.settings.suspend_without_data = true;
+    scene.holds_back = is_data_write;
+    let write = scene.write(3, 1);
+    scene.command(Command::Abdicate);
+    scene.fail_held();
+    assert_eq!((replied(&scene, write), scene.state().role), (Some(false), Role::Secondary));
+}
+
 /// A Primary that was cut off has not noticed yet that its peer is gone when its manager ends the tenure.
 #[test]
 fn a_tenure_that_ends_with_the_peer_connected_begins_no_generation_either() {
