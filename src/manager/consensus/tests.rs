@@ -479,7 +479,7 @@ fn patient(shortest: Duration, longest: Duration) -> Timing {
 #[test]
 fn a_leader_is_missed_before_an_election_is_due_and_before_addresses_outlast_a_lease() {
     use crate::cluster::grants;
-    for (timing, lease) in [(Timing::default(), grants::Timing::default()), (Timing::TIGHT, grants::Timing::TIGHT)] {
+    for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
         assert!(timing.silence <= timing.election.0 + timing.election.1);
         assert!(timing.silence <= lease.renewal());
     }
