@@ -56,8 +56,6 @@ pub(crate) struct Watch {
     pub(crate) attaches: [u64; 2],
     /// By node: its process has logged that an answered write may be lost.
     pub(crate) has_warned: [bool; 2],
-    /// The node that has sent unconfirmed writes again in this event.
-    pub(crate) resends: Option<usize>,
     /// A resize has been asked for.
     pub(crate) grows: Vec<bool>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
@@ -84,7 +82,6 @@ impl Watch {
             all_counted_at: vec![None; volumes],
             attaches: [0; 2],
             has_warned: [false; 2],
-            resends: None,
             grows: vec![false; volumes],
             disturbed: false,
             void: false,
@@ -447,7 +444,6 @@ impl World {
             self.observe_connection(node, facts);
         }
         self.watch.forced &= self.operator.is_forcing();
-        self.watch.resends = None;
     }
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
@@ -463,7 +459,8 @@ impl World {
         if was_connected != new.is_connected() || new.requests == 0 {
             self.oracle.end_transit(volume, node);
         }
-        if self.watch.resends == Some(node) && new.requests > 0 {
+        // Back in time: what was not confirmed is sent again as soon as all volumes are compared.
+        if self.profile.is_managed && !was_connected && new.is_in_sync() && new.requests > 0 {
             self.oracle.send_again(volume, node);
         }
         // A Primary may lose its peer and be demoted in one event.

@@ -505,8 +505,10 @@ impl World {
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.begin_store(node, volume, ticket, snapshot, operation);
             }
-            Action::TellReturn { .. } => self.watch.resends = Some(node),
-            Action::NoteGeneration { .. } | Action::TellLoss(_) | Action::TellOvertaken { .. } => {}
+            Action::NoteGeneration { .. }
+            | Action::TellLoss(_)
+            | Action::TellReturn { .. }
+            | Action::TellOvertaken { .. } => {}
             Action::ReleaseDisk { volume } => self.release_disk(node, volume),
             Action::Measure { volume } => {
                 let life = self.nodes[node].life;
