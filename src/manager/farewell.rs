@@ -1,7 +1,8 @@
 //! A daemon that ends in order: what runs on its node starts elsewhere first, and nobody misses it.
 //!
 //! ```text
-//! "shutdown" is said about the node ─▶ a plan without it ─▶ nothing runs there ─▶ it has left ─▶ (of two) its vote too ─▶ the daemon ends
+//! "shutdown" is said about the node ─▶ a plan without it ─▶ nothing runs there ─▶ it has left
+//!                                  ─▶ the plan is through ─▶ (of two) its vote too ─▶ the daemon ends
 //! ```
 //!
 //! Without a majority nobody can take anything over. Then the node stops by itself what it runs, as it always does, and ends after that.
@@ -15,6 +16,7 @@ use super::member::Ask;
 use super::outlook::now;
 use crate::cluster::controller::Rest;
 use crate::cluster::history::{Report, SHUTDOWN};
+use crate::cluster::overview::Work;
 use crate::cluster::state::{ClusterState, Entry};
 
 /// How often is looked whether all has been stopped here.
@@ -22,6 +24,9 @@ const LOOK: Duration = Duration::from_millis(200);
 
 /// How long services may take to leave. Pacemaker gives them as much (`shutdown-escalation`).
 const PATIENCE: Duration = Duration::from_secs(20 * 60);
+
+/// How long successors are waited for. They do not need this node, and a database may recover for longer than a machine should take to end.
+const SUCCESSION_MAX: Duration = Duration::from_secs(10);
 
 /// How long giving the vote back may take: two agreements.
 const VOTE_MAX: Duration = Duration::from_secs(10);
@@ -87,12 +92,21 @@ impl Manager {
             }
             tokio::time::sleep(LOOK).await;
         }
+        let _ = tokio::time::timeout(SUCCESSION_MAX, self.see_plan_through()).await;
         let gives_vote_back = async {
             while self.is_one_of_two() {
                 tokio::time::sleep(LOOK).await;
             }
         };
         let _ = tokio::time::timeout(VOTE_MAX, gives_vote_back).await;
+    }
+
+    /// A plan lets a node go as soon as all is stopped there. Whoever ends one daemon after the other must not find the next one in the
+    /// midst of taking over.
+    async fn see_plan_through(&self) {
+        while *self.consensus.has_quorum().borrow() && self.work().await != Work::default() {
+            tokio::time::sleep(LOOK).await;
+        }
     }
 
     /// Then the other one decides nothing before it has the only vote.

@@ -73,7 +73,7 @@ impl Manager {
         let leader = consensus.leadership().borrow().leader.clone();
         let ago = |at: Instant| now.since(at).as_secs_f64();
         let (strangers, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
-        let work = self.work(leader.as_deref()).await;
+        let work = self.work().await;
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,
@@ -93,12 +93,13 @@ impl Manager {
     }
 
     /// What the leader does, in its own words.
-    async fn work(&self, leader: Option<&str>) -> Work {
+    pub(super) async fn work(&self) -> Work {
+        let leader = self.consensus().leadership().borrow().leader.clone();
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
         let Some(leader) = leader else {
             return idle("nobody leads; `shimai quorum status` says who is missing".into());
         };
-        let answer = self.consensus().call(leader, message::WORK, Vec::new(), message::PROMPT).await;
+        let answer = self.consensus().call(&leader, message::WORK, Vec::new(), message::PROMPT).await;
         let work = answer.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
         work.unwrap_or_else(|why| idle(format!("{leader} leads, and does not say what it does: {why}")))
     }
