@@ -123,8 +123,7 @@ impl Resource {
     /// reach may be overruled by ours when we meet again: alone they save nothing.
     fn is_saved(&self, write: usize) -> bool {
         let state = &self.writes[write];
-        let on_peer =
-            |peer: usize| state.net[peer] == Net::Written && self.view(state.volume, peer).pdsk == DiskState::UpToDate;
+        let on_peer = |peer: usize| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
         self.is_saved_here(write) || (0..self.peers.len()).any(on_peer)
     }
 

@@ -132,7 +132,7 @@ impl Resource {
     /// The only copy goes on serving, at once or when it is attached again: flushes that it ends well must not hide what one that has
     /// failed may have lost.
     fn doubt_only_copy(&mut self, volume: usize) {
-        let is_alone = (0..self.peers.len()).all(|peer| self.view(volume, peer).pdsk != DiskState::UpToDate);
+        let is_alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         let state = &mut self.volumes[volume];
         if is_alone && self.role == Role::Primary && state.writes_flushed < state.writes_cached {
             // It is said once.
@@ -170,7 +170,7 @@ impl Resource {
             let conn = self.view(volume, peer).conn;
             matches!(conn, ConnectionState::WfBitMapS | ConnectionState::SyncSource | ConnectionState::PausedSyncS)
         });
-        let alone = (0..self.peers.len()).all(|peer| self.view(volume, peer).pdsk != DiskState::UpToDate);
+        let alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         match self.volumes[volume].settings.on_io_error {
             OnIoError::Detach | OnIoError::CallHandler => self.fail_disk(volume),
             // The copy that others are made from must not miss a write.

@@ -115,7 +115,7 @@ impl Resource {
             return;
         }
         // An epoch is over too when its connection is; then the peer's copy does not count.
-        let is_there = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
+        let is_there = (0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         if !is_here && is_there && !fails && !self.volumes[volume].owed.is_empty() {
             // The peer gets it as soon as the handshake is through.
             return;

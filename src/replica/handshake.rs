@@ -238,6 +238,7 @@ impl Resource {
             flags,
             limits,
         };
+        self.peers[peer].volumes[volume].told_room = d_size;
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
 
@@ -264,7 +265,8 @@ impl Resource {
         if connected {
             return self.on_new_sizes(volume, peer, &theirs);
         }
-        let own = disk.room();
+        // Both must judge by the same numbers: metadata that was moving may have made more room since.
+        let own = stricter(disk.room(), self.peers[peer].volumes[volume].told_room);
         let user = stricter(state.user_sectors, theirs.u_size);
         let both = if theirs.d_size == 0 { state.device_sectors.min(own) } else { own.min(theirs.d_size) };
         let size = stricter(both, user);

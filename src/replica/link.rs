@@ -133,6 +133,8 @@ pub(super) struct PeerVolume {
     pub(super) told_resync: Option<ResyncSettings>,
     /// How many of our blocks differ, as the peer was told last.
     pub(super) told_blocks: Option<u64>,
+    /// For how many sectors our disk has room, as the peer was told last; 0 without one.
+    pub(super) told_room: u64,
     /// What the source of the next resync has changed, until that has its name.
     pub(super) their_bits: Option<Box<Bitmap>>,
     /// A resync was given up on this link: late words of it may still come, on either stream.
@@ -215,6 +217,7 @@ impl PeerVolume {
             sizes: None,
             told_resync: None,
             told_blocks: None,
+            told_room: 0,
             their_bits: None,
             gave_up_resync: false,
             start_after_ping: None,
@@ -260,7 +263,7 @@ impl PeerVolume {
         self.uuids = None;
         self.divergence = None;
         self.sizes = None;
-        self.told_blocks = None;
+        (self.told_blocks, self.told_room) = (None, 0);
         self.gave_up_resync = false;
         self.start_after_ping = None;
         self.their_bits = None;

@@ -127,6 +127,12 @@ impl Resource {
         }
     }
 
+    /// Whether the peer's disk has what applications see, and keeps it. One that we have asked to give its data up may have done so.
+    pub(super) fn is_good_there(&self, volume: usize, peer: usize) -> bool {
+        let gives_up = |it: &PeerRequest| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_));
+        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.peers[peer].request.as_ref().is_some_and(gives_up)
+    }
+
     /// The peer's answer.
     pub(super) fn on_change_reply(&mut self, peer: usize, code: i32) {
         if std::mem::take(&mut self.peers[peer].request_overtaken) {
@@ -172,6 +178,11 @@ impl Resource {
             }
             Agreement::InvalidateRemote(id) => {
                 let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
+                let view = self.view(volume, peer);
+                if begun.is_err() && view.pdsk > DiskState::Inconsistent {
+                    // Its data is given up all the same, and it says nothing of that before a resync begins.
+                    self.change_fact(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
+                }
                 self.answer(id, begun.map_err(Refusal::from));
             }
             Agreement::Verify(id, part) => {

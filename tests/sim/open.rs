@@ -5,13 +5,7 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[
-    // Disks grow while a handshake is under way: each side settles on another size, and both wait for a bitmap for ever.
-    (10269, "L1"),
-    // The Primary's disk fails under `pass_on` just as the peer's is invalidated, and cannot note it. It comes back as the good copy,
-    // without a write that only the peer took, and a flush does not say so.
-    (22352, "D2"),
-];
+pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

@@ -44,6 +44,23 @@ fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
 }
 
+/// Its answer is still on the way when our own disk fails.
+#[test]
+fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {
+    for policy in [OnIoError::PassOn, OnIoError::Detach] {
+        let mut scene = serving(ReplicationProtocol::C, policy);
+        scene.holds_back = is_data_write;
+        let write = scene.write(3, 1);
+        scene.acknowledge();
+        scene.command(Command::InvalidateRemote { volume: 0 });
+        scene.fail_held();
+        scene.say_uuids(&NEWER);
+        scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+        assert_ne!(scene.replies.get(&write), Some(&true), "{policy:?}");
+        assert!(scene.state().pdsk < DiskState::UpToDate, "{policy:?}");
+    }
+}
+
 /// The peer has not confirmed the write, and the disk that comes back may have lost it.
 #[test]
 fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_back() {

@@ -543,9 +543,15 @@ impl Scene {
         self.say_uuids(theirs);
     }
 
-    /// Both sockets are there and replicate, but the peer has not said what it has. What must be the same on both nodes is what the
-    /// machine says.
+    /// Both sockets are there and replicate, but the peer has not said what it has.
     fn open_streams(&mut self, theirs: &Theirs) {
+        self.agree_on_terms(theirs);
+        let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.heard(sizes_of) };
+        self.say(Stream::Data, &Packet::Sizes(sizes));
+    }
+
+    /// A handshake up to the sizes. What must be the same on both nodes is what the machine says.
+    fn agree_on_terms(&mut self, theirs: &Theirs) {
         self.said.clear();
         if self.settings.is_managed {
             self.event(Event::Acquainted(vec![acquaintance(Some(1), 1)]));
@@ -561,14 +567,12 @@ impl Scene {
         );
         let protocol = Protocol { dry_run: theirs.dry_run, ..self.heard(protocol_of) };
         let parameters = self.heard(parameters_of);
-        let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.heard(sizes_of) };
         self.say(Stream::Data, &Packet::Protocol(protocol));
         if self.settings.is_managed {
             let theirs = Introduction { incarnation: self.peer_start, ..introduction("bob", None, 1) };
             self.say(Stream::Data, &Packet::Introduction(theirs));
         }
         self.say(Stream::Data, &Packet::SyncParam(parameters));
-        self.say(Stream::Data, &Packet::Sizes(sizes));
     }
 
     fn shake_hands(&mut self, theirs: &Theirs) {

@@ -154,6 +154,23 @@ fn a_source_that_hears_of_another_size_connects_anew() {
     assert!(scene.state().conn < ConnectionState::Connected);
 }
 
+#[test]
+fn room_that_comes_during_a_handshake_is_not_taken() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.grow_disk(GROWN);
+    scene.holds_back = is_superblock;
+    scene.say_sizes(old_size(), 0, 0, 0);
+    scene.cut();
+    scene.cut_again();
+    scene.agree_on_terms(&EQUAL);
+    assert_eq!(scene.heard(sizes_of).d_size, old_size());
+    scene.let_go();
+    assert!(scene.found(GROWN).is_some());
+    scene.say_sizes(new_size(), 0, old_size(), 0);
+    assert_eq!(scene.size(), old_size(), "as the peer reckons");
+}
+
 /// The peer knows nothing of what was written since its disk fell behind.
 #[test]
 fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
