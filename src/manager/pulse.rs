@@ -1,8 +1,8 @@
 //! While a leader is well, whatever a member does from time to time is done at its heartbeats.
 //!
 //! Being woken is what an idle daemon costs. So raft's ticks and the questions that keep connections alive have no timers of their own
-//! while all is calm: they wait for the next beat, which is a timer on the leader and the leader's message on the others. As soon as a
-//! leader is missed, each goes by its own time again.
+//! while all is calm: they wait for the next beat, which is a timer or a renewal on the leader and the leader's message on the others. As
+//! soon as a leader is missed, each goes by its own time again.
 //!
 //! Not here: who says that all is calm (`consensus::election`).
 
@@ -14,7 +14,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::sync::oneshot;
 use tokio::time::Instant as Deadline;
 
-/// The beats of one member.
+/// The beats of one member, for raft or for its connections.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     /// Who waits for a beat, and from when on; `None` unless all is calm.

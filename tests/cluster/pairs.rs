@@ -101,6 +101,7 @@ fn who_ends_in_order_is_neither_missed_nor_shot() {
     let (writer, witnesses) = (lab.writer(74), lab.witnesses());
     for ended in [1, 0] {
         lab.end_daemon(ended);
+        assert!(lab.is_primary(1 - ended), "the other one serves by now: {}", lab.described());
         lab.wait_served_by(1 - ended);
         writer.wait_for(1000, PATIENCE);
         crate::pause(std::time::Duration::from_secs(3));

@@ -15,6 +15,9 @@ use crate::model::time::Instant;
 /// may slew them by 8 %.
 const MARGIN_PERCENT: u32 = 25;
 
+/// The kernel counts in seconds how long it keeps an address that nobody prolongs. Where leases are shorter the address goes after them.
+const LENT_LEAST: Duration = Duration::from_millis(1125);
+
 /// Times that the members of a cluster agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
@@ -75,6 +78,12 @@ impl Timing {
     pub fn wait(&self) -> Duration {
         self.lease * (100 + MARGIN_PERCENT) / 100
     }
+
+    /// Until when a node may keep addresses and feed its watchdog, having `heard` a majority then: no longer than a lease from that.
+    #[must_use]
+    pub fn lent_until(&self, now: Instant, heard: Instant) -> Instant {
+        now.min(heard + self.renewal()) + (self.lease - self.renewal()).max(LENT_LEAST)
+    }
 }
 
 /// A holder asks for its leases, all at once.
@@ -117,6 +126,14 @@ pub struct Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_is_lent_for_longer_than_a_lease_after_a_majority_was_heard() {
+        let at = |milliseconds| Instant::default() + Duration::from_millis(milliseconds);
+        for (now, until) in [(0, 1125), (300, 1425), (375, 1500), (570, 1500)] {
+            assert_eq!(Timing::ORDINARY.lent_until(at(now), at(0)), at(until));
+        }
+    }
 
     #[test]
     fn a_lease_survives_three_elections() {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -17,38 +17,65 @@ use crate::io::alarm::Alarm;
 use crate::io::clock;
 use crate::model::time::Instant;
 
-fn ago(last: &Mutex<Option<Instant>>) -> Option<Duration> {
-    last.lock().unwrap_or_else(PoisonError::into_inner).map(|last| clock::now().since(last))
+/// For so many calm heartbeats the renewals of leases may stand in.
+const BEATS_PUT_OFF_MAX: u32 = 4;
+
+fn noted(last: &Mutex<Option<Instant>>) -> MutexGuard<'_, Option<Instant>> {
+    last.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Inner {
     /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
     pub(super) fn hear_leader(&self, node: &str, has_majority: bool) {
-        *self.led.lock().unwrap_or_else(PoisonError::into_inner) = has_majority.then(clock::now);
+        *noted(&self.led) = has_majority.then(clock::now);
         if has_majority {
             self.transport.hear_leader(node);
         }
+        self.beat();
+    }
+
+    /// Whatever is due is done.
+    pub(super) fn beat(&self) {
+        self.ticks.beat();
         self.transport.pulse().beat();
     }
 
     /// A majority has answered this leader in a round that began then.
     pub(super) fn hear_majority(&self, begun: Instant) {
-        *self.confirmed.lock().unwrap_or_else(PoisonError::into_inner) = Some(begun);
+        self.note_majority(Some(begun));
         self.has_spoken.notify_waiters();
+        // Raft need not repeat it. But a member that has not answered is to be asked, on all paths, before it is given up.
+        self.transport.pulse().beat();
     }
 
-    /// A leader has nobody to hear its beats from. One round that renews a lease puts the next beat off, and no more than one: it
-    /// brings nobody up to date. It reaches only voters, and so puts nothing off while there are others.
+    /// Returns the latest that is known.
+    fn note_majority(&self, begun: Option<Instant>) -> Option<Instant> {
+        let mut confirmed = noted(&self.confirmed);
+        *confirmed = confirmed.max(begun);
+        *confirmed
+    }
+
+    pub(super) fn majority_heard(&self) -> Option<Instant> {
+        let led = *noted(&self.led);
+        led.max(*noted(&self.confirmed))
+    }
+
+    /// A leader has nobody to hear its beats from. Rounds that renew a lease put the next beat off, but not for ever: they bring nobody
+    /// up to date. They reach only voters, and so put nothing off while there are others.
     pub(super) async fn beat_while_leading(self: Arc<Self>, mut alarm: Alarm) {
         let mut leadership = self.ways.leadership.subscribe();
+        let pause = self.settings.timing.calm_heartbeat;
+        let mut last = clock::now();
         while leadership.wait_for(Leadership::is_ours).await.is_ok() {
-            let pause = self.settings.timing.calm_heartbeat;
             let all_vote = self.raft.metrics().borrow().membership_config.membership().learner_ids().next().is_none();
+            let may_wait = all_vote && clock::now().since(last) + pause < pause * BEATS_PUT_OFF_MAX;
             tokio::select! {
-                () = alarm.at(clock::now() + pause) => {}
-                () = self.has_spoken.notified(), if all_vote => alarm.at(clock::now() + pause).await,
+                () = alarm.at(clock::now() + pause) => {
+                    last = clock::now();
+                    self.beat();
+                }
+                () = self.has_spoken.notified(), if may_wait => {}
             }
-            self.transport.pulse().beat();
         }
     }
 
@@ -78,15 +105,13 @@ impl Inner {
             };
             let configurations = membership.membership().get_joint_config();
             let is_alone = configurations.iter().all(|voters| voters.iter().eq([&self.number]));
-            let silence = match is_leader {
-                true if is_alone => Some(Duration::ZERO),
-                true => {
-                    let beat = acknowledged.map(|ago| Duration::from_millis(ago) + clock::now().since(told));
-                    beat.into_iter().chain(ago(&self.confirmed)).min()
-                }
-                false => ago(&self.led),
+            let now = clock::now();
+            let heard = match is_leader {
+                true if is_alone => self.note_majority(Some(now)),
+                true => self.note_majority(acknowledged.map(|ago| told.before(Duration::from_millis(ago)))),
+                false => *noted(&self.led),
             };
-            let left = silence.and_then(|silence| patience.checked_sub(silence));
+            let left = heard.and_then(|heard| patience.checked_sub(now.since(heard)));
             let has_leader = left.is_some();
             pause = left.unwrap_or(heartbeat);
             self.tell_leader(has_leader);
@@ -113,6 +138,7 @@ impl Inner {
 
     fn tell_leader(&self, has_leader: bool) {
         self.transport.tell_leader(has_leader);
+        self.ticks.set_calm(has_leader);
         self.ways.has_quorum.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
     }
 }

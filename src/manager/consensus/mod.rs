@@ -38,6 +38,7 @@ use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
 use super::identity::{Identity, IdentityError, TlsSettings};
 use super::joining::Invitations;
+use super::pulse::Pulse;
 pub use super::store::Followed;
 use super::store::{LogStore, Machine, Store, StoreError, Types};
 pub use super::transport::{CallError, PathState, PathStatus, TurnedAway};
@@ -81,11 +82,11 @@ pub struct Timing {
     pub election: (Duration, Duration),
     /// How often a leader speaks.
     pub heartbeat: Duration,
-    /// The same while a majority answers it. Renewals of a lease count as beats; at a little more than half their distance one is
-    /// needed between two of them.
+    /// The same while a majority answers it. Renewals of a lease count as beats: at a little more than their distance few others are
+    /// needed.
     pub calm_heartbeat: Duration,
-    /// A leader that was not heard for so long is missed, and misses its majority. Raft elects no sooner than both times of `election`
-    /// together have passed; up to that it delays no successor. Addresses are lent in the belief that it is a quarter of a lease at most.
+    /// A leader that was not heard for so long is missed, and misses its majority. Raft elects when the longest time of `election` and
+    /// another one have passed; up to that it delays no successor.
     pub silence: Duration,
 }
 
@@ -125,8 +126,8 @@ impl Default for Timing {
         Self {
             election: (Duration::from_millis(150), Duration::from_millis(300)),
             heartbeat: Duration::from_millis(50),
-            calm_heartbeat: Duration::from_millis(195),
-            silence: Duration::from_millis(375),
+            calm_heartbeat: Duration::from_millis(400),
+            silence: Duration::from_millis(575),
         }
     }
 }
@@ -281,14 +282,16 @@ pub(super) struct Inner {
     log: LogStore,
     machine: Machine,
     transport: Arc<Transport>,
+    /// What raft's ticks wait for.
+    ticks: Arc<Pulse>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
     /// How far the state is.
     index: watch::Receiver<Option<u64>>,
     /// When a leader has last been followed.
     led: Mutex<Option<Instant>>,
-    /// When the last round began in which a majority has confirmed this member as its leader.
+    /// When the last round began in which a majority has confirmed this member as its leader, a heartbeat or another.
     confirmed: Mutex<Option<Instant>>,
-    /// Tells of each such round: it is as good as a heartbeat.
+    /// Tells of each such round that was no heartbeat: it is as good as one.
     has_spoken: Notify,
     /// From when a successor's wait is counted in the first reign, if the other voter was ended for that.
     since: Option<Instant>,
@@ -435,6 +438,12 @@ impl Consensus {
         self.inner().ways.has_quorum.subscribe()
     }
 
+    /// When that was last so for certain.
+    #[must_use]
+    pub fn majority_heard(&self) -> Option<Instant> {
+        self.inner().majority_heard()
+    }
+
     /// Whether the voters went on without this member (rule 35), or know that its store has forgotten something (rule 36): it has to
     /// stop, and to `joining::rejoin`.
     #[must_use]
@@ -573,7 +582,8 @@ impl Part {
             log: log.clone(),
         };
         let alarm = Alarm::new().map_err(StartError::Thread)?;
-        let raft = transport.pulse().pace(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
+        let ticks = Arc::<Pulse>::default();
+        let raft = Arc::clone(&ticks).pace(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // Nobody is listened to before this. Until the log tells who is a member, those count who were there at the joining.
         let known = state.borrow().members.clone();
@@ -590,6 +600,7 @@ impl Part {
             log,
             machine,
             transport,
+            ticks,
             state,
             index,
             led: Mutex::default(),

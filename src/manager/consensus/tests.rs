@@ -471,17 +471,18 @@ fn patient(shortest: Duration, longest: Duration) -> Timing {
     Timing {
         election: (shortest, longest),
         heartbeat: Duration::from_millis(100),
+        calm_heartbeat: Duration::from_millis(200),
         silence: longest,
         ..Timing::default()
     }
 }
 
 #[test]
-fn a_leader_is_missed_before_an_election_is_due_and_before_addresses_outlast_a_lease() {
+fn a_leader_is_missed_before_an_election_is_overdue_and_before_it_gives_others_up() {
     use crate::cluster::grants;
     for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
-        assert!(timing.silence <= timing.election.0 + timing.election.1);
-        assert!(timing.silence <= lease.renewal());
+        assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
+        assert!(timing.silence <= timing.election.1 * 2 && timing.silence <= lease.lease() / 2);
     }
 }
 

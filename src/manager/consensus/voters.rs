@@ -49,8 +49,11 @@ impl Inner {
                 }
                 Some(Step::Change(change)) => {
                     tracing::info!("the voters change: {change:?}");
-                    match timeout(CHANGE_MAX, self.raft.change_membership(change, false)).await {
-                        Ok(Ok(_)) => {}
+                    // Who has only lost its vote goes on hearing the log; a leader that ends goes on leading, and sees its plan through.
+                    let stays = self.stays_member(&change);
+                    match timeout(CHANGE_MAX, self.raft.change_membership(change, stays)).await {
+                        // A leader that is out steps down at its next tick.
+                        Ok(Ok(_)) => self.beat(),
                         Ok(Err(error)) => tracing::warn!("the voters have not changed: {error}"),
                         Err(_) => tracing::warn!("the voters have not changed within {CHANGE_MAX:?}"),
                     }
@@ -58,14 +61,21 @@ impl Inner {
             }
         }
     }
+
+    fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
+        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted(&self.state.borrow())))
+    }
+}
+
+/// The ballots of all members that are not leaving.
+fn wanted(state: &ClusterState) -> BTreeSet<u64> {
+    let staying = state.members.iter().filter(|(name, _)| !state.leaving.contains(*name));
+    staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect()
 }
 
 fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<Step> {
     let membership = metrics.membership_config.membership();
-    let stays = |name: &String| !state.leaving.contains(name);
-    let staying = state.members.iter().filter(|(name, _)| stays(name));
-    let wanted: BTreeSet<u64> =
-        staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect();
+    let wanted = wanted(state);
     let known: BTreeSet<u64> = membership.nodes().map(|(number, _)| *number).collect();
     let voters = membership.get_joint_config().last()?;
     let are_few = ballots::count(voters.iter().copied()).len() <= 2;

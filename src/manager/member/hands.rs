@@ -98,12 +98,17 @@ impl Member {
 
     /// A majority is heard, or nobody can follow: what is lent to this node stays a while longer.
     pub(super) fn prolong(&mut self) {
-        if !self.has_quorum && !self.is_frozen() {
+        let now = clock::now();
+        let heard = match self.is_frozen() {
+            true => Some(now),
+            false => self.consensus.majority_heard().filter(|_| self.has_quorum),
+        };
+        let Some(heard) = heard else { return };
+        let until = self.timing.lent_until(now, heard).max(*self.quorate_until.borrow());
+        if until <= now {
+            // This process stood still, and is about to learn that it has no majority.
             return;
         }
-        // What is known about the majority is as old as a renewal, at the most (`Timing::silence`).
-        let now = clock::now();
-        let until = now + (self.timing.lease() - self.timing.renewal()).max(LENT_LEAST);
         if self.quorate_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
             // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
             self.lapses += 1;
@@ -130,9 +135,6 @@ impl Member {
         }
     }
 }
-
-/// The kernel counts in seconds how long it keeps an address that nobody prolongs. Where leases are shorter the address goes after them.
-const LENT_LEAST: Duration = Duration::from_millis(1125);
 
 /// One renewal is several events, and wakes whoever holds the addresses once.
 const EXTENSION_LEAST: Duration = Duration::from_millis(5);

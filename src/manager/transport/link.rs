@@ -34,8 +34,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The same where long things are said.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// While there is a leader a word is asked for after so many heartbeats. With two late beats that is well within a lease, after which
-/// one of two voters takes the other for lost.
+/// While there is a leader a word is asked for after so many heartbeats, at the next calm one. That is before the leader gives a member
+/// up, after two thirds of a lease.
 const CALM_PAUSE_BEATS: u32 = 10;
 
 /// How old the round trip may be that the status shows: no connection goes untried for longer.

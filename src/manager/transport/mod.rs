@@ -329,8 +329,8 @@ impl Transport {
     }
 
     /// What connections go by while there is such a leader.
-    pub(super) fn pulse(&self) -> Arc<Pulse> {
-        Arc::clone(&self.shared.pulse)
+    pub(super) fn pulse(&self) -> &Pulse {
+        &self.shared.pulse
     }
 }
 

@@ -4,7 +4,9 @@
 
 use shimai::cluster::agent::{Answer, Call};
 use shimai::cluster::controller::Event;
+use shimai::cluster::grants::Timing;
 use shimai::cluster::status::code;
+use shimai::model::time::Instant;
 
 use super::process::{Input, Process};
 use super::world::{NAMES, World};
@@ -30,8 +32,14 @@ impl Process {
     }
 
     pub(crate) fn prolong_address(&self, world: &mut World) {
-        if world.hosts[self.host].address_until > world.now && (self.has_quorum || self.freezes(world)) {
-            world.hosts[self.host].address_until = world.now + LIFETIME;
-        }
+        let heard = match self.freezes(world) {
+            true => Some(self.clock),
+            false => {
+                self.raft.majority_heard(self.clock.as_nanos()).filter(|_| self.has_quorum).map(Instant::from_nanos)
+            }
+        };
+        let Some(heard) = heard.filter(|_| world.hosts[self.host].address_until > world.now) else { return };
+        let left = Timing::ORDINARY.lent_until(self.clock, heard).since(self.clock);
+        world.hosts[self.host].address_until = world.now + left.as_nanos() as u64;
     }
 }

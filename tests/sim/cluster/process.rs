@@ -341,7 +341,7 @@ impl Process {
     }
 
     fn look(&mut self, world: &mut World) {
-        let has_quorum = !self.is_out && self.raft.has_quorum(self.clock.as_nanos());
+        let has_quorum = !self.is_out && self.raft.majority_heard(self.clock.as_nanos()).is_some();
         if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.is_stirred {
             return;
         }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
+use shimai::manager::consensus::Timing;
 
 use super::world::HostId;
 use crate::profile::MILLISECOND;
@@ -151,13 +152,18 @@ impl Raft {
         }
     }
 
-    /// Whether this member has heard a leader, or as leader a majority, within the time of an election.
-    pub(crate) fn has_quorum(&self, now: u64) -> bool {
-        let is_fresh = |at: u64| now < at + ELECTION_MAX;
-        let Role::Leader(lead) = &self.role else { return self.leader.is_some() && is_fresh(self.heard_at) };
-        let voters = self.voters();
-        let heard = voters.iter().filter(|host| **host == self.me || lead.peers[host].heard_at.is_some_and(is_fresh));
-        heard.count() * 2 > voters.len()
+    /// When this member has heard a leader, or as leader a majority, unless that is too long ago.
+    pub(crate) fn majority_heard(&self, now: u64) -> Option<u64> {
+        let heard = match &self.role {
+            Role::Leader(lead) => {
+                let heard = |host: &HostId| if *host == self.me { Some(now) } else { lead.peers[host].heard_at };
+                let mut times: Vec<Option<u64>> = self.voters().iter().map(heard).collect();
+                times.sort_unstable_by(|one, other| other.cmp(one));
+                times.get(times.len() / 2).copied().flatten()
+            }
+            _ => self.leader.map(|_| self.heard_at),
+        };
+        heard.filter(|at| u128::from(now.saturating_sub(*at)) < Timing::default().silence.as_nanos())
     }
 
     /// Writes an entry as leader; its index.
