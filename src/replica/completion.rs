@@ -63,14 +63,14 @@ impl Resource {
         if net != Net::Written {
             self.writes[write].in_sync_with = None;
         }
+        if net == Net::Refused && !self.door.is_managed() {
+            self.part_from_refuser(volume, peer);
+        }
         if matches!(net, Net::Refused | Net::Lost) {
             self.mark_out_of_sync(volume, range);
             if is_only_there {
                 self.note_missing(volume);
             }
-        }
-        if net == Net::Refused && !self.door.is_managed() {
-            self.part_from_refuser(volume, peer);
         }
         if matches!(old, Net::Sent | Net::Accepted) && !matches!(net, Net::Sent | Net::Accepted) {
             let pending = &mut self.peers[peer].volumes[volume].pending_acks;
@@ -138,7 +138,8 @@ impl Resource {
         let durable = state
             .reply_gate
             .is_none_or(|version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version)));
-        (durable && state.unnamed_until.is_none() || mutant(7)) && self.door.is_open(self.now)
+        let is_named = state.unnamed_until.is_none() && !self.is_yet_to_part(volume);
+        (durable && is_named || mutant(7)) && self.door.is_open(self.now)
     }
 
     /// The superblock has reached the disk: what waited for it goes on.

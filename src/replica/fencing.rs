@@ -177,6 +177,10 @@ impl Resource {
         for volume in 0..self.volumes.len() {
             let view = self.view(volume, peer);
             let new = match verdict {
+                // It was attached under a Primary, and has waited for this word as for a promotion.
+                Verdict::Peer(pdsk) if (view.role, view.disk) == (Role::Primary, DiskState::Consistent) => {
+                    View { disk: DiskState::UpToDate, pdsk: view.pdsk.min(pdsk), ..view }
+                }
                 Verdict::Peer(pdsk) => View { pdsk: view.pdsk.min(pdsk), ..view },
                 Verdict::Own => View { disk: view.disk.min(DiskState::Outdated), ..view },
                 Verdict::Nothing => view,

@@ -125,10 +125,14 @@ impl Resource {
     }
 
     /// A peer has refused a write. What it says of its disk comes on the other stream, perhaps after the write is answered and our own
-    /// disk has gone.
+    /// disk has gone. So does the word of a target that is done: one that has acknowledged all blocks may be, and its superblock say so.
     pub(super) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
-        if (view.conn, view.disk, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate) {
+        let is_source = matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
+        let may_be_done = is_source && self.bits_left(volume, peer) == 0;
+        self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
+        let is_good = (view.conn, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate);
+        if view.disk == DiskState::UpToDate && (is_good || may_be_done) {
             self.go_on_alone(volume, peer);
         }
     }
@@ -265,8 +269,17 @@ impl Resource {
         is_source && state.reply_gate.is_some_and(|version| writer.is_some_and(|writer| !writer.is_durable(version)))
     }
 
-    /// The same as soon as it says so, which may be long before its bitmap is here. Ours must be out: a kernel takes nothing
-    /// else between its pieces.
+    /// Whether that is still to come. No write begins meanwhile, but one may be older than the handshake.
+    pub(super) fn is_yet_to_part(&self, volume: usize) -> bool {
+        let waits = |peer: usize| {
+            self.peers[peer].volumes[volume].target_may_be_done
+                && self.view(volume, peer).conn == ConnectionState::WfBitMapS
+        };
+        self.role == Role::Primary && (0..self.peers.len()).any(waits)
+    }
+
+    /// Parts from it as soon as it says that it follows, which may be long before its bitmap is here. Ours must be out: a kernel
+    /// takes nothing else between its pieces.
     pub(super) fn settle_target(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
         let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;

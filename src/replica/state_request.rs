@@ -176,6 +176,11 @@ impl Resource {
                     Err(refusal) => self.answer(id, Err(refusal.into())),
                 }
             }
+            Agreement::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
+                // It would take the name of that one for the name of this one. A handshake finds its data given up.
+                self.lose_connection(peer, ConnectionState::NetworkFailure, "another resync has begun meanwhile");
+                self.answer(id, Ok(()));
+            }
             Agreement::InvalidateRemote(id) => {
                 let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
                 let view = self.view(volume, peer);

@@ -485,3 +485,33 @@ fn a_flush_tells_of_a_write_that_went_with_the_disk_before_a_generation_did() {
         assert_eq!(scene.machine.volumes[0].is_missing_writes, !is_confirmed);
     }
 }
+
+/// A write is on our disk and not confirmed; the disk goes and comes back, and the peer is lost before the two are compared.
+fn attached_in_vain() -> (Scene, u64) {
+    let mut scene = Scene::begin_with(Settings { suspend_without_data: true, ..fencing(Fencing::ResourceOnly) });
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    let write = scene.write(3, 1);
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.attach();
+    scene.cut();
+    assert_eq!((scene.state().disk, replied(&scene, write)), (DiskState::Consistent, None));
+    (scene, write)
+}
+
+#[test]
+fn a_primarys_disk_that_came_back_serves_when_the_peer_is_fenced() {
+    let (mut scene, write) = attached_in_vain();
+    scene.end_handler(Handler::FencePeer, Some(4));
+    assert_eq!((scene.state().disk, replied(&scene, write)), (DiskState::UpToDate, Some(true)));
+    assert!(!scene.generations().current.same_as(COMMON));
+}
+
+#[test]
+fn a_write_that_is_older_than_the_handshake_is_not_answered_under_the_targets_generation() {
+    let (mut scene, write) = attached_in_vain();
+    scene.shake_hands(&EQUAL);
+    assert_eq!((scene.state().conn, replied(&scene, write)), (ConnectionState::WfBitMapS, None));
+    scene.say_state(ConnectionState::WfBitMapT, DiskState::Outdated, DiskState::UpToDate);
+    assert_eq!((replied(&scene, write), scene.generations().current.same_as(COMMON)), (Some(true), false));
+}

@@ -44,6 +44,17 @@ fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
 }
 
+/// Its superblock may say for a while that it is as good as ours.
+#[test]
+fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
+    let mut scene = Scene::begin();
+    scene.become_source(&[]);
+    let (before, write) = (scene.generations().current, scene.write(3, 1));
+    let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
+    assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(before)), (Some(&true), false));
+}
+
 /// Its answer is still on the way when our own disk fails.
 #[test]
 fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {

@@ -155,6 +155,20 @@ fn a_source_that_hears_of_another_size_connects_anew() {
 }
 
 #[test]
+fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    let id = scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    assert_eq!(scene.state().conn, ConnectionState::SyncSource);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.answers.get(&id), scene.heard_all(sync_uuid_of).len()), (Some(&true), 1));
+    assert!(scene.state().conn < ConnectionState::Connected);
+}
+
+#[test]
 fn room_that_comes_during_a_handshake_is_not_taken() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
