@@ -462,10 +462,12 @@ impl Resource {
         }
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
-        Err(Refusal::configuration(
-            ConfigurationRefusal::DataNotCurrent,
-            format!("this disk has generation {own}, applications saw {}", state.exposed),
-        ))
+        let sentence = match state.exposed.same_as(own) {
+            true => "this disk may lack writes that were answered, and that only the peer has".to_owned(),
+            false => format!("this disk has generation {own}, applications saw {}", state.exposed),
+        };
+        let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
+        Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
     }
 
     /// Whether our applications have seen what the disk, which was away, lacks: it serves nobody before it has been compared

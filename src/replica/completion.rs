@@ -63,14 +63,14 @@ impl Resource {
         if net != Net::Written {
             self.writes[write].in_sync_with = None;
         }
-        if net == Net::Refused && !self.door.is_managed() {
-            self.part_from_refuser(volume, peer);
-        }
         if matches!(net, Net::Refused | Net::Lost) {
             self.mark_out_of_sync(volume, range);
             if is_only_there {
                 self.note_missing(volume);
             }
+        }
+        if net == Net::Refused && !self.door.is_managed() {
+            self.part_from_refuser(volume, peer);
         }
         if matches!(old, Net::Sent | Net::Accepted) && !matches!(net, Net::Sent | Net::Accepted) {
             let pending = &mut self.peers[peer].volumes[volume].pending_acks;

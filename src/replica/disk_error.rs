@@ -109,7 +109,7 @@ impl Resource {
             Err(error) => {
                 self.log(LogLevel::Error, format!("metadata: {error}"));
                 // It is written behind a flush of the data.
-                self.doubt_only_copy(volume);
+                self.doubt_cached_writes(volume);
                 self.fail_disk(volume);
             }
         }
@@ -119,7 +119,7 @@ impl Resource {
     pub(super) fn on_data_error(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {
         let mut doubtful = Vec::new();
         if attempt == Attempt::Flush {
-            self.doubt_only_copy(volume);
+            self.doubt_cached_writes(volume);
             doubtful = self.doubt_unflushed(volume);
         }
         self.apply_error_policy(volume, error, attempt);
@@ -129,15 +129,20 @@ impl Resource {
         }
     }
 
-    /// The only copy goes on serving, at once or when it is attached again: flushes that it ends well must not hide what one that has
-    /// failed may have lost.
-    fn doubt_only_copy(&mut self, volume: usize) {
+    /// A flush that has failed may have lost answered writes. The only copy goes on serving, at once or when it is attached again, and
+    /// flushes that it ends well must not hide that. Beside a good one it is behind, and does not serve without that one.
+    fn doubt_cached_writes(&mut self, volume: usize) {
         let is_alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         let state = &mut self.volumes[volume];
-        if is_alone && self.role == Role::Primary && state.writes_flushed < state.writes_cached {
+        if self.role != Role::Primary || state.writes_flushed >= state.writes_cached {
+            return;
+        }
+        if is_alone {
             // It is said once.
             state.writes_flushed = state.writes_cached;
             self.note_missing(volume);
+        } else {
+            state.left_behind = true;
         }
     }
 

@@ -149,6 +149,10 @@ impl Resource {
         if flags_change && new.disk >= DiskState::Inconsistent {
             self.superblock_changed(volume);
         }
+        if new.disk == DiskState::UpToDate && (old.disk, old.role) != (new.disk, new.role) {
+            // A resync has brought what it lacked, or other applications begin with what it has.
+            self.volumes[volume].left_behind = false;
+        }
         self.notice_own_loss(old, new);
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;

@@ -125,14 +125,10 @@ impl Resource {
     }
 
     /// A peer has refused a write. What it says of its disk comes on the other stream, perhaps after the write is answered and our own
-    /// disk has gone. So does the word of a target that is done: one that has acknowledged all blocks may be, and its superblock say so.
+    /// disk has gone.
     pub(super) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
-        let is_source = matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
-        let may_be_done = is_source && self.bits_left(volume, peer) == 0;
-        self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
-        let is_good = (view.conn, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate);
-        if view.disk == DiskState::UpToDate && (is_good || may_be_done) {
+        if (view.conn, view.disk, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate) {
             self.go_on_alone(volume, peer);
         }
     }

@@ -123,6 +123,14 @@ impl Resource {
             Packet::RecvAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Accepted),
             Packet::WriteAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Written),
             Packet::NegAck(ack) if ack.block_id == BlockId::RESYNC => self.on_resync_ack(volume, peer, &ack, false),
+            Packet::NegAck(_) if self.has_served_all(volume, peer) => {
+                // Its superblock may say that it is as good as ours; and a generation begun now it might take, or not.
+                self.lose_connection(
+                    peer,
+                    ConnectionState::NetworkFailure,
+                    "it fails a write at the end of its resync",
+                );
+            }
             Packet::NegAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Refused),
             Packet::ResyncWriteAck(ack) if ack.block_id == BlockId::RESYNC => {
                 self.on_resync_ack(volume, peer, &ack, true);

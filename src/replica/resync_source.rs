@@ -273,7 +273,12 @@ impl Resource {
         matches!(self.view(volume, peer).conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS)
     }
 
-    /// The same, or we have gone Ahead since: what was sent before is still confirmed.
+    /// Whether the target may be done, and its word on the way.
+    pub(super) fn has_served_all(&self, volume: usize, peer: usize) -> bool {
+        self.is_source(volume, peer) && self.bits_left(volume, peer) == 0
+    }
+
+    /// Whether we are the source, or have gone Ahead since: what was sent before is still confirmed.
     fn is_serving(&self, volume: usize, peer: usize) -> bool {
         self.is_source(volume, peer) || self.view(volume, peer).conn == ConnectionState::Ahead
     }

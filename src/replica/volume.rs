@@ -206,8 +206,8 @@ pub(super) struct Volume {
     /// When generations of ours began, seconds since 1970, the youngest last. For people.
     pub(super) generations_began: Vec<(GenerationId, u64)>,
     pub(super) counters: Counters,
-    /// While we had no disk, or one that failed them, writes went to the peer alone: what our disk holds is old until a
-    /// handshake says otherwise.
+    /// While we had no disk, or one that failed or lost them, writes went to the peer alone: what our disk holds is old
+    /// until a handshake says otherwise.
     pub(super) left_behind: bool,
     /// Answered writes that the peer has not confirmed and that are to be sent again, oldest first.
     pub(super) owed: Vec<usize>,

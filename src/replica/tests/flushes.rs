@@ -44,6 +44,21 @@ fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
 }
 
+/// The peer has the write, and is lost before the disk is back.
+#[test]
+fn a_disk_that_has_failed_a_flush_beside_a_good_one_does_not_serve_alone() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
+    scene.write(3, 1);
+    scene.acknowledge();
+    scene.confirm(1);
+    scene.holds_back = is_data_flush;
+    scene.flush();
+    scene.fail_held();
+    scene.cut();
+    let id = scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    assert_eq!((scene.answers.get(&id), scene.state().disk), (Some(&false), DiskState::Diskless));
+}
+
 /// Its superblock may say for a while that it is as good as ours.
 #[test]
 fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
@@ -84,7 +99,7 @@ fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_b
     scene.holds_back = |_| false;
     scene.attach();
     scene.cut();
-    assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::UpToDate, Some(&false)));
+    assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::Diskless, None), "it waits for the peer");
 }
 
 /// The Primary would answer by that disk what it has kept waiting.

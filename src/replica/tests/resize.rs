@@ -171,12 +171,10 @@ fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake()
 #[test]
 fn room_that_comes_during_a_handshake_is_not_taken() {
     let mut scene = Scene::begin();
-    scene.shake_hands(&EQUAL);
     scene.grow_disk(GROWN);
     scene.holds_back = is_superblock;
-    scene.say_sizes(old_size(), 0, 0, 0);
-    scene.cut();
-    scene.cut_again();
+    // The connection that had asked for it has ended.
+    scene.event(Event::Measured { volume: 0, data_bytes: GROWN as u64, metadata_bytes: GROWN as u64 });
     scene.agree_on_terms(&EQUAL);
     assert_eq!(scene.heard(sizes_of).d_size, old_size());
     scene.let_go();
