@@ -81,7 +81,11 @@ impl Disk {
         found.freeze()
     }
 
-    fn put(&mut self, offset: u64, mut from: &[u8]) {
+    /// Something else stands there.
+    ///
+    /// # Panics
+    /// If that is beyond the end.
+    pub fn put(&mut self, offset: u64, mut from: &[u8]) {
         self.check(offset, from.len() as u64);
         for (page, range) in pieces(offset, from.len() as u64) {
             let (now, rest) = from.split_at(range.len());

@@ -11,7 +11,7 @@ use shimai::model::ids::{CommandId, NodeId, RequestId, SocketId, VolumeNumber};
 use shimai::model::time::Instant;
 use shimai::model::units::{Sector, SectorRange};
 use shimai::replica::Resource;
-use shimai::replica::action::{Action, Closing, LogLevel, RequestError};
+use shimai::replica::action::{Action, Closing, DiskOperation, LogLevel, RequestError};
 use shimai::replica::event::{Command, DeviceFacts, Event, Request, RequestKind};
 use shimai::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 
@@ -46,6 +46,8 @@ pub struct Host {
     pub answers: BTreeMap<u64, Result<(), String>>,
     /// What the resource has logged. Who does not read it clears it.
     pub log: Vec<(LogLevel, String)>,
+    /// What disks were given, in order, if somebody wants to know.
+    pub journal: Option<Vec<DiskOperation>>,
     settings: Settings,
     events: VecDeque<Event>,
     actions: Vec<Action>,
@@ -78,6 +80,7 @@ impl Host {
             replies: Vec::new(),
             answers: BTreeMap::new(),
             log: Vec::new(),
+            journal: None,
             settings,
             events: VecDeque::new(),
             actions: Vec::new(),
@@ -240,6 +243,7 @@ impl Host {
         match action {
             Action::Disk { volume, ticket, operation } => {
                 let result = Ok(self.disks[volume].operate(&operation));
+                self.journal.iter_mut().for_each(|journal| journal.push(operation.clone()));
                 self.events.push_back(Event::Disk { ticket, result });
             }
             Action::Dial { .. } if self.is_reachable => self.dials += 1,

@@ -1,7 +1,7 @@
 //! The deterministic simulator: two real machines in a seeded world of disks, a network, applications and operators.
 //!
 //! ```text
-//! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ scripted worlds
+//! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ told worlds      script ─ faults by bytes
 //! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
 //! oracle ─ what was promised     laws, states ─ what must hold     fork ─ what a disk would say after a power loss
 //! cluster ─ the same pair under the manager
@@ -33,6 +33,7 @@ mod profile;
 mod protocol;
 mod rng;
 mod runner;
+mod script;
 mod states;
 mod stores;
 mod stories;

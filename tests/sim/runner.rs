@@ -88,20 +88,25 @@ impl Outcome {
 
 /// The phase with faults.
 fn live(world: &mut World) {
+    begin_with(world, World::begin_faults);
+    let horizon = world.profile.horizon;
+    while world.step(horizon) && within_events(world) {}
+}
+
+/// Nodes, operator, applications and checks are set going, and whatever `faults` does.
+pub(crate) fn begin_with(world: &mut World, faults: fn(&mut World)) {
     for node in 0..2 {
         let delay = world.rng.operator.spread(1, 100 * MILLISECOND);
         world.after(delay, Happening::Restart { node });
     }
     world.after(MILLISECOND, Happening::Manage);
     world.begin_load();
-    world.begin_faults();
+    faults(world);
     world.begin_checks();
-    let horizon = world.profile.horizon;
-    while world.step(horizon) && within_events(world) {}
 }
 
 /// Faults stop; everything must become whole.
-fn heal(world: &mut World) {
+pub(crate) fn heal(world: &mut World) {
     if world.failure.is_some() {
         return;
     }
@@ -124,7 +129,7 @@ fn heal(world: &mut World) {
     }
 }
 
-fn within_events(world: &mut World) -> bool {
+pub(crate) fn within_events(world: &mut World) -> bool {
     if world.events > EVENTS_MAX {
         let kinds: Vec<_> = KINDS.iter().zip(world.kinds).collect();
         world.fail("L2", format!("{EVENTS_MAX} events: {kinds:?}"));

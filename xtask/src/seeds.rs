@@ -109,6 +109,18 @@ pub(crate) fn write() -> Result<()> {
     }
     put("address_frame", "unchanged", &[0; 128])?;
     put("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;
+    let sweep: Vec<u8> = (0..200).flat_map(|place| [place, place % 16]).collect();
+    put("crash_image", "sweep", &script([(0, &sweep[..]), (1, &[200, 1, 0x5a, 0xf0, 0x0f][..])].into_iter()))?;
+    let calm: [(u8, &[u8]); 5] = [(0, &[31]), (1, &[18]), (7, &[]), (0, &[31]), (2, &[20, 0, 1, b'9'])];
+    put("rm_message", "served", &script(calm.into_iter().cycle().take(60)))?;
+    for seed in 0..64 {
+        let steps = (0..48).map(|at: u8| at.wrapping_mul(37).wrapping_add(seed));
+        put(
+            "sim_from_bytes",
+            &seed.to_string(),
+            &[seed, 0, 0, 0, 0, 0, 0, 0].into_iter().chain(steps).collect::<Vec<_>>(),
+        )?;
+    }
     put("config", "includes", INCLUDES.as_bytes())?;
     put("nbd_client", "server", &script(NBD_SERVER.iter().copied()))?;
     for (number, meeting) in MEETINGS.iter().enumerate() {

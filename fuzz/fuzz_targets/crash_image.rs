@@ -1,0 +1,121 @@
+//! A Primary without its peer serves any requests and loses power at any operation of its disk; each sector that was not stable is kept or
+//! lost, as the input says. The disk is attached again as good, has what was flushed, and marks whatever differs from the peer's.
+//!
+//! ```text
+//!   step 0: pairs of a place and a request        step 1: | at which operation (2) | a bit for each sector: kept |
+//! ```
+#![no_main]
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use libfuzzer_sys::fuzz_target;
+use shimai::metadata::flags::DeviceFlags;
+use shimai::model::generation_id::GenerationId;
+use shimai::model::state::DiskState;
+use shimai::model::units::BlockIndex;
+use shimai::replica::action::DiskOperation;
+use shimai::replica::event::{Command, RequestKind};
+use shimai_fuzz::disk::Disk;
+use shimai_fuzz::host::{Host, settings};
+use shimai_fuzz::script::steps;
+
+/// More extents than the activity log has slots.
+const EXTENTS: u64 = 128;
+const EXTENT_BLOCKS: u64 = 1024;
+const BLOCK_BYTES: u64 = 4096;
+const SECTOR_BYTES: usize = 512;
+const REQUESTS_MAX: usize = 256;
+
+/// What the peer has, with nothing but zeroes.
+const COMMON: GenerationId = GenerationId(0x1000);
+
+/// What a block may hold: what was flushed last, and all that was written since.
+type Promises = BTreeMap<u64, Vec<Bytes>>;
+
+fuzz_target!(|input: &[u8]| {
+    let mut steps = steps(input);
+    let (Some(requests), Some(crash)) = (steps.next(), steps.next()) else { return };
+    let Some((&at, fates)) = crash.bytes.split_first_chunk() else { return };
+    let disk = Disk::formatted((EXTENTS + 1) * EXTENT_BLOCKS * BLOCK_BYTES, |superblock, layout| {
+        superblock.generations.current = COMMON;
+        superblock.effective_size_sectors = layout.usable_sectors;
+        superblock.flags.insert(DeviceFlags::CONSISTENT);
+        superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
+    });
+    let mut host = Host::new(settings(0, 1), vec![disk]);
+    let (before, end) = (host.disks[0].clone(), usize::from(u16::from_le_bytes(at)));
+    host.journal = Some(Vec::new());
+    host.command(Command::Primary { force: false });
+    let promises = serve(&mut host, &requests.bytes, end);
+    let journal = host.journal.unwrap_or_default();
+    let image = after_power_loss(before, &journal, end, fates);
+    let host = Host::new(settings(0, 1), vec![image]);
+    let facts = host.resource.volume_facts(0);
+    assert_eq!(facts.disk, DiskState::UpToDate, "{:?}", host.answers);
+    let (bitmap, generations) = facts.bitmap.zip(facts.generations).expect("there is a disk");
+    for (block, legal) in promises {
+        let found = host.disks[0].get(block * BLOCK_BYTES, BLOCK_BYTES);
+        for (number, sector) in found.chunks(SECTOR_BYTES).enumerate() {
+            assert!(legal.iter().any(|it| it[number * SECTOR_BYTES..].starts_with(sector)), "block {block} is lost");
+        }
+        if found.iter().any(|byte| *byte != 0) {
+            assert!(bitmap.is_set(facts.slot, BlockIndex(block)), "block {block} differs, and is not marked");
+            assert!(!generations.current.same_as(COMMON), "block {block} differs under the peer's generation");
+        }
+    }
+});
+
+/// Until the disk has been given `end` operations. The request that does this is not answered.
+fn serve(host: &mut Host, requests: &[u8], end: usize) -> Promises {
+    let (mut promises, zeroes) = (Promises::new(), Bytes::from(vec![0; BLOCK_BYTES as usize]));
+    for &[place, what] in requests.as_chunks().0.iter().take(REQUESTS_MAX) {
+        let block = u64::from(place) % EXTENTS * EXTENT_BLOCKS + u64::from(place) / EXTENTS;
+        host.request(block, what);
+        let (request, result) = host.replies.pop().expect("the disk answers at once");
+        assert!(result.is_ok(), "{request:?}");
+        let legal = promises.entry(block).or_insert_with(|| vec![zeroes.clone()]);
+        match &request.kind {
+            RequestKind::Write { payload, .. } => legal.push(payload.clone()),
+            RequestKind::Trim { .. } | RequestKind::WriteZeroes { .. } => legal.push(zeroes.clone()),
+            _ => {}
+        }
+        if host.journal.as_ref().is_some_and(|journal| journal.len() >= end) {
+            break;
+        }
+        match request.kind {
+            RequestKind::Flush => promises.values_mut().for_each(keep_last),
+            RequestKind::Write { fua: true, .. } | RequestKind::WriteZeroes { fua: true, .. } => keep_last(legal),
+            _ => {}
+        }
+    }
+    promises
+}
+
+fn keep_last(legal: &mut Vec<Bytes>) {
+    legal.drain(..legal.len() - 1);
+}
+
+/// After `end` operations: the last is still under way, but for the flush that goes before it.
+fn after_power_loss(mut disk: Disk, journal: &[DiskOperation], end: usize, fates: &[u8]) -> Disk {
+    let journal = &journal[..journal.len().min(end)];
+    let flushes = |operation: &DiskOperation| {
+        matches!(operation, DiskOperation::Flush { .. } | DiskOperation::Write { preflush: true, .. })
+    };
+    let flushed = journal.iter().rposition(flushes).unwrap_or(0);
+    let mut fates = fates.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+    for (number, operation) in journal.iter().enumerate() {
+        let (offset, bytes, fua) = match operation {
+            DiskOperation::Write { offset, payload, fua, .. } => (*offset, payload.clone(), *fua),
+            DiskOperation::Zero { offset, bytes, fua, .. } => (*offset, Bytes::from(vec![0; *bytes as usize]), *fua),
+            DiskOperation::Read { .. } | DiskOperation::Flush { .. } => continue,
+        };
+        let is_stable = number < flushed || fua && number + 1 < end;
+        for (at, sector) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+            if is_stable || fates.next() == Some(true) {
+                disk.put(at, sector);
+            }
+        }
+    }
+    disk
+}

@@ -1,0 +1,213 @@
+//! A member that leads and serves hears its own messages: late, twice, never or damaged; and any bytes as a frame. Nothing panics.
+#![no_main]
+
+#[path = "../../src/manager/transport"]
+mod manager {
+    #[allow(dead_code, reason = "nothing is written here")]
+    mod frame;
+
+    /// What the bytes carry, if they are a frame.
+    pub(crate) fn body(mut bytes: &[u8]) -> Option<Vec<u8>> {
+        let read = std::pin::pin!(frame::Frame::read(&mut bytes, frame::MESSAGE_MAX));
+        match read.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
+            std::task::Poll::Ready(frame) => frame.ok().map(|frame| frame.body),
+            std::task::Poll::Pending => unreachable!("all bytes are there"),
+        }
+    }
+}
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use libfuzzer_sys::fuzz_target;
+use serde::{Deserialize, Serialize};
+use shimai::cluster::agent::Answer;
+use shimai::cluster::controller::volumes::{Facts, Order, Volume, Word};
+use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Force, Reign, Sight};
+use shimai::cluster::execution::Demand;
+use shimai::cluster::execution::inquiry::InFlight;
+use shimai::cluster::grants::{self, Renewal, Timing};
+use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
+use shimai::cluster::status::{Moment, code};
+use shimai::cluster::{effective, words};
+use shimai::model::time::Instant;
+use shimai_fuzz::script::{Step, steps};
+
+const NODE: &str = "a";
+const LEADER: LeaderId = LeaderId { term: 1, member: 1 };
+const SERVICES: &str = "\
+property set stonith-enabled=false
+resource create data volume promotable
+resource create address vip address=192.0.2.1/24 op monitor interval=2s
+constraint colocation add address with Promoted data-clone
+constraint order promote data-clone then start address
+";
+
+/// More would only make a try slow.
+const STEPS_MAX: usize = 64;
+
+/// What members say to each other.
+#[expect(clippy::large_enum_variant, reason = "there are few")]
+#[derive(Serialize, Deserialize)]
+enum Message {
+    Entry(Entry),
+    Renewal(Renewal),
+    Renewed(grants::Answer),
+    Demand(Demand),
+    Declined(Declined),
+    InFlight(Vec<InFlight>),
+    Force(Force),
+}
+
+struct Node {
+    controller: Controller,
+    start: Incarnation,
+    state: Arc<ClusterState>,
+    now: Instant,
+    disk: Facts,
+    /// What is on its way, as it is on the wire.
+    messages: VecDeque<Vec<u8>>,
+    /// What agents and disks have answered.
+    events: VecDeque<Event<'static>>,
+}
+
+fuzz_target!(|input: &[u8]| {
+    let mut node = Node::begin();
+    for Step { which, bytes } in steps(input).take(STEPS_MAX) {
+        let argument = bytes.first().copied().unwrap_or(0);
+        match which % 8 {
+            0 => (0..=argument % 32).for_each(|_| node.hear_next(|_| {})),
+            1 => node.now = node.now + Duration::from_millis(u64::from(argument) * 20),
+            2 => node.hear_next(|text| damage(text, &bytes)),
+            3 => node.messages.extend(manager::body(&bytes)),
+            4 => drop(node.messages.pop_front()),
+            5 => node.messages.extend(node.messages.front().cloned()),
+            6 => node.messages.rotate_left(node.messages.len().min(1)),
+            _ => node.controller.force("data").into_iter().for_each(|force| node.say(&Message::Force(force))),
+        }
+        node.settle();
+    }
+});
+
+/// `| where (2) | how many bytes go (1) | what comes instead |`
+fn damage(text: &mut Vec<u8>, how: &[u8]) {
+    let Some((&[low, high, cut], instead)) = how.split_first_chunk() else { return };
+    let at = usize::from(u16::from_le_bytes([low, high])) % (text.len() + 1);
+    text.splice(at..text.len().min(at + usize::from(cut)), instead.iter().copied());
+}
+
+impl Node {
+    fn begin() -> Self {
+        let start = Incarnation { counter: 1, random: 1 };
+        let volume = Volume { has_disk: true, is_consistent: true, generation: Some(8), ..Volume::default() };
+        let mut node = Self {
+            controller: Controller::new(NODE.into(), start, Timing::ORDINARY, true),
+            start,
+            state: Arc::default(),
+            now: Instant::from_nanos(1),
+            disk: Facts { volumes: BTreeMap::from([(0, volume)]), ..Facts::default() },
+            messages: VecDeque::new(),
+            events: VecDeque::new(),
+        };
+        let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+        let member = Member { number: 1, kind, addresses, fingerprint, incarnation: None };
+        node.follow(&Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } });
+        node.follow(&Entry::Admit { node: NODE.into(), member });
+        let change = words::load(&effective::written(&node.state), SERVICES).expect("these are services");
+        let (by, sentence, configuration) = (String::new(), String::new(), change.configuration);
+        node.follow(&Entry::Configure {
+            from: 0,
+            revision: Revision { number: 0, at: Moment(0), by, sentence, configuration },
+        });
+        node.follow(&Entry::Start { node: NODE.into(), incarnation: start });
+        node.tell(Event::Reign(Some(Reign { number: 1, id: LEADER, since: node.now })));
+        node.settle();
+        node
+    }
+
+    fn say(&mut self, message: &Message) {
+        self.messages.push_back(serde_json::to_vec(message).expect("messages have text for keys"));
+    }
+
+    fn hear_next(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
+        let Some(mut text) = self.messages.pop_front() else { return };
+        change(&mut text);
+        match serde_json::from_slice(&text) {
+            Ok(Message::Entry(entry)) => self.follow(&entry),
+            Ok(Message::Renewal(renewal)) => self.tell(Event::Renewal(renewal)),
+            Ok(Message::Renewed(answer)) => self.tell(Event::Renewed(answer)),
+            Ok(Message::Demand(demand)) => self.tell(Event::Demand(demand)),
+            Ok(Message::Declined(declined)) => self.tell(Event::Declined(declined)),
+            Ok(Message::InFlight(in_flight)) => self.tell(Event::InFlight { node: NODE.into(), in_flight }),
+            Ok(Message::Force(force)) => self.tell(Event::Force(force)),
+            Err(_) => {}
+        }
+        self.settle();
+    }
+
+    fn follow(&mut self, entry: &Entry) {
+        let is_news = Arc::make_mut(&mut self.state).apply(LEADER, entry).is_ok();
+        self.tell(Event::Followed { entry, is_news });
+        self.tell(Event::Written(entry));
+        if let Entry::Grant { resource, .. } = entry {
+            self.tell(Event::Decided(resource.clone()));
+        }
+    }
+
+    fn settle(&mut self) {
+        loop {
+            let contacts = BTreeMap::from([(NODE.into(), Contact { heard: self.now, start: Some(self.start) })]);
+            self.tell(Event::Look(Sight {
+                charter: self.state.charter,
+                has_quorum: true,
+                contacts,
+                ..Sight::default()
+            }));
+            let Some(event) = self.events.pop_front() else { return };
+            self.tell(event);
+        }
+    }
+
+    fn tell(&mut self, event: Event<'_>) {
+        let mut actions = Vec::new();
+        let date = Moment(self.now.as_nanos() / 1_000_000_000);
+        self.controller.handle((self.now, date), &self.state, event, &mut actions);
+        actions.into_iter().for_each(|action| self.perform(action));
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Insist(entry) | Action::Propose(entry) => self.say(&Message::Entry(*entry)),
+            Action::Grant { resource, entry } => self.say(&Message::Entry(Entry::Grant { resource, entry })),
+            Action::Renew(renewal) => self.say(&Message::Renewal(renewal)),
+            Action::Answer { answer, .. } => self.say(&Message::Renewed(answer)),
+            Action::Demand { demand, .. } => self.say(&Message::Demand(demand)),
+            Action::Decline(declined) => self.say(&Message::Declined(declined)),
+            Action::Inquire(_) => self.say(&Message::InFlight(self.controller.in_flight(self.now))),
+            Action::Confirm(round) => self.events.push_back(Event::Confirmed { round, is_confirmed: true }),
+            Action::Run { number, .. } => self.events.push_back(Event::Ended { number, answer: Answer::of(code::OK) }),
+            Action::Order { ticket, resource, order } => {
+                if self.obey(order) {
+                    self.events.push_back(Event::Word(Word::Facts { resource, facts: self.disk.clone() }));
+                }
+                self.events.extend(ticket.map(|ticket| Event::Done { ticket, result: Ok(()) }));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the volume has something to say after that.
+    fn obey(&mut self, order: Order) -> bool {
+        match order {
+            Order::Start { .. } => {}
+            Order::Serve => self.disk.is_serving = true,
+            Order::StepDown | Order::Abdicate => self.disk.is_serving = false,
+            Order::Advance(names) => self.disk.volumes.iter_mut().for_each(|(number, volume)| {
+                volume.generation = names.get(number).copied().or(volume.generation);
+            }),
+            _ => return false,
+        }
+        true
+    }
+}

@@ -1,0 +1,40 @@
+//! The simulator, with faults wherever the input puts them: every law holds. `tests/sim/script.rs` has the form, and shows a timeline.
+#![no_main]
+#![allow(dead_code, unused_imports, reason = "tests, stories and managed worlds use the rest of the simulator")]
+
+#[path = "../../tests/sim"]
+mod sim {
+    pub(crate) mod client;
+    pub(crate) mod clock;
+    pub(crate) mod contents;
+    mod decay;
+    pub(crate) mod disk;
+    mod faults;
+    pub(crate) mod fork;
+    pub(crate) mod host;
+    pub(crate) mod laws;
+    mod links;
+    pub(crate) mod machine;
+    pub(crate) mod nbd;
+    pub(crate) mod network;
+    pub(crate) mod open;
+    pub(crate) mod operator;
+    pub(crate) mod oracle;
+    pub(crate) mod profile;
+    pub(crate) mod rng;
+    pub(crate) mod runner;
+    pub(crate) mod script;
+    mod states;
+    pub(crate) mod stores;
+    pub(crate) mod tap;
+    pub(crate) mod world;
+}
+
+use libfuzzer_sys::fuzz_target;
+use sim::*;
+
+fuzz_target!(|input: &[u8]| {
+    if let Some(failure) = script::play(input, false).and_then(|outcome| outcome.failure) {
+        panic!("{}: {}", failure.law, failure.what);
+    }
+});

@@ -1,0 +1,59 @@
+//! A world whose faults come when bytes say so: what the fuzzer drives (`sim_from_bytes`).
+//!
+//! ```text
+//!   | seed (8) | step | step | …        step: | what (1) | happenings before it (1) | its own seed (1) |
+//! ```
+//!
+//! The seed draws the profile, and with it which faults there are. Counted in happenings, a fault lands between any two of them.
+
+use crate::profile::{Fault, Profile};
+use crate::rng::Rng;
+use crate::runner::{Outcome, begin_with, guarded, heal, within_events};
+use crate::world::World;
+
+/// More would only make a try slow.
+const STEPS_MAX: usize = 64;
+
+/// Both phases; `None` if there is not even a seed.
+pub(crate) fn play(input: &[u8], verbose: bool) -> Option<Outcome> {
+    let (seed, steps) = input.split_first_chunk()?;
+    let profile = Profile { ambush: 0, ..Profile::draw(u64::from_le_bytes(*seed)) };
+    let (faults, horizon): (Vec<Fault>, _) = (profile.faults.keys().copied().collect(), profile.horizon);
+    let mut world = World::new(profile, verbose);
+    let panic = guarded(|| {
+        begin_with(&mut world, |_| {});
+        for &[what, wait, chance] in steps.as_chunks().0.iter().take(STEPS_MAX) {
+            if !(0..wait).all(|_| world.step(horizon) && within_events(&mut world)) {
+                break;
+            }
+            world.rng.fault = Rng::new(chance.into());
+            match faults.get(usize::from(what) % (faults.len() + 2)) {
+                Some(&fault) => world.on_ambush(fault),
+                None => world.stir(usize::from(chance) % world.volumes()),
+            }
+        }
+        heal(&mut world);
+    });
+    Some(Outcome::of(world, panic))
+}
+
+/// `SHIMAI_SIM_INPUT=FILE`: what the fuzzer has found, with its timeline.
+#[test]
+fn one_input() {
+    let Some(path) = std::env::var_os("SHIMAI_SIM_INPUT") else { return };
+    let outcome = play(&std::fs::read(path).expect("the file is there"), true).expect("it has a seed");
+    outcome.timeline.iter().for_each(|line| println!("{line}"));
+    assert!(outcome.failure.is_none(), "{:?}", outcome.failure);
+}
+
+#[test]
+fn random_scripts_hold_every_law() {
+    let script = |seed: u64| {
+        let mut rng = Rng::new(seed);
+        let input: Vec<u8> = seed.to_le_bytes().into_iter().chain((0..90).map(|_| rng.next() as u8)).collect();
+        play(&input, false).expect("it has a seed")
+    };
+    let totals = crate::runner::run_each(1, crate::runner::setting("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
+    assert!(totals.failures.is_empty(), "{:#?}", totals.failures);
+    assert!(totals.count("ambushes") > totals.seeds * 10, "faults have come");
+}
