@@ -411,6 +411,11 @@ impl Resource {
                 return self.refuse_as_we_are(peer, &sentence);
             }
         }
+        let is_other = self.peers[peer].volumes[volume].left_with.is_some_and(|then| !then.same_as(current));
+        if is_other && view.conn < ConnectionState::Connected {
+            // It may have been Primary meanwhile, and what we owe it be older than what it has.
+            self.give_up_owed(volume);
+        }
         if view.disk < DiskState::Inconsistent && !self.is_old_to_us(volume, peer) {
             // Without a disk of our own the peer's generation is what applications see.
             let before = std::mem::replace(&mut self.volumes[volume].exposed, current);

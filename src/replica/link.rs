@@ -169,6 +169,8 @@ pub(super) struct PeerVolume {
     pub(super) may_be_read_there: bool,
     /// It was Primary beside us on the last connection: what it has written may be younger than what we have sent.
     pub(super) wrote_too: bool,
+    /// Its generation when the last connection ended.
+    pub(super) left_with: Option<GenerationId>,
     /// We have agreed to the peer's giving its disk back: what it says of that disk meanwhile is said too late.
     pub(super) detach_agreed: bool,
     /// We have declared both disks equal, and the peer has not said anything since it heard of that.
@@ -234,6 +236,7 @@ impl PeerVolume {
             target_may_be_done: false,
             may_be_read_there: false,
             wrote_too: false,
+            left_with: None,
             detach_agreed: false,
             declared_equal: false,
             deferred_state: None,
@@ -260,7 +263,7 @@ impl PeerVolume {
     /// A new connection begins: nothing of the old one counts.
     pub(super) fn forget_connection(&mut self) {
         self.conn = ConnectionState::WfReportParams;
-        self.uuids = None;
+        self.left_with = self.uuids.take().map(|uuids| uuids.current).or(self.left_with);
         self.divergence = None;
         self.sizes = None;
         (self.told_blocks, self.told_room) = (None, 0);

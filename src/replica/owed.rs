@@ -3,8 +3,9 @@
 //! A Primary without a good copy of its own answers a write when the peer has it, perhaps only in its cache. If the connection
 //! ends before the peer has confirmed the write's epoch, nobody can tell whether it is still there: a peer that has lost power
 //! looks like one that was out of reach. Such a write is *owed*: it is kept with its contents, and sent again before anything
-//! else goes to the peer. What cannot be sent again is *missing*, and a flush says so. To a peer that is Primary too nothing is
-//! sent again, since it may have written there; but that it has not crashed can be seen, and then it has everything.
+//! else goes to the peer. What cannot be sent again is *missing*, and a flush says so. To a peer that is Primary too, or comes back
+//! with another generation, nothing is sent again, since it may have written there; but that the first has not crashed can be seen, and
+//! then it has everything.
 //!
 //! Invariants: owed writes are in the order in which they were sent; none is in an epoch of the link that is up.
 //!

@@ -346,6 +346,10 @@ impl Resource {
             return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
         }
         let forced: Vec<usize> = (0..self.volumes.len()).filter(|volume| promotion.forced[*volume]).collect();
+        if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
+            let sentence = "the peer's disk has come meanwhile, and this one is being synced from it; try again";
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+        }
         if forced.is_empty() {
             return self.take_role();
         }
@@ -357,6 +361,11 @@ impl Resource {
             }
             self.volumes[volume].after_superblock(Then::Forced);
         }
+    }
+
+    fn is_to_be_target(&self, volume: usize) -> bool {
+        let mut views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
+        views.any(|view| view.conn > ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
     }
 
     /// Whether somebody reachable has current data.

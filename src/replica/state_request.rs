@@ -251,7 +251,10 @@ impl Resource {
 
     fn agree(&mut self, volume: usize, peer: usize, change: StateChange) -> i32 {
         let busy = self.peers[peer].request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
-        if busy {
+        // A word of ours that crossed its answer may have made the peer forget the promotion that it has agreed to.
+        let is_contested =
+            change.mask.role() == ROLE_MASK && (0..self.volumes.len()).any(|it| self.is_being_forced(it));
+        if busy || is_contested {
             return StateRefusal::ConcurrentStateChange.number();
         }
         let old = self.view(volume, peer);

@@ -452,8 +452,8 @@ impl World {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
-        if was_connected && !new.is_connected() && self.watch.target[volume] == Some(node) {
-            // The next handshake decides anew.
+        if !new.is_connected() && self.watch.target[volume] == Some(node) {
+            // The next handshake decides anew, also for a new process.
             self.watch.target[volume] = None;
         }
         if was_connected != new.is_connected() || new.requests == 0 {

@@ -245,6 +245,22 @@ fn what_the_peer_has_not_confirmed_is_sent_again() {
     assert_eq!(scene.replies.get(&flush), Some(&true));
 }
 
+/// The peer was Primary meanwhile.
+#[test]
+fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
+    scene.holds_back = is_data_write;
+    let write = scene.write(5, 1);
+    scene.acknowledge();
+    scene.fail_held();
+    assert_eq!((scene.state().disk, scene.replies.get(&write)), (DiskState::Inconsistent, Some(&true)));
+    scene.cut();
+    scene.become_target(&[5]);
+    scene.say(Stream::Data, &Packet::SyncUuid(GenerationId(0x3000)));
+    let flush = scene.flush();
+    assert_eq!((scene.heard_all(data_of).len(), scene.replies.get(&flush)), (0, Some(&false)));
+}
+
 /// It was answered because our disk had it, and that disk is gone.
 #[test]
 fn an_answered_write_that_the_peer_refuses_fails_the_next_flush() {

@@ -166,3 +166,17 @@ fn a_refusal_that_passes_is_told_apart_from_one_that_stays() {
         assert_eq!(scene.refusals[&id].code, Code::State(expected));
     }
 }
+
+#[test]
+fn data_is_not_declared_good_once_a_handshake_has_found_better() {
+    let mut scene = Scene::begin();
+    scene.order(Command::Outdate { volume: 0 });
+    scene.open_streams(&EQUAL);
+    scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
+    let id = scene.command(Command::Primary { force: true });
+    scene.say_uuids(&NEWER);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Outdated);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.state().conn, scene.answers.get(&id)), (ConnectionState::WfBitMapT, Some(&false)));
+    assert!(scene.generations().current.same_as(COMMON));
+}
