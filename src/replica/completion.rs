@@ -134,12 +134,14 @@ impl Resource {
 
     /// Whether replies may leave: the generation they need is durable, nothing is suspended, the door is open.
     pub(super) fn gate_is_open(&self, volume: usize) -> bool {
+        let is_named = self.volumes[volume].unnamed_until.is_none() && !self.is_yet_to_part(volume);
+        (!self.is_gated(volume) && is_named || mutant(7)) && self.door.is_open(self.now)
+    }
+
+    /// Whether replies wait for a superblock that is on its way to the disk.
+    pub(super) fn is_gated(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
-        let durable = state
-            .reply_gate
-            .is_none_or(|version| state.disk.as_ref().is_none_or(|disk| disk.writer.is_durable(version)));
-        let is_named = state.unnamed_until.is_none() && !self.is_yet_to_part(volume);
-        (durable && is_named || mutant(7)) && self.door.is_open(self.now)
+        state.reply_gate.zip(state.disk.as_ref()).is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
     /// The superblock has reached the disk: what waited for it goes on.

@@ -109,6 +109,17 @@ impl Resource {
             let reason = format!("a state word that no state has: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
+        if self.peers[peer].volumes[volume].sync_added
+            && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
+            && theirs.role != self.peers[peer].role
+        {
+            // The roles say who is the source of what was added, and it may come to wait for us.
+            return self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "its role has changed while a volume grows",
+            );
+        }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
         self.peers[peer].volumes[volume].deferred_state = (attaches && self.is_being_forced(volume)).then_some(word);

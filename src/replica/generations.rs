@@ -190,7 +190,10 @@ impl Resource {
         let view = self.view(volume, peer);
         let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
         let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
-        if self.role == Role::Primary && old == DiskState::UpToDate && is_served && begins_one {
+        // A disk that has failed a write may fail to note that, too.
+        let says_good =
+            old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
+        if self.role == Role::Primary && says_good && is_served && begins_one {
             self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
         }
     }
@@ -260,9 +263,7 @@ impl Resource {
             self.peers[peer].volumes[volume].generation_due = false;
             self.begin_generation_after_sync(volume, peer);
         }
-        let state = &self.volumes[volume];
-        let writer = state.disk.as_ref().map(|disk| &disk.writer);
-        is_source && state.reply_gate.is_some_and(|version| writer.is_some_and(|writer| !writer.is_durable(version)))
+        is_source && self.is_gated(volume)
     }
 
     /// Whether that is still to come. No write begins meanwhile, but one may be older than the handshake.
@@ -308,6 +309,8 @@ impl Resource {
         }
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
         let current = disk.superblock.generations.current;
+        // No target holds this one as good without having heard of its resync.
+        self.peers[peer].volumes[volume].unheard_equal_start = false;
         let version = self.superblock_changed(volume);
         self.volumes[volume].reply_gate = version;
         self.volumes[volume].after_superblock(Then::TellPeers);

@@ -48,6 +48,8 @@ pub(super) struct Move {
     layout: Layout,
     /// Where the superblock that counts no more is.
     old_superblock: u64,
+    /// The disk's room until the move is over, sectors: data behind it could meet the blank for the old superblock.
+    pub(super) room: u64,
     step: Step,
 }
 
@@ -136,8 +138,8 @@ impl Resource {
     pub(super) fn begin_move(&mut self, volume: usize, facts: DeviceFacts, layout: Layout) {
         let number = self.volumes[volume].settings.number;
         let disk = self.volumes[volume].disk.as_mut().expect("whose metadata moves");
-        let old_superblock = disk.layout.superblock;
-        disk.writer.moving = Some(Box::new(Move { facts, layout, old_superblock, step: Step::Waiting }));
+        let (old_superblock, room) = (disk.layout.superblock, disk.room());
+        disk.writer.moving = Some(Box::new(Move { facts, layout, old_superblock, room, step: Step::Waiting }));
         let sentence = format!(
             "volume {number}: the disk has grown to {} bytes: its metadata moves from byte {old_superblock} to byte {}",
             facts.data_bytes, layout.superblock
@@ -150,7 +152,7 @@ impl Resource {
     pub(super) fn finish_earlier_move(&mut self, volume: usize, old_superblock: u64) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
-        let moving = Move { facts, layout, old_superblock, step: Step::BlankOld };
+        let moving = Move { facts, layout, old_superblock, room: disk.room(), step: Step::BlankOld };
         disk.writer.moving = Some(Box::new(moving));
         self.blank(volume, old_superblock);
     }
@@ -159,7 +161,8 @@ impl Resource {
     pub(super) fn remember_place(&mut self, volume: usize) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
-        let moving = Move { facts, layout, old_superblock: layout.superblock, step: Step::RememberNew };
+        let moving =
+            Move { facts, layout, old_superblock: layout.superblock, room: disk.room(), step: Step::RememberNew };
         disk.writer.moving = Some(Box::new(moving));
         self.remember(volume, RememberedSizes::only(facts.data_bytes));
     }

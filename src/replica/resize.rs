@@ -86,7 +86,8 @@ pub(super) struct SizeChange {
 impl Disk {
     /// How large a device it has room for, sectors.
     pub(super) fn room(&self) -> u64 {
-        self.layout.usable_sectors.min(self.facts.data_bytes / SECTOR_BYTES)
+        let room = self.layout.usable_sectors.min(self.facts.data_bytes / SECTOR_BYTES);
+        self.writer.moving.as_ref().map_or(room, |moving| moving.room)
     }
 }
 

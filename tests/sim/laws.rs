@@ -150,10 +150,13 @@ impl World {
     fn check_write(&mut self, outstanding: &Outstanding, facts: Facts, id: u64, fua: bool) {
         let (node, volume, losses) = (outstanding.node, outstanding.volume, outstanding.losses);
         let views = [0, 1].map(|on| Some(&self.nodes[on].disks[volume].view));
+        // This reply may have let the next write begin, and that one the node go Ahead.
+        let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
         // It may also have been sent to a disk that has gone since: the refusal is still to come.
         // One that was sent before its node went Ahead is on its way; one that was not is marked.
-        let is_kept =
-            facts.is_ahead() && self.oracle.record(id).is_some_and(|record| self.is_marked(node, volume, record.span));
+        let is_kept = facts.is_ahead()
+            && !went_ahead
+            && self.oracle.record(id).is_some_and(|record| self.is_marked(node, volume, record.span));
         let sender = (self.profile.is_asynchronous() && facts.is_connected() && !is_kept).then_some(node);
         // The other one said that it has the write, and lost power while we were reading that: as it would have unflushed.
         let lapsed = !facts.is_lonely() && self.watch.losses > losses;
@@ -193,8 +196,6 @@ impl World {
         if alone && everywhere[node] && !everywhere[other] && !self.watch.void {
             self.check_new_generation(node, volume, id);
         }
-        // This reply may have let the next write begin, and that one the node go Ahead.
-        let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
         if facts.is_lonely() && !went_ahead {
             self.oracle.keep_owed(volume, node);
         }

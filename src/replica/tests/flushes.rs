@@ -245,6 +245,22 @@ fn what_the_peer_has_not_confirmed_is_sent_again() {
     assert_eq!(scene.replies.get(&flush), Some(&true));
 }
 
+#[test]
+fn a_write_waits_for_the_peers_generation_if_the_disk_cannot_say_that_it_is_inconsistent() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
+    scene.holds_back = is_data_write;
+    let write = scene.write(5, 1);
+    scene.acknowledge();
+    let (ticket, _) = scene.held_back.remove(0);
+    scene.holds_back = |_| true;
+    let error = DiskError { operation: "write", offset: 0, bytes: 4096, reason: "broken".into() };
+    scene.event(Event::Disk { ticket, result: Err(error) });
+    scene.fail_held();
+    assert_eq!((scene.state().disk, scene.replies.get(&write)), (DiskState::Diskless, None));
+    scene.say_uuids(&NEWER);
+    assert_eq!(scene.replies.get(&write), Some(&true));
+}
+
 /// The peer was Primary meanwhile.
 #[test]
 fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {

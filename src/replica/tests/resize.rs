@@ -169,6 +169,32 @@ fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake()
 }
 
 #[test]
+fn no_room_is_offered_while_the_old_superblock_is_being_blanked() {
+    let mut scene = Scene::begin();
+    scene.grow_disk(GROWN);
+    scene.holds_back =
+        |it| matches!(it, DiskOperation::Write { offset, .. } if *offset == layout_of(DEVICE_BYTES).superblock);
+    scene.event(Event::Measured { volume: 0, data_bytes: GROWN as u64, metadata_bytes: GROWN as u64 });
+    assert!(scene.found(GROWN).is_some());
+    scene.agree_on_terms(&EQUAL);
+    assert_eq!(scene.heard(sizes_of).d_size, old_size());
+}
+
+#[test]
+fn who_waits_for_what_was_added_connects_anew_if_its_source_steps_down() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let word =
+        StateWord::default().with_conn(ConnectionState::Connected.number()).with_disk(DiskState::UpToDate.number());
+    scene.say(Stream::Data, &Packet::State(word.with_role(Role::Primary.number())));
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    assert_eq!(scene.state().conn, ConnectionState::WfSyncUuid);
+    scene.say(Stream::Data, &Packet::State(word.with_role(Role::Secondary.number())));
+    assert!(scene.state().conn < ConnectionState::Connected);
+}
+
+#[test]
 fn room_that_comes_during_a_handshake_is_not_taken() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);
