@@ -91,6 +91,18 @@ impl Resource {
         // What the target has been sent is still written there and confirmed; what it has asked for besides is put off.
         at.resync = None;
         self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
+        if !self.peers[peer].volumes[volume].keeps_name {
+            self.announce_marks(volume, peer);
+        }
+    }
+
+    /// Writes are announced only where nothing is marked yet. Marks that a handshake has left without a resync the peer may not have.
+    fn announce_marks(&mut self, volume: usize, peer: usize) {
+        let mut from = 0;
+        while let Some(range) = self.next_range(volume, peer, from, u64::MAX) {
+            self.send_out_of_sync(volume, peer, range);
+            from = range.blocks_touched().1.0;
+        }
     }
 
     /// Whether a resync's answer is put off, because its source is Ahead.

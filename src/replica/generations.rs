@@ -85,7 +85,7 @@ impl Resource {
         }
         let was_linked = old.conn >= ConnectionState::Connected;
         if was_linked != (new.conn >= ConnectionState::Connected) {
-            let may_be_read = was_linked && old.peer == Role::Primary && old.pdsk < DiskState::Inconsistent;
+            let may_be_read = was_linked && old.peer == Role::Primary && old.pdsk <= DiskState::Inconsistent;
             self.peers[peer].volumes[volume].may_be_read_there = may_be_read;
             // How this node went down the last time matters until it has its peer again.
             self.peers[peer].volumes[volume].parting = Parting::Ordinary;
@@ -414,8 +414,8 @@ impl Resource {
                 return self.refuse_as_we_are(peer, &sentence);
             }
         }
-        let is_other = self.peers[peer].volumes[volume].left_with.is_some_and(|then| !then.same_as(current));
-        if is_other && view.conn < ConnectionState::Connected {
+        let before = self.peers[peer].volumes[volume].last_generation.replace(current);
+        if before.is_some_and(|before| !before.same_as(current)) && view.conn < ConnectionState::Connected {
             // It may have been Primary meanwhile, and what we owe it be older than what it has.
             self.give_up_owed(volume);
         }

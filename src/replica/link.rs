@@ -163,14 +163,14 @@ pub(super) struct PeerVolume {
     pub(super) unheard_equal_start: bool,
     /// We were source of a resync that may have ended there, and have not gone on alone since.
     pub(super) target_may_be_done: bool,
-    /// The peer was Primary without a disk when the connection ended. It may come back as it was, with applications that have
+    /// The peer was Primary without a good disk when the connection ended. It may come back as it was, with applications that have
     /// read here; it must see then whether somebody else has been Primary meanwhile. Forgotten
     /// with the process, as nothing in the superblock tells it.
     pub(super) may_be_read_there: bool,
     /// It was Primary beside us on the last connection: what it has written may be younger than what we have sent.
     pub(super) wrote_too: bool,
-    /// Its generation when the last connection ended.
-    pub(super) left_with: Option<GenerationId>,
+    /// The last generation that it is known to have had, on whichever connection.
+    pub(super) last_generation: Option<GenerationId>,
     /// We have agreed to the peer's giving its disk back: what it says of that disk meanwhile is said too late.
     pub(super) detach_agreed: bool,
     /// We have declared both disks equal, and the peer has not said anything since it heard of that.
@@ -236,7 +236,7 @@ impl PeerVolume {
             target_may_be_done: false,
             may_be_read_there: false,
             wrote_too: false,
-            left_with: None,
+            last_generation: None,
             detach_agreed: false,
             declared_equal: false,
             deferred_state: None,
@@ -263,7 +263,7 @@ impl PeerVolume {
     /// A new connection begins: nothing of the old one counts.
     pub(super) fn forget_connection(&mut self) {
         self.conn = ConnectionState::WfReportParams;
-        self.left_with = self.uuids.take().map(|uuids| uuids.current).or(self.left_with);
+        self.last_generation = self.uuids.take().map(|uuids| uuids.current).or(self.last_generation);
         self.divergence = None;
         self.sizes = None;
         (self.told_blocks, self.told_room) = (None, 0);

@@ -16,6 +16,7 @@ use super::disk_error::Attempt;
 use super::event::DiskError;
 use super::request::{Local, Net, Write};
 use super::settings::ReadBalancing;
+use super::state::View;
 use super::volume::{Owner, Pending};
 use crate::model::ids::RequestId;
 use crate::model::state::{ConnectionState, DiskState};
@@ -258,7 +259,11 @@ impl Resource {
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
                 self.reads[read].pieces[piece].2 = true;
-                self.mark_out_of_sync(volume, range);
+                // No target has it better. And a mark of which it does not know would keep later writes from being announced.
+                let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
+                if !(0..self.peers.len()).any(|peer| is_source(self.view(volume, peer))) {
+                    self.mark_out_of_sync(volume, range);
+                }
                 self.on_data_error(volume, &error, Attempt::Read);
                 self.start_piece(read, piece);
             }

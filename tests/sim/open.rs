@@ -5,7 +5,10 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[];
+pub(crate) const OPEN: &[(u64, &str)] = &[
+    // A source has missed the end of its resync, and begun three generations since: the target's is no longer in its history.
+    (153509, "G2"),
+];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

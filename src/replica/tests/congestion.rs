@@ -96,6 +96,22 @@ fn the_first_answer_ahead_waits_for_a_new_generation() {
 }
 
 #[test]
+fn whatever_is_marked_is_announced_though_it_was_marked_for_another_reason() {
+    let mut settings = impatient();
+    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.machine.set_bits(0, 0, SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
+    [1, 2].into_iter().for_each(|block| _ = scene.write(block, 1));
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
+    scene.read(5, 1);
+    scene.fail_held();
+    [5, 9].into_iter().for_each(|block| _ = scene.write(block, 1));
+    assert_eq!((scene.heard_all(announced_of), scene.bits()), (vec![9, 2, 5], vec![2, 5, 9]));
+}
+
+#[test]
 fn the_resync_begins_a_second_after_the_last_confirmation() {
     let mut scene = serving();
     scene.write(1, 1);

@@ -261,6 +261,21 @@ fn a_write_waits_for_the_peers_generation_if_the_disk_cannot_say_that_it_is_inco
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
 
+/// The one that it began for the Primary's failed disk the Primary knows already.
+#[test]
+fn who_follows_a_primary_without_a_good_disk_begins_a_generation_of_its_own() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
+    for disk in [DiskState::UpToDate, DiskState::Inconsistent] {
+        scene.say(Stream::Data, &Packet::State(word.with_disk(disk.number())));
+    }
+    let told = scene.generations().current;
+    scene.cut();
+    scene.promote();
+    assert!(!told.same_as(COMMON) && !scene.generations().current.same_as(told));
+}
+
 /// The peer was Primary meanwhile.
 #[test]
 fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {
