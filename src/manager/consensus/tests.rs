@@ -473,7 +473,6 @@ fn patient(shortest: Duration, longest: Duration) -> Timing {
         heartbeat: Duration::from_millis(100),
         calm_heartbeat: Duration::from_millis(200),
         silence: longest,
-        ..Timing::default()
     }
 }
 
