@@ -466,7 +466,11 @@ impl World {
         }
         // A Primary may lose its peer and be demoted in one event.
         let was_written = old.is_some_and(|old| old.role == Role::Primary || old.peer_role == Role::Primary);
-        if new.is_alone() || (was_written && new.is_lonely()) {
+        // Its Primary's disk has failed a write: what is answered from now on may be here only.
+        let is_only_good = new.connection == ConnectionState::Connected
+            && (new.peer_role, new.peer_disk, new.disk)
+                == (Role::Primary, DiskState::Inconsistent, DiskState::UpToDate);
+        if new.is_alone() || (was_written && new.is_lonely()) || is_only_good {
             self.begin_alone(volume, node);
         }
         if new.role == Role::Primary && old.is_none_or(|old| old.role != Role::Primary) {
