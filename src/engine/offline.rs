@@ -195,7 +195,8 @@ pub enum OfflineError {
     },
     /// The new metadata would overlap the old one.
     #[error(
-        "{path}: the disk has grown from {old} to {new} bytes, which is too little: the new metadata would overlap the old          one, and a crash in between could lose both; let it grow more, or shrink it back; nothing was changed",
+        "{path}: the disk has grown from {old} to {new} bytes, which is too little: the new metadata would overlap the old \
+         one, and a crash in between could lose both; let it grow more, or shrink it back; nothing was changed",
         path = path.display()
     )]
     TooNear {

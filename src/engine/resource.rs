@@ -271,8 +271,8 @@ impl ResourceLoop {
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.perform_store(volume, ticket, snapshot, operation);
             }
-            Action::NoteGeneration { volume, generation } => {
-                self.events.extend(self.snapshots.note_generation(&self.spec.settings, volume, generation));
+            Action::NoteGeneration { volume, generation, began } => {
+                self.events.extend(self.snapshots.note_generation(&self.spec.settings, volume, generation, began));
             }
             Action::ReleaseDisk { volume } => self.events.extend(self.disks.release(volume, &mut self.ring)),
             Action::Remember { volume, ticket, sizes } => {

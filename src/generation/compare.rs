@@ -10,6 +10,7 @@
 //! Each rung either asks something symmetric or is paired with its mirror, so `compare(a, b)` and `compare(b, a)` name
 //! opposite directions for whatever 128 bytes are compared.
 
+use super::rotation::orphan_sync_id;
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
@@ -115,6 +116,8 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
         }
         (_, Some(Descent::Finished)) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
         (_, Some(Descent::History)) => plain(Strategy::SourceFull, Rule::HistorySelf),
+        (None, None) if rests_at_unheard_end(own, peer) => plain(Strategy::TargetBitmap, Rule::PeerWentOn),
+        (None, None) if rests_at_unheard_end(peer, own) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
         (None, None) if mutant(20) => {
             plain(if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::NothingInCommon)
         }
@@ -146,6 +149,17 @@ fn descent(older: &Tuple, younger: &Tuple, context: &Context) -> Option<Descent>
     } else {
         None
     }
+}
+
+/// Whether `target` has not gone on since the end of a resync from which `source` still counts, or from one named after it. The
+/// source's history need not have the target's generation any more: it begins one each time it goes Ahead.
+fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
+    let resync = target.history[0];
+    let is_counted_from = resync.same_as(source.bitmap) || has_named_resync(source, resync);
+    let is_named = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
+    // Who has named a resync and taken that back looks the same; what was its target may have been forced, and be blank.
+    let may_have_been_source = resync.same_as(orphan_sync_id(target.current));
+    target.bitmap.is_none() && is_named && is_counted_from && !may_have_been_source
 }
 
 fn lost_start(older: &Tuple, younger: &Tuple, context: &Context) -> bool {
@@ -187,11 +201,12 @@ fn compare_unordered(own: &Tuple, peer: &Tuple) -> Verdict {
     plain(Strategy::Unrelated, Rule::NothingInCommon)
 }
 
-/// Whether one side's bitmap counts from a generation that the other knows too.
+/// Whether both know a generation, or resyncs that were named after it: each try to solve a split brain pushes an entry out of the history.
 fn have_common_ancestor(own: &Tuple, peer: &Tuple) -> bool {
-    let knows = |tuple: &Tuple, id: GenerationId| {
-        let means_something = !id.is_none() && !id.is_just_created();
-        means_something && (tuple.bitmap.same_as(id) || tuple.history.iter().any(|known| known.same_as(id)))
+    let stems = |tuple: &Tuple| {
+        let ids = [tuple.current, tuple.bitmap, tuple.history[0], tuple.history[1]];
+        let meant = ids.into_iter().filter(|id| !id.is_none() && !id.is_just_created());
+        meant.map(|id| id.masked() % GenerationId::SYNC_OFFSET)
     };
-    knows(own, peer.bitmap) || knows(peer, own.bitmap)
+    stems(own).any(|stem| stems(peer).any(|other| other == stem))
 }

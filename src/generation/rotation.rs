@@ -98,6 +98,12 @@ pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: b
     mark_others(set, peer, parent, rules);
 }
 
+/// Data is about to change under a generation that no other disk has, but that applications elsewhere may know: it gets another
+/// name. Nothing is remembered, so the history keeps what other disks may have.
+pub fn rename_current(set: &mut GenerationSet, random: u64) {
+    set.current = fresh(random).with_primary_flag(set.current.primary_flag());
+}
+
 /// The operator declares a new generation while stand-alone: as [`new_current`], with the old bitmap id retired first.
 /// (The bits stay, unless the operator also asks to clear them.)
 pub fn new_current_by_admin(set: &mut GenerationSet, peer: usize, random: u64, primary: bool, rules: HistoryRules) {
@@ -168,7 +174,7 @@ fn derived(parent: GenerationId) -> GenerationId {
 
 /// The id of a resync whose bitmap counts from nothing that has a name. DRBD takes a random one. The distance is one that ids
 /// derived from each other do not come to.
-fn orphan_sync_id(current: GenerationId) -> GenerationId {
+pub(super) fn orphan_sync_id(current: GenerationId) -> GenerationId {
     let id = GenerationId(current.masked().wrapping_add(GenerationId::SYNC_OFFSET << 14));
     if id.is_none() || id.is_just_created() { fresh(id.0) } else { id }
 }

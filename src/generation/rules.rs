@@ -119,8 +119,8 @@ rules! {
     /// As 50, but the peer's bitmap id is that of a resync whose beginning we missed. (DRBD finds it only while our current
     /// is also the youngest of the peer's history.)
     PeerStartedSync 51;
-    /// Not one of DRBD's: our current is in the peer's history, and the peer's bitmap id is that of the resync whose end we
-    /// reached: it counts from there, although the peer never heard of the end before it went on.
+    /// Not one of DRBD's: the peer's bitmap id is that of the resync whose end we reached, and our current is in its history or
+    /// we have not gone on since: it counts from there, although the peer never heard of the end before it went on.
     PeerWentOn 52;
     /// Our current is in the peer's history.
     HistoryPeer 60;
@@ -143,7 +143,7 @@ rules! {
     SelfStartedSolving 92;
     /// The histories have an entry in common (two empty ones count).
     HistoryBoth 100;
-    /// Not one of DRBD's: as 100, but what they have in common is the bitmap id of one of them (or of both).
+    /// Not one of DRBD's: as 100, but what they have in common is a bitmap id, or what resyncs were named after.
     AncestorBoth 101;
     /// No rule matched.
     NothingInCommon 100;

@@ -87,6 +87,17 @@ fn the_side_that_went_on_is_source() {
 }
 
 #[test]
+fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() {
+    case([B, 0, D, C], [A, D, E, F], Strategy::TargetBitmap, Rule::PeerWentOn);
+    case([A, D + OFFSET, D, E], [B, 0, D, C], Strategy::SourceBitmap, Rule::SelfWentOn);
+    // Not if it has gone on, too.
+    case([0x90, B, D, C], [A, D, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
+    // Nor if it was the source, and its target was forced.
+    let taken_back = rotation::orphan_sync_id(GenerationId(B)).0;
+    case([B, 0, taken_back, C], [A, taken_back, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
+}
+
+#[test]
 fn a_lost_start_of_a_resync_is_taken_back() {
     let verdict = case([B, 0, C, 0], [A, B + OFFSET, B, D], Strategy::TargetBitmap, Rule::PeerStartedSync);
     assert_eq!(verdict.repair, Some(Repair::PeerStart(GenerationId(B))));
@@ -127,6 +138,11 @@ fn a_split_brain_stays_one_when_the_start_of_its_solution_is_lost() {
     assert_eq!(verdict.repair, Some(Repair::PeerStart(GenerationId(B))));
     let verdict = case(solving, split, Strategy::SplitBrainRecoverable, Rule::SelfStartedSolving);
     assert_eq!(verdict.repair, Some(Repair::OwnStart(GenerationId(B))));
+}
+
+#[test]
+fn a_split_brain_stays_one_however_often_its_solution_is_begun() {
+    case([A, B, D, E], [C, D + 3 * OFFSET, D + 2 * OFFSET, D + OFFSET], Strategy::SplitBrain, Rule::AncestorBoth);
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub enum Action {
         volume: usize,
         /// Its name.
         generation: GenerationId,
+        /// When it began under another name, seconds since 1970; `None`: now.
+        began: Option<u64>,
     },
     /// No operation is in flight on the volume's disk: close it and drop its lock.
     ReleaseDisk {

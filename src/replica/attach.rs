@@ -430,7 +430,10 @@ impl Resource {
             let index = self.generation_index(volume, peer);
             let disk = self.volumes[volume].disk.as_ref().expect("attached");
             let may_be_done = generation::resync_may_have_ended(&disk.superblock.generations, index);
-            self.peers[peer].volumes[volume].target_may_be_done |= may_be_done;
+            let is_alone = self.view(volume, peer).conn < ConnectionState::Connected;
+            let at = &mut self.peers[peer].volumes[volume];
+            at.target_may_be_done |= may_be_done;
+            at.may_be_read_there |= is_alone && !self.door.is_managed();
         }
         // The handshake compares what the peer sends in answer to our offer, not what it sent before.
         (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].uuids = None);
@@ -610,10 +613,12 @@ impl Resource {
     fn mark_unconfirmed(&mut self, volume: usize) {
         let unconfirmed = self.writes.iter().filter(|(_, write)| write.volume == volume);
         let ranges: Vec<_> = unconfirmed.map(|(_, write)| write.range).collect();
-        let leaves_as_primary = self.role == Role::Primary && !ranges.is_empty();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
         }
+        // Those of a connection that has ended meanwhile are marked already.
+        let differs = (0..self.peers.len()).any(|peer| self.bits_left(volume, peer) > 0);
+        let leaves_as_primary = self.role == Role::Primary && differs;
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.crashed_primary |= leaves_as_primary;
         }
@@ -707,7 +712,9 @@ fn choose(found: Vec<(u64, Judged)>, facts: DeviceFacts) -> Result<(u64, Judged)
         && let Some(other) = others.first()
     {
         let sentence = format!(
-            "there is metadata where the disk ended when it had {first} bytes, as it was left here, and at its end now,              after {other}: somebody else has moved it, or another disk's is there (check-resize --forget takes the one at              the end)"
+            "there is metadata where the disk ended when it had {first} bytes, as it was left here, and at its end now, \
+             after {other}: somebody else has moved it, or another disk's is there (check-resize --forget takes the one at \
+             the end)"
         );
         return Err(Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence));
     }

@@ -124,7 +124,7 @@ impl Resource {
     fn is_saved(&self, write: usize) -> bool {
         let state = &self.writes[write];
         let on_peer = |peer: usize| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
-        self.is_saved_here(write) || (0..self.peers.len()).any(on_peer)
+        self.is_saved_here(write) || (!state.starved && (0..self.peers.len()).any(on_peer))
     }
 
     pub(super) fn is_saved_here(&self, write: usize) -> bool {
@@ -260,6 +260,10 @@ impl Resource {
     pub(super) fn give_up_unconfirmed(&mut self, peer: usize, start: Option<Incarnation>) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
+        }
+        for (_, write) in self.writes.iter_mut().filter(|(_, write)| !write.completed && write.epoch[peer].is_none()) {
+            // It is there, but under a generation that our disk has too. If that fails it, a peer that is back gets it anew.
+            write.starved |= write.net[peer] == Net::Written;
         }
         self.give_up_retries(peer);
         let writes = self.peers[peer].log.abandon();

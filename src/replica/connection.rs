@@ -59,7 +59,8 @@ impl Resource {
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             return;
         }
-        let drained = self.is_drained(peer) && self.resync_is_drained(peer) && self.generations_are_durable();
+        let is_durable = self.volumes.iter().all(super::volume::Volume::superblock_is_durable);
+        let drained = self.is_drained(peer) && self.resync_is_drained(peer) && is_durable;
         let drained = drained && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing);
         // A peer that is being struck off comes back when that is settled, and finds a generation that it has not.
         let is_welcome = !self.awaits_manager() || self.peers[peer].kept.is_some();
@@ -106,12 +107,6 @@ impl Resource {
             Pending::TargetChecksum(..) => true,
             _ => false,
         })
-    }
-
-    /// Whether what a handshake would tell of our disks is what they will say after a power loss.
-    fn generations_are_durable(&self) -> bool {
-        let disks = self.volumes.iter().filter(|volume| volume.has_disk()).filter_map(|volume| volume.disk.as_ref());
-        disks.into_iter().all(|disk| disk.writer.superblock_is_durable())
     }
 
     pub(super) fn perform_establish(&mut self, peer: usize, steps: &[Step]) {

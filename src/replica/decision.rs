@@ -122,7 +122,7 @@ impl Resource {
         }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
-        self.peers[peer].volumes[volume].deferred_state = (attaches && self.is_being_forced(volume)).then_some(word);
+        self.peers[peer].volumes[volume].deferred_state = (attaches && !self.is_at_rest(volume)).then_some(word);
         if self.peers[peer].volumes[volume].deferred_state.is_some() {
             return;
         }
@@ -159,9 +159,16 @@ impl Resource {
                 Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
                 Err(NoWay::PeerFirst) => return self.await_verdict(peer),
             }
-            self.note_equal_generations(volume, peer);
+            // While the peer may hold our very generation and our bitmap counts from another, going on alone needs a new one.
+            self.peers[peer].volumes[volume].target_may_be_done = self.has_same_generation(volume, peer);
         }
         self.take_state(volume, peer, old, new, theirs);
+    }
+
+    /// Whether our disk can be compared, as in any handshake: it has what it was sent, and would say after a loss of power what we say.
+    fn is_at_rest(&self, volume: usize) -> bool {
+        let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
+        !is_written && !self.is_being_forced(volume) && self.volumes[volume].superblock_is_durable()
     }
 
     /// A word that was on its way when we agreed that the peer gives its disk back does not bring the disk back.
@@ -218,8 +225,20 @@ impl Resource {
         }
     }
 
-    /// The last words of targets whose resync was given up before it could end.
+    /// Peers that have come with a disk and had to wait are answered, or wait on.
+    fn answer_deferred(&mut self) {
+        for volume in 0..self.volumes.len() {
+            for peer in 0..self.peers.len() {
+                if let Some(word) = self.peers[peer].volumes[volume].deferred_state.take() {
+                    self.on_state(volume, peer, word);
+                }
+            }
+        }
+    }
+
+    /// Those, and the last words of targets whose resync was given up before it could end.
     pub(super) fn settle_late_words(&mut self) {
+        self.answer_deferred();
         while let Some((volume, peer, word)) = self.late_words.pop_front() {
             let is_heard = self.view(volume, peer).conn >= ConnectionState::Connected;
             if is_heard && self.peers[peer].link().is_some() {
@@ -358,13 +377,6 @@ impl Resource {
         self.peers[peer].discard_my_data = true;
     }
 
-    /// While the peer may hold our very generation and our bitmap counts from another, going on alone needs a new one.
-    fn note_equal_generations(&mut self, volume: usize, peer: usize) {
-        let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
-        let equal = own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current));
-        self.peers[peer].volumes[volume].target_may_be_done = equal;
-    }
-
     /// What the operator configured for a split brain. The words were compared with the peer's at the handshake.
     fn policies(&self, peer: usize) -> Policies {
         if self.door.is_managed() {
@@ -431,7 +443,10 @@ impl Resource {
             return;
         }
         let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.door.is_managed();
-        if reason == RefuseReason::PrimaryWouldBecomeTarget && retries {
+        // Frozen, we have gone on under the generation of a peer that may still take us for the target of its resync.
+        if reason == RefuseReason::PrimaryWouldBecomeTarget
+            && (retries || self.begin_due_generations_if_equal(volume, peer))
+        {
             return self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
         }
         if reason == RefuseReason::SplitBrain {

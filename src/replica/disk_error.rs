@@ -172,8 +172,10 @@ impl Resource {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Error, format!("volume {number}: local {error}"));
         let source = (0..self.peers.len()).any(|peer| {
+            use ConnectionState as C;
             let conn = self.view(volume, peer).conn;
-            matches!(conn, ConnectionState::WfBitMapS | ConnectionState::SyncSource | ConnectionState::PausedSyncS)
+            matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS)
+                || self.is_asked_to_give_up(volume, peer)
         });
         let alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         match self.volumes[volume].settings.on_io_error {

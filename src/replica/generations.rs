@@ -12,6 +12,7 @@ use super::metadata_writer::Then;
 use super::mutant;
 use super::state::View;
 use super::tenure::OnLoss;
+use super::verify::is_verify;
 use crate::control::status::Parting;
 use crate::generation::{self, HistoryRules, Tuple};
 use crate::metadata::layout::Format;
@@ -128,9 +129,18 @@ impl Resource {
     /// disk has gone.
     pub(super) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
-        if (view.conn, view.disk, view.pdsk) == (ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate) {
+        let is_in_step = view.conn == ConnectionState::Connected || is_verify(view.conn);
+        if is_in_step && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
             self.go_on_alone(volume, peer);
         }
+    }
+
+    /// Whether a resync from here begins, whose target has not shown yet that its superblock has left our generation.
+    pub(super) fn target_may_be_equal(&self, volume: usize, peer: usize) -> bool {
+        use ConnectionState as C;
+        let conn = self.view(volume, peer).conn;
+        let is_source = matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS);
+        is_source && (self.needs_generation(volume, peer) || self.peers[peer].volumes[volume].unheard_equal_start)
     }
 
     /// Whether the peer may hold our generation as good.
@@ -151,6 +161,17 @@ impl Resource {
             self.begin_generation_alone(*volume, peer);
         }
         !due.is_empty()
+    }
+
+    /// The same, if the peer has not gone on from this volume's generation.
+    pub(super) fn begin_due_generations_if_equal(&mut self, volume: usize, peer: usize) -> bool {
+        self.has_same_generation(volume, peer) && self.begin_due_generations(peer)
+    }
+
+    /// Whether the peer's current generation, as it last told it, is ours.
+    pub(super) fn has_same_generation(&self, volume: usize, peer: usize) -> bool {
+        let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
+        own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
 
     /// What applications have seen last, now that the disk (which was worth `old`) is gone. Next to a disk that was being
@@ -308,15 +329,37 @@ impl Resource {
             random = generation::to_be_followed(&disk.superblock.generations, index, random);
         }
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
-        let current = disk.superblock.generations.current;
         // No target holds this one as good without having heard of its resync.
-        self.peers[peer].volumes[volume].unheard_equal_start = false;
+        let at = &mut self.peers[peer].volumes[volume];
+        (at.unheard_equal_start, at.may_be_read_there) = (false, false);
+        self.publish_generation(volume, None);
+    }
+
+    /// We become Primary, and a Primary without a good disk may come back that has known this generation: it must see that the data
+    /// has gone on, or it would send again what it owes, over what is written now.
+    pub(super) fn part_from_reader(&mut self, volume: usize, peer: usize) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) {
+            return;
+        }
+        if self.door.is_managed() || self.needs_generation(volume, peer) {
+            self.peers[peer].volumes[volume].target_may_be_done = true;
+            return;
+        }
+        let began = self.generation_began(volume);
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        generation::rename_current(&mut disk.superblock.generations, self.random.next_u64());
+        self.publish_generation(volume, began);
+    }
+
+    /// The current generation has changed in memory: first the disk gets it, then peers and applications.
+    fn publish_generation(&mut self, volume: usize, began: Option<u64>) {
+        let Some(current) = self.superblock(volume).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
         self.volumes[volume].reply_gate = version;
         self.volumes[volume].after_superblock(Then::TellPeers);
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
-        self.actions.push(super::action::Action::NoteGeneration { volume, generation: current });
+        self.actions.push(super::action::Action::NoteGeneration { volume, generation: current, began });
     }
 
     /// The new generation is durable: a connected peer must know it.

@@ -244,6 +244,10 @@ impl Resource {
 
     /// P_SIZES: the device is as large as both can hold.
     pub(super) fn on_sizes(&mut self, volume: usize, peer: usize, theirs: Sizes) {
+        if self.is_unknown_to_peer(volume, peer) {
+            // Role and disk were free to change since we told them.
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, "it speaks of a volume late");
+        }
         let ours = request_bytes_max(self.version(peer));
         let most = theirs.max_bio_size.clamp(4096, ours);
         self.peers[peer].volumes[volume].max_request_bytes = most;

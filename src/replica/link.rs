@@ -164,8 +164,8 @@ pub(super) struct PeerVolume {
     /// We were source of a resync that may have ended there, and have not gone on alone since.
     pub(super) target_may_be_done: bool,
     /// The peer was Primary without a good disk when the connection ended. It may come back as it was, with applications that have
-    /// read here; it must see then whether somebody else has been Primary meanwhile. Forgotten
-    /// with the process, as nothing in the superblock tells it.
+    /// read here; it must see then whether somebody else has been Primary meanwhile. Nothing in the superblock
+    /// tells it, so it is assumed of a disk that is attached alone, unless a manager sees to it that no such Primary is left.
     pub(super) may_be_read_there: bool,
     /// It was Primary beside us on the last connection: what it has written may be younger than what we have sent.
     pub(super) wrote_too: bool,

@@ -25,7 +25,6 @@ use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::{ActivityRecord, RecordKind};
 use crate::metadata::flags::DeviceFlags;
 use crate::model::ids::CommandId;
-use crate::model::state::Role;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 
 /// Neighbouring pages written by one operation: 256 KiB, a size every disk takes at once.
@@ -438,11 +437,10 @@ impl Resource {
     pub(super) fn superblock_changed(&mut self, volume: usize) -> Option<u64> {
         self.stirred = true;
         let begins = self.refresh_flags(volume);
-        let secondary = self.role != Role::Primary;
         let state = &mut self.volumes[volume];
         let version = state.disk.as_mut()?.writer.superblock_changed();
-        if begins && secondary {
-            // A Primary without a disk: the superblock must tell of its writes before the first one is begun.
+        if begins {
+            // The log counts only if the superblock tells of a Primary, here or without a disk there: no write begins before.
             state.peer_write_gate = Some(state.peer_write_gate.map_or(version, |gate| gate.max(version)));
         }
         Some(version)

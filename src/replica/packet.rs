@@ -123,13 +123,10 @@ impl Resource {
             Packet::RecvAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Accepted),
             Packet::WriteAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Written),
             Packet::NegAck(ack) if ack.block_id == BlockId::RESYNC => self.on_resync_ack(volume, peer, &ack, false),
-            Packet::NegAck(_) if self.has_served_all(volume, peer) => {
+            Packet::NegAck(_) if self.has_served_all(volume, peer) || self.target_may_be_equal(volume, peer) => {
                 // Its superblock may say that it is as good as ours; and a generation begun now it might take, or not.
-                self.lose_connection(
-                    peer,
-                    ConnectionState::NetworkFailure,
-                    "it fails a write at the end of its resync",
-                );
+                let reason = "it fails a write at the beginning or the end of its resync";
+                self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
             }
             Packet::NegAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Refused),
             Packet::ResyncWriteAck(ack) if ack.block_id == BlockId::RESYNC => {

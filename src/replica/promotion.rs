@@ -345,7 +345,10 @@ impl Resource {
             let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
             return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
         }
-        let forced: Vec<usize> = (0..self.volumes.len()).filter(|volume| promotion.forced[*volume]).collect();
+        // A handshake may have found it good meanwhile: a generation that its peer does not get would part equal copies.
+        let is_forced =
+            |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
+        let forced: Vec<usize> = (0..self.volumes.len()).filter(is_forced).collect();
         if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
             let sentence = "the peer's disk has come meanwhile, and this one is being synced from it; try again";
             return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -391,17 +394,6 @@ impl Resource {
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
 
-    /// A forced promotion is over, well or not: peers that came with a disk meanwhile are answered.
-    fn answer_deferred(&mut self) {
-        for volume in 0..self.volumes.len() {
-            for peer in 0..self.peers.len() {
-                if let Some(word) = self.peers[peer].volumes[volume].deferred_state.take() {
-                    self.on_state(volume, peer, word);
-                }
-            }
-        }
-    }
-
     fn take_role(&mut self) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
         for volume in 0..self.volumes.len() {
@@ -422,7 +414,6 @@ impl Resource {
         for volume in (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);
         }
-        self.answer_deferred();
         if self.door.is_frozen() {
             // The peer went while all was being made ready.
             (0..self.peers.len()).for_each(|peer| self.fence_lost_peer(peer));
@@ -436,8 +427,7 @@ impl Resource {
         for peer in 0..self.peers.len() {
             let view = self.view(volume, peer);
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
-                let at = &mut self.peers[peer].volumes[volume];
-                at.target_may_be_done |= std::mem::take(&mut at.may_be_read_there);
+                self.part_from_reader(volume, peer);
                 if self.door.counts(peer) {
                     // It may be our successor by now: the record says whether the data goes on here.
                     self.go_on_alone(volume, peer);
@@ -477,7 +467,6 @@ impl Resource {
         if let Some(promotion) = self.commands.promotion.take() {
             let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, "the disk failed during the promotion");
             self.answer(promotion.id, Err(refusal));
-            self.answer_deferred();
         }
     }
 

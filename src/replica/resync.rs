@@ -94,7 +94,9 @@ pub(super) struct Target {
     /// Ranges asked for, by first sector.
     pub(super) asked: BTreeMap<u64, Asked>,
     pub(super) asked_sectors: u64,
-    /// When to ask for more; not before the superblock names this resync.
+    /// The superblock names this resync.
+    pub(super) is_named: bool,
+    /// When to ask for more; not before that.
     pub(super) tick_at: Option<Instant>,
     /// Ranges that wait for a flush before their bits are cleared and they are acknowledged.
     pub(super) written: Vec<Written>,
@@ -197,14 +199,13 @@ impl Resource {
         use ConnectionState as C;
         let now = self.now;
         let goes_on = old.conn == C::PausedSyncT && new.conn == C::SyncTarget;
-        let ready = self.volumes[volume].peer_write_gate.is_none();
         let left = self.bits_left(volume, peer);
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
             resync.set_held(now, matches!(new.conn, C::PausedSyncS | C::PausedSyncT), left);
         }
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target)
             && goes_on
-            && ready
+            && target.is_named
             && target.begins_after.is_none()
         {
             target.tick_at = Some(now);

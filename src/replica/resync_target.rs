@@ -115,7 +115,8 @@ impl Resource {
         let at = &mut self.peers[peer].volumes[volume];
         let resync = if earlier { at.resync.take() } else { None };
         if let Some(Resync { number, side: Side::Target(target), .. }) = resync {
-            let target = Target { controller, cursor: 0, tick_at: None, allowance: 0, ending: None, ..*target };
+            let target =
+                Target { controller, cursor: 0, is_named: false, tick_at: None, allowance: 0, ending: None, ..*target };
             return (number, target);
         }
         self.give_up_target(volume, peer);
@@ -124,6 +125,7 @@ impl Resource {
             cursor: 0,
             asked: BTreeMap::new(),
             asked_sectors: 0,
+            is_named: false,
             tick_at: None,
             written: Vec::new(),
             flushing: Vec::new(),
@@ -140,7 +142,7 @@ impl Resource {
         let ping = self.peers[peer].volumes[volume].gave_up_resync.then(|| self.numbered_ping(peer));
         let now = self.now;
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
-            target.begins_after = ping;
+            (target.is_named, target.begins_after) = (true, ping);
             target.tick_at = ping.is_none().then_some(now);
         }
         self.on_resync_tick(volume, peer);

@@ -129,8 +129,12 @@ impl Resource {
 
     /// Whether the peer's disk has what applications see, and keeps it. One that we have asked to give its data up may have done so.
     pub(super) fn is_good_there(&self, volume: usize, peer: usize) -> bool {
-        let gives_up = |it: &PeerRequest| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_));
-        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.peers[peer].request.as_ref().is_some_and(gives_up)
+        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_asked_to_give_up(volume, peer)
+    }
+
+    pub(super) fn is_asked_to_give_up(&self, volume: usize, peer: usize) -> bool {
+        let request = self.peers[peer].request.as_ref();
+        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
     }
 
     /// The peer's answer.
@@ -244,7 +248,7 @@ impl Resource {
         }
         let code = self.agree(volume, peer, change);
         self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
-        if code >= 1 {
+        if code >= 1 && change.mask.conn() == CONN_MASK {
             self.after_agreeing(volume, peer);
         }
     }

@@ -226,6 +226,11 @@ pub(super) struct Volume {
 }
 
 impl Volume {
+    /// Whether what a handshake would tell of the disk is what that will say after a power loss.
+    pub(super) fn superblock_is_durable(&self) -> bool {
+        self.disk.as_ref().filter(|_| self.has_disk()).is_none_or(|disk| disk.writer.superblock_is_durable())
+    }
+
     pub(super) fn new(settings: VolumeSettings) -> Self {
         let settings_sectors = settings.size_sectors;
         Self {

@@ -207,10 +207,20 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     if a.history.contains(&b.current) {
         return Verdict::Full(0);
     }
-    // The last three are not DRBD's: what both know may be a bitmap's id, or what that was before a resync nobody heard of.
-    let ancestor = |a: Tuple, b: Tuple| known(a.bitmap) && (b.history.contains(&a.bitmap) || named_from(a.bitmap, b));
+    // Not DRBD's: one has stayed where a resync left it, whose end the other never heard of.
+    let stayed = |old: Tuple, new: Tuple| {
+        let resync = old.history[0];
+        let is_its_own = resync == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14);
+        old.bitmap == 0 && known(resync) && !is_its_own && (resync == new.bitmap || named_from(resync, new))
+    };
+    if stayed(a, b) || stayed(b, a) {
+        return Verdict::Bitmap(usize::from(stayed(a, b)));
+    }
+    // The last is not DRBD's: what both know may be what resyncs were named after.
+    let ids = |it: Tuple| [it.current, it.bitmap, it.history[0], it.history[1]].into_iter().filter(|&id| known(id));
+    let are_kin = ids(a).any(|one| ids(b).any(|other| (one ^ other) << 16 == 0));
     let both = a.bitmap == b.bitmap && a.bitmap != 0 || a.history.iter().any(|old| b.history.contains(old));
-    if both || ancestor(a, b) || ancestor(b, a) {
+    if both || are_kin {
         return Verdict::SplitBrain;
     }
     Verdict::Unrelated

@@ -5,12 +5,7 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[
-    // A source has missed the end of its resync, and begun three generations since: the target's is no longer in its history.
-    (153509, "G2"),
-    // A target tells a resync's id while its disk still holds the source's generation as good, and the source answers a write alone.
-    (216803, "G4"),
-];
+pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

@@ -162,9 +162,10 @@ impl SnapshotStore {
         settings: &Settings,
         volume: usize,
         generation: GenerationId,
+        began: Option<u64>,
     ) -> Option<Event> {
         let notes = self.notes.get_mut(&volume)?;
-        notes.add(GenerationId(generation.masked()), seconds_now());
+        notes.add(GenerationId(generation.masked()), began.unwrap_or_else(seconds_now));
         let event = noted(volume, notes);
         let (key, ticket, work) = ((volume, 0), Ticket::default(), Work::Note(notes.clone()));
         if self.sender.as_ref().is_none_or(|sender| sender.send(Job { key, ticket, work }).is_err()) {

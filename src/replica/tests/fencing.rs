@@ -515,3 +515,56 @@ fn a_write_that_is_older_than_the_handshake_is_not_answered_under_the_targets_ge
     scene.say_state(ConnectionState::WfBitMapT, DiskState::Outdated, DiskState::UpToDate);
     assert_eq!((replied(&scene, write), scene.generations().current.same_as(COMMON)), (Some(true), false));
 }
+
+/// The activity log counts only if it does.
+#[test]
+fn a_primary_writes_to_a_disk_that_has_come_when_its_superblock_tells_of_a_primary() {
+    let mut scene = Scene::begin();
+    scene.holds_back = is_superblock;
+    scene.command(Command::Primary { force: false });
+    scene.fail_held();
+    scene.holds_back = is_superblock;
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    while scene.state().disk != DiskState::UpToDate {
+        let (ticket, operation) = scene.held_back.remove(0);
+        let event = scene.end(ticket, &operation);
+        scene.event(event);
+    }
+    let write = scene.write(3, 1);
+    assert_eq!(scene.held_back.len(), 1, "the superblock, and no record of the log");
+    scene.let_go();
+    assert_eq!(replied(&scene, write), Some(true));
+}
+
+#[test]
+fn a_peer_that_attaches_is_told_nothing_that_a_loss_of_power_would_take_back() {
+    let mut scene = primary(Fencing::DontCare);
+    scene.holds_back = is_superblock;
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate);
+    scene.said.clear();
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::UpToDate);
+    assert_eq!((scene.said.len(), scene.state().conn), (0, ConnectionState::Connected));
+    scene.let_go();
+    assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
+}
+
+#[test]
+fn data_that_a_handshake_has_found_good_is_not_forced_any_more() {
+    let mut scene = Scene::begin_with(fencing(Fencing::ResourceAndStonith));
+    let id = scene.command(Command::Primary { force: true });
+    assert_eq!(scene.handler(), Some(Handler::FencePeer));
+    scene.shake_hands(&EQUAL);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.answers.get(&id), scene.generations().current.same_as(COMMON)), (Some(&true), true));
+}
+
+/// The peer was the source of a resync, and has lost its power before it had noted the end.
+#[test]
+fn a_frozen_primary_is_not_refused_for_the_resync_that_it_has_behind_it() {
+    let (mut scene, _) = frozen();
+    scene.cut_again();
+    scene.shake_hands(&Theirs { bitmap: THEIRS, ..EQUAL });
+    assert_ne!(scene.state().conn, ConnectionState::StandAlone);
+    assert!(scene.generations().bitmap[0].same_as(COMMON));
+}

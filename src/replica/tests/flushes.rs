@@ -365,3 +365,16 @@ fn a_write_that_failed_here_is_answered_when_the_disk_says_that_it_is_inconsiste
     scene.let_go();
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
+
+/// The peer may have been Primary on this disk, and owe it writes.
+#[test]
+fn a_promotion_after_a_restart_shows_in_the_generation() {
+    let mut scene = Scene::begin();
+    scene.promote();
+    let known = scene.generations();
+    scene.settings.seed = [8; 32];
+    scene.lose_power();
+    scene.promote();
+    assert!(!scene.generations().current.same_as(known.current));
+    assert_eq!(GenerationSet { current: known.current, ..scene.generations() }, known);
+}

@@ -308,8 +308,8 @@ impl Scene {
                     false => Some(Event::Stored { ticket, result }),
                 }
             }
-            Action::NoteGeneration { volume, generation } => {
-                Some(Event::GenerationsNoted { volume, began: vec![(generation, BEGAN)] })
+            Action::NoteGeneration { volume, generation, began } => {
+                Some(Event::GenerationsNoted { volume, began: vec![(generation, began.unwrap_or(BEGAN))] })
             }
             Action::Log { .. } | Action::MissHandler { .. } | Action::Throttle { .. } | Action::ReleaseDisk { .. } => {
                 None

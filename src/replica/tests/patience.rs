@@ -96,3 +96,14 @@ fn a_peer_is_not_blamed_for_our_disk() {
         assert_eq!(scene.state().conn == ConnectionState::Connected, confirms);
     }
 }
+
+/// The node has stood still, and what its peer said was waiting meanwhile.
+#[test]
+fn a_volume_that_the_peer_speaks_of_late_is_compared_in_a_new_handshake() {
+    let mut scene = Scene::begin();
+    scene.agree_on_terms(&EQUAL);
+    let sizes = scene.heard(sizes_of);
+    scene.now = scene.now + 5 * scene.settings.peers[0].ping_timeout;
+    scene.say(Stream::Data, &Packet::Sizes(sizes));
+    assert_eq!(scene.state().conn, ConnectionState::WfConnection);
+}

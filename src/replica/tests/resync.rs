@@ -322,3 +322,32 @@ fn a_block_that_a_write_is_on_its_way_to_is_not_compared_by_checksum() {
     });
     assert_eq!(compared, [BlockIndex(9).sector()]);
 }
+
+#[test]
+fn a_target_that_is_resumed_while_it_is_being_promoted_asks() {
+    let mut scene = Scene::begin();
+    scene.become_target(&[3]);
+    scene.order(Command::PauseSync { volume: 0 });
+    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Write { .. });
+    scene.command(Command::Primary { force: false });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.order(Command::ResumeSync { volume: 0 });
+    scene.let_go();
+    scene.pass(Duration::from_millis(100));
+    assert_eq!(scene.heard_all(asked_of), [BlockIndex(3).sector()]);
+}
+
+#[test]
+fn a_full_sync_is_named_once_though_the_peer_asks_for_something_else_meanwhile() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Write { fua: true, .. });
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    let name = scene.generations().bitmap[0];
+    let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
+    scene.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
+    scene.let_go();
+    assert_eq!(scene.heard_all(sync_uuid_of), [name]);
+}

@@ -78,3 +78,70 @@ fn a_write_that_was_suspended_begins_with_the_order_to_go_on() {
     scene.order(Command::ResumeIo);
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
+
+/// The peer's disk has failed before it could say that it is invalid.
+#[test]
+fn a_write_that_is_refused_before_a_full_sync_is_answered_under_a_new_generation() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    let write = scene.write(5, 1);
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Write { area: Area::Metadata, .. });
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    let block_id = scene.heard(data_of).block_id;
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { block_id, ..ack(5, 1) }));
+    assert_eq!(scene.replies.get(&write), None);
+    scene.let_go();
+    assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
+}
+
+/// The peer that is back has begun no generation for it, and our disk would be taken for the newer one.
+#[test]
+fn what_a_lost_peer_has_confirmed_is_sent_again_if_our_disk_fails_it() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.holds_back = is_data_write;
+    let write = scene.write(5, 1);
+    scene.holds_back = |_| false;
+    scene.write(9, 1);
+    scene.heard_all(data_of).iter().for_each(|data| scene.acknowledge_one(data));
+    scene.confirm(2);
+    scene.cut();
+    scene.command(Command::Detach { volume: 0, force: true });
+    scene.shake_hands(&Theirs { current: scene.generations().current, ..EQUAL });
+    scene.fail_held();
+    assert_eq!((scene.replies.get(&write), scene.heard_all(data_of).len()), (None, 1));
+}
+
+#[test]
+fn a_disk_that_goes_with_a_write_that_the_peer_may_lack_is_that_of_a_crashed_primary() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.holds_back = is_data_write;
+    scene.write(5, 1);
+    scene.command(Command::Detach { volume: 0, force: false });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.cut();
+    scene.let_go();
+    scene.lose_power();
+    scene.shake_hands(&EQUAL);
+    assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::WfBitMapS, vec![5]));
+}
+
+/// If the peer refused, both would call themselves good.
+#[test]
+fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() {
+    let mut settings = settings();
+    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.holds_back = is_data_write;
+    scene.write(5, 1);
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.fail_held();
+    assert_eq!(scene.state().disk, DiskState::Diskless);
+}
