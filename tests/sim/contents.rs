@@ -12,6 +12,9 @@ pub(crate) const SECTOR: u64 = 512;
 /// Sectors of a block of the bitmap.
 pub(crate) const BLOCK: u64 = 8;
 
+/// So many zeroes within a write are not kept.
+const PART_BYTES: usize = 8 << 10;
+
 /// The contents of one device.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contents {
@@ -67,8 +70,15 @@ impl Contents {
 
     pub(crate) fn write(&mut self, start: u64, bytes: &Bytes) {
         self.carve(start, start + sectors_of(bytes));
-        if !bytes.is_empty() && !is_zero(bytes) {
-            self.runs.insert(start, bytes.clone());
+        // What a resync copies is mostly zeroes, which every comparison would read again.
+        let mut at = 0;
+        while at < bytes.len() {
+            let parts = bytes[at..].chunks(PART_BYTES);
+            let end = at + parts.take_while(|part| !is_zero(part)).map(<[u8]>::len).sum::<usize>();
+            if end > at {
+                self.runs.insert(start + at as u64 / SECTOR, bytes.slice(at..end));
+            }
+            at = end + PART_BYTES;
         }
     }
 

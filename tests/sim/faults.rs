@@ -13,9 +13,6 @@ use crate::oracle::look;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, SECOND, name};
 use crate::world::{Happening, World};
 
-/// Ambushes of one world: each changes states, and so invites the next.
-const AMBUSHES_MAX: u64 = 8;
-
 impl World {
     pub(crate) fn begin_faults(&mut self) {
         let faults: Vec<(Fault, u64)> = self.profile.faults.iter().map(|(&fault, &gap)| (fault, gap)).collect();
@@ -36,7 +33,8 @@ impl World {
     /// A node's state has changed.
     pub(crate) fn lie_in_wait(&mut self) {
         let kinds = self.profile.faults.len() as u64;
-        if kinds == 0 || self.healing || self.ambushes == AMBUSHES_MAX || !self.rng.fault.chance(self.profile.ambush) {
+        let is_over = self.healing || self.ambushes == self.profile.ambushes_max;
+        if kinds == 0 || is_over || !self.rng.fault.chance(self.profile.ambush) {
             return;
         }
         self.ambushes += 1;

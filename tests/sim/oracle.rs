@@ -99,9 +99,7 @@ pub(crate) fn stamp(id: u64, start: u64, sectors: u64) -> Bytes {
         let mut unit = [0; 16];
         unit[..8].copy_from_slice(&id.to_be_bytes());
         unit[8..].copy_from_slice(&sector.to_be_bytes());
-        for _ in 0..SECTOR / 16 {
-            bytes.extend_from_slice(&unit);
-        }
+        bytes.extend_from_slice([unit; SECTOR as usize / 16].as_flattened());
     }
     Bytes::from(bytes)
 }
@@ -111,7 +109,7 @@ pub(crate) fn look(sector: u64, bytes: Option<&[u8]>) -> Seen {
     let Some(bytes) = bytes else { return Seen::Zeroes };
     let (units, _) = bytes.as_chunks::<16>();
     let Some(first) = units.first() else { return Seen::Garbage };
-    if units.iter().any(|unit| unit != first) {
+    if units[1..].as_flattened() != units[..units.len() - 1].as_flattened() {
         return Seen::Garbage;
     }
     let number = u128::from_be_bytes(*first);
@@ -227,20 +225,19 @@ impl Oracle {
         let (volume, span, zeroes) = (record.volume, record.span, record.zeroes);
         let mut everywhere = [true; 2];
         for sector in span.0..span.1 {
-            let holds = [0, 1].map(|node| {
-                views[node]
-                    .is_some_and(|view| self.is_at_least((volume, node), sector, look(sector, view.sector(sector)), id))
-            });
+            let seen = views.map(|view| view.map(|view| look(sector, view.sector(sector))));
+            let holds =
+                [0, 1].map(|node| seen[node].is_some_and(|it| self.is_at_least((volume, node), sector, it, id)));
             for node in 0..2 {
                 everywhere[node] &= holds[node];
                 // Where zeroes were before, an older write may still come: they need not be this write's, nor a later one's.
-                let is_blank = views[node].is_some_and(|view| look(sector, view.sector(sector)) == Seen::Zeroes);
+                let is_blank = seen[node] == Some(Seen::Zeroes);
                 if holds[node] && !((zeroes || is_blank) && self.had_zeroes(volume, node, sector, id)) {
                     self.settle(volume, node, sector, id);
                 }
             }
             if let Some(sender) = sender {
-                let seen = views.map(|view| look(sector, view.and_then(|view| view.sector(sector))));
+                let seen = seen.map(|seen| seen.unwrap_or(Seen::Zeroes));
                 if !zeroes && self.has_arrived(volume, sender, sector, seen, id) {
                     self.copies[volume][sender].transit.remove(&sector);
                 } else {

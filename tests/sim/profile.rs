@@ -22,6 +22,8 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// Larger volumes are not given up as a whole.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
+/// Seeds from this one on are storms: see [`Profile::make_storm`].
+pub(crate) const FIRST_STORM: u64 = 1_000_000_000_000_000;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -174,6 +176,8 @@ pub(crate) struct Profile {
     pub(crate) faults: BTreeMap<Fault, u64>,
     /// In so many of 1000 cases a change of a node's state is followed by a fault at once.
     pub(crate) ambush: u64,
+    /// Each changes states, and so invites the next.
+    pub(crate) ambushes_max: u64,
     pub(crate) down_max: u64,
     /// `None`: at the end of the data's device.
     pub(crate) external: Option<ExternalMetadata>,
@@ -235,6 +239,7 @@ impl Profile {
             clock_rate: [rng.within(900, 1100), rng.within(900, 1100)],
             faults,
             ambush: if rng.coin() { rng.spread(5, 100) } else { 0 },
+            ambushes_max: 8,
             down_max: rng.spread(10 * MILLISECOND, 8 * SECOND),
             external: None,
             other_pace: None,
@@ -250,8 +255,26 @@ impl Profile {
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };
+        if seed >= FIRST_STORM {
+            profile.make_storm();
+        }
         profile.draw_later_additions();
         profile
+    }
+
+    /// Little data and little load, so that the time goes into what faults bring about; and many of those, one on the heels of another.
+    fn make_storm(&mut self) {
+        let rng = &mut Rng::new(mix(self.seed ^ 0x0570_4300));
+        self.device_bytes.iter_mut().for_each(|bytes| *bytes = (256 << 10) + rng.below(8) * 512);
+        self.load = draw_load(self.layout(0).usable_sectors, false, self.horizon, rng);
+        self.load.gap = rng.spread(self.horizon / 30, self.horizon / 3);
+        (self.load.burst_max, self.load.sectors_max) = (rng.within(1, 3), rng.spread(1, 16));
+        self.ambush = rng.spread(50, 300);
+        self.ambushes_max = 32;
+        self.down_max = rng.spread(10 * MILLISECOND, SECOND);
+        let chance = rng.within(150, 500);
+        self.faults.clear();
+        self.draw_some(0x0570_4301, &Fault::ANYWHERE.map(|fault| (fault, chance)));
     }
 
     /// What was added since, from a stream of its own, so that a seed stays the world that it was.
@@ -618,8 +641,8 @@ fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
         latency_max: latency_min * rng.within(1, 5),
         bandwidth: rng.spread(20_000, 1_000_000),
         window: rng.spread(32 << 10, 4 << 20),
-        // A full resync should not take a million pieces.
-        piece_max: rng.spread(1 << 10, 256 << 10).max(device_bytes / 2000),
+        // Every fifth piece is cut short in any world; more cuts within a payload cost much and show little.
+        piece_max: if rng.chance(100) { rng.spread(1 << 10, 256 << 10).max(device_bytes / 500) } else { 1 << 20 },
         taking: rng.spread(latency_min / 16, latency_min * 4),
     }
 }
