@@ -168,7 +168,10 @@ impl Resource {
     /// Whether our disk can be compared, as in any handshake: it has what it was sent, and would say after a loss of power what we say.
     fn is_at_rest(&self, volume: usize) -> bool {
         let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
-        !is_written && !self.is_being_forced(volume) && self.volumes[volume].superblock_is_durable()
+        let state = &self.volumes[volume];
+        // One that is being attached, too, has been told of already.
+        state.disk_state == DiskState::Negotiating
+            || (!is_written && !self.is_being_forced(volume) && state.superblock_is_durable())
     }
 
     /// A word that was on its way when we agreed that the peer gives its disk back does not bring the disk back.

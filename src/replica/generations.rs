@@ -82,6 +82,9 @@ impl Resource {
         let current = |this: &Self| this.superblock(volume).map(|superblock| superblock.generations.current);
         let before = current(self);
         if old.conn >= ConnectionState::Connected && old.pdsk > DiskState::Failed && gone {
+            if old.conn == ConnectionState::StartingSyncS || self.peers[peer].volumes[volume].unheard_equal_start {
+                self.insist_on_bits(volume, peer);
+            }
             self.take_back_unheard_start(volume, peer);
         }
         let was_linked = old.conn >= ConnectionState::Connected;
@@ -231,6 +234,16 @@ impl Resource {
             let number = self.volumes[volume].settings.number;
             self.log(LogLevel::Warn, format!("volume {number}: the peer does not begin a generation for its disk"));
             self.stop_waiting_for_name(volume);
+        }
+    }
+
+    /// The disks may meet again as equals, the peer's knowing nothing of the resync that was due. Between equals bits count only as
+    /// those of a crashed Primary.
+    fn insist_on_bits(&mut self, volume: usize, peer: usize) {
+        let differs = self.bits_left(volume, peer) > 0;
+        if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| differs) {
+            disk.crashed_primary = true;
+            self.superblock_changed(volume);
         }
     }
 

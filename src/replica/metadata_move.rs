@@ -211,7 +211,8 @@ impl Resource {
         let is_failed = self.volumes[volume].disk_state == DiskState::Failed;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if is_failed && disk.closing.is_none() {
-            disk.writer.moving = None;
+            // The move stays where it is: the superblock in memory may be that of the new place, and must not reach the old one.
+            return;
         }
         let Some(moving) = disk.writer.moving.as_ref() else { return };
         match result {

@@ -239,9 +239,9 @@ impl Resource {
 
     pub(super) fn gate_holds_peer_writes(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
-        state
-            .peer_write_gate
-            .is_some_and(|version| state.disk.as_ref().is_some_and(|disk| !disk.writer.is_durable(version)))
+        // A disk that is given up may never end its superblock, and takes no write.
+        let disk = state.disk.as_ref().filter(|_| state.has_disk());
+        state.peer_write_gate.zip(disk).is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
     /// The superblock that foreign writes wait for is durable (or the reason to wait is gone).

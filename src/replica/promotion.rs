@@ -87,6 +87,14 @@ impl Promotion {
 impl Resource {
     pub(super) fn begin_promotion(&mut self, id: CommandId, force: bool) {
         if self.role == Role::Primary {
+            if force && !self.reaches_all_data() {
+                let name = &self.settings.name;
+                let sentence =
+                    "this node is Primary and reaches no good data; a disk is not declared good under its applications";
+                let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, sentence);
+                return self
+                    .answer(id, Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))));
+            }
             return self.answer(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
@@ -344,6 +352,11 @@ impl Resource {
             let number = self.volumes[volume].settings.number;
             let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
             return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
+        }
+        let is_rival = |peer: &usize| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
+        if let Some(peer) = (0..self.peers.len()).find(is_rival) {
+            // A word of ours made it forget that it had agreed, and we have agreed to its wish before its answer came.
+            return self.fail_promotion(self.explain_promotion(0, peer, StateRefusal::TwoPrimaries));
         }
         // A handshake may have found it good meanwhile: a generation that its peer does not get would part equal copies.
         let is_forced =

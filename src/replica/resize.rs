@@ -277,7 +277,10 @@ impl Resource {
                 change.sync = change.sync.filter(|target| *target != peer);
             }
             if state.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
-                let sentence = "the connection was lost meanwhile; both nodes agree on the size when it is back";
+                let sentence = match state.user_sectors {
+                    0 => "the connection was lost meanwhile; both nodes agree on the size when it is back",
+                    _ => "the connection was lost meanwhile; give the same size on both nodes, then connect them",
+                };
                 self.answer_resize(volume, Err(Refusal::state(StateRefusal::NeedConnection, sentence)));
             }
         }
@@ -428,6 +431,9 @@ impl Resource {
         self.set_size(volume, sectors, flags & Sizes::NO_RESYNC == 0);
         if sectors > device {
             self.plan_sync_of_added(volume, peer, flags);
+        } else if sectors < device && self.view(volume, peer).conn > ConnectionState::Connected {
+            let reason = format!("another size ({device} -> {sectors} sectors) while blocks are copied or compared");
+            self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
     }
 

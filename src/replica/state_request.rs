@@ -7,7 +7,7 @@ use super::action::LogLevel;
 use super::metadata_writer::Then;
 use super::refusal::Refusal;
 use super::settings::Fencing;
-use super::state::{Origin, View};
+use super::state::{Origin, View, transition};
 use super::verify::Part;
 use super::{Resource, mutant};
 use crate::control::refusal::StateRefusal;
@@ -228,8 +228,12 @@ impl Resource {
             // It may be the only copy now.
             Agreement::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
             Agreement::Detach(_) => {}
-            Agreement::Disconnect(id, _) => {
+            Agreement::Disconnect(id, how) => {
                 self.commands.disconnect_now.push(peer);
+                if how == Leaving::OutdatesUs {
+                    // It may have agreed, and go on without fencing us.
+                    self.outdate_us();
+                }
                 self.answer(id, Ok(()));
             }
             Agreement::Invalidate(id) | Agreement::InvalidateRemote(id) | Agreement::Verify(id, _) => {
@@ -258,7 +262,11 @@ impl Resource {
         // A word of ours that crossed its answer may have made the peer forget the promotion that it has agreed to.
         let is_contested =
             change.mask.role() == ROLE_MASK && (0..self.volumes.len()).any(|it| self.is_being_forced(it));
-        if busy || is_contested {
+        // It may have agreed to our detach before it asked for its own.
+        let leaves_no_disk = self.role == Role::Primary
+            && self.commands.detaches(volume)
+            && (change.mask.disk(), change.value.disk()) == (DISK_MASK, DiskState::Failed.number());
+        if busy || is_contested || leaves_no_disk {
             return StateRefusal::ConcurrentStateChange.number();
         }
         let old = self.view(volume, peer);
@@ -273,7 +281,11 @@ impl Resource {
         }
         // Our openers are no reason against a change of the peer's.
         let openers = std::mem::take(&mut self.volumes[volume].openers);
-        let changed = self.change(volume, peer, new, Origin::Wish);
+        // A Primary that does not hear our answer goes on with its disk, so our generation begins when it says that that is gone.
+        let changed = match old.peer == Role::Primary && new.pdsk == DiskState::Failed {
+            true => transition(old, new, self.rules(volume), Origin::Wish).map(|_| ()),
+            false => self.change(volume, peer, new, Origin::Wish),
+        };
         self.volumes[volume].openers = openers;
         match changed {
             Ok(()) => {
@@ -344,8 +356,14 @@ impl Resource {
         if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
             return StateRefusal::NoUpToDateDisk.number();
         }
-        let fences = primary && self.peers[peer].settings.fencing != Fencing::DontCare;
-        if fences && !outdates(change.mask.disk(), change.value.disk()) {
+        let is_old_then = outdates(change.mask.disk(), change.value.disk());
+        let has_data = self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate);
+        if primary && is_old_then && !has_data {
+            // No copy would be current any more.
+            return StateRefusal::NoUpToDateDisk.number();
+        }
+        let fences = primary && has_data && self.peers[peer].settings.fencing != Fencing::DontCare;
+        if fences && !is_old_then {
             return StateRefusal::PrimaryNop.number();
         }
         1

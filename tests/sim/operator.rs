@@ -39,8 +39,8 @@ pub(crate) struct Operator {
     pub(crate) gave_up_data: bool,
     /// The node whose disks are from an image, and not invalidated yet.
     pub(crate) restored: Option<usize>,
-    /// A promotion by force that no state has asked for.
-    forcing: [Option<CommandId>; 2],
+    /// Promotions by force that no state has asked for.
+    forcing: [Vec<CommandId>; 2],
     /// Nobody does anything by itself (stories).
     pub(crate) idle: bool,
     plan: Option<Plan>,
@@ -78,7 +78,7 @@ impl Operator {
             weak,
             gave_up_data: false,
             restored: None,
-            forcing: [None; 2],
+            forcing: Default::default(),
             idle: false,
             plan: None,
             wanted_primary: (profile.seed >> 1 & 1) as usize,
@@ -132,7 +132,7 @@ impl Operator {
     }
 
     pub(crate) fn is_forcing_at_random(&self, node: usize) -> bool {
-        self.forcing[node].is_some()
+        !self.forcing[node].is_empty()
     }
 
     pub(crate) fn waits_for(&self, node: usize) -> bool {
@@ -194,7 +194,7 @@ impl World {
             }
         }
         let waiting = &self.operator.waiting;
-        self.operator.forcing = self.operator.forcing.map(|id| id.filter(|id| waiting.contains_key(id)));
+        self.operator.forcing.iter_mut().for_each(|ids| ids.retain(|id| waiting.contains_key(id)));
         self.clean_up();
         self.follow_plan();
         self.keep_a_primary();
@@ -209,7 +209,7 @@ impl World {
     /// `primary --force`, whatever there is.
     pub(crate) fn force(&mut self, node: usize) {
         if self.is_up(node) && self.operator.restored != Some(node) {
-            self.operator.forcing[node] = Some(CommandId(self.next_command));
+            self.operator.forcing[node].push(CommandId(self.next_command));
             (self.watch.forced, self.operator.gave_up_data) = (true, true);
             self.command(node, Command::Primary { force: true });
         }
@@ -660,6 +660,9 @@ impl World {
             let wanted = self.operator.wanted_primary;
             let choice = self.primary().or_else(|| [wanted, 1 - wanted].into_iter().find(used));
             let node = choice.unwrap_or(wanted);
+            if facts[node].role == Role::Primary {
+                return self.demote(node);
+            }
             self.count("forced promotions after double faults");
             self.command(node, Command::Primary { force: true });
         }

@@ -15,6 +15,7 @@ mod handlers;
 mod hostile;
 mod options;
 mod patience;
+mod requests;
 mod resize;
 mod resync;
 mod rules;
@@ -596,6 +597,12 @@ impl Scene {
     fn lose_disk(&mut self) {
         self.order(Command::Detach { volume: 0, force: true });
         self.say_uuids(&NEWER);
+    }
+
+    /// The peer wants to be Primary.
+    fn ask_for_promotion(&mut self) {
+        let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
+        self.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     }
 
     /// Primary with a peer that agrees.

@@ -41,8 +41,9 @@ fn is_superblock(operation: &DiskOperation) -> bool {
 impl Scene {
     /// The file or the logical volume below has been extended, by nobody knows what.
     fn grow_disk(&mut self, bytes: usize) {
-        self.view.resize(bytes, 0xa5);
-        self.stable.resize(bytes, 0xa5);
+        let added = vec![0xa5; bytes - self.view.len()];
+        self.view.extend_from_slice(&added);
+        self.stable.extend_from_slice(&added);
     }
 
     /// The peer's room, and the size that its device has; 0 asks for ours.
@@ -461,4 +462,46 @@ fn metadata_that_is_not_where_it_was_left_is_not_guessed() {
 
 fn data_of(packet: &Packet) -> Option<Sector> {
     if let Packet::Data(data) = packet { Some(data.sector) } else { None }
+}
+
+#[test]
+fn a_disk_that_fails_at_any_step_of_a_move_can_be_attached() {
+    // So large that the bitmap is longer there.
+    const LARGE: usize = 140 << 20;
+    for steps in 0..10 {
+        let mut scene = Scene::begin();
+        scene.promote();
+        scene.holds_back = is_data_write;
+        scene.write(7, 1);
+        scene.write(9, 1);
+        let mut writes = std::mem::take(&mut scene.held_back);
+        scene.grow_disk(LARGE);
+        scene.holds_back = |_| true;
+        scene.command(resize_alone());
+        for _ in 0..steps {
+            let Some((ticket, operation)) = scene.held_back.pop() else { break };
+            let event = scene.end(ticket, &operation);
+            scene.event(event);
+        }
+        scene.command(Command::NewCurrentUuid { volume: 0, clear_bitmap: false });
+        let step = std::mem::replace(&mut scene.held_back, writes.split_off(1));
+        scene.fail_held();
+        scene.held_back = step;
+        scene.let_go();
+        scene.lose_power();
+        assert_eq!(scene.state().disk, DiskState::UpToDate, "after {steps} steps");
+    }
+}
+
+#[test]
+fn a_verify_does_not_go_on_in_a_volume_that_has_shrunk() {
+    let mut settings = settings();
+    settings.peers[0].verify_alg = "crc32c".into();
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.command(Command::Verify { volume: 0, start: None, stop: None });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!(scene.state().conn, ConnectionState::VerifyS);
+    scene.say_sizes(old_size(), 800, 0, 0);
+    assert_eq!((scene.size(), scene.state().conn), (800, ConnectionState::WfConnection));
 }

@@ -346,8 +346,19 @@ fn a_full_sync_is_named_once_though_the_peer_asks_for_something_else_meanwhile()
     scene.command(Command::InvalidateRemote { volume: 0 });
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
     let name = scene.generations().bitmap[0];
-    let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
-    scene.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
+    scene.ask_for_promotion();
     scene.let_go();
     assert_eq!(scene.heard_all(sync_uuid_of), [name]);
+}
+
+#[test]
+fn a_full_sync_that_its_target_has_not_noted_is_made_up_for() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.cut();
+    scene.lose_power();
+    scene.shake_hands(&EQUAL);
+    assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
 }

@@ -109,8 +109,12 @@ fn what_a_lost_peer_has_confirmed_is_sent_again_if_our_disk_fails_it() {
     scene.heard_all(data_of).iter().for_each(|data| scene.acknowledge_one(data));
     scene.confirm(2);
     scene.cut();
-    scene.command(Command::Detach { volume: 0, force: true });
+    let failing = scene.held_back.pop().expect("the write");
+    scene.holds_back = is_data_write;
+    scene.write(7, 1);
+    scene.fail_held();
     scene.shake_hands(&Theirs { current: scene.generations().current, ..EQUAL });
+    scene.held_back.push(failing);
     scene.fail_held();
     assert_eq!((scene.replies.get(&write), scene.heard_all(data_of).len()), (None, 1));
 }

@@ -1,0 +1,103 @@
+//! Changes that both nodes agree on, when wishes cross or an answer is lost.
+
+use super::*;
+use crate::control::refusal::StateRefusal;
+use crate::replica::settings::Fencing;
+use crate::wire::packet::StateChange;
+
+fn connected() -> Scene {
+    let mut settings = settings();
+    settings.peers[0].fencing = Fencing::ResourceOnly;
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene
+}
+
+fn ask_to_detach(scene: &mut Scene) {
+    let [mask, value] = [15, DiskState::Failed.number()].map(|disk| StateWord::default().with_disk(disk));
+    scene.say(Stream::Data, &Packet::StateChangeRequest(StateChange { mask, value }));
+}
+
+fn answers(scene: &Scene) -> Vec<i32> {
+    scene.heard_all(|packet| match packet {
+        Packet::StateChangeReply(code) | Packet::ConnectionStateChangeReply(code) => Some(*code),
+        _ => None,
+    })
+}
+
+#[test]
+fn who_has_agreed_to_the_peers_promotion_gives_up_its_own() {
+    let mut scene = connected();
+    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    let id = scene.command(Command::Primary { force: false });
+    scene.ask_for_promotion();
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((answers(&scene), scene.answers.get(&id), scene.state().role), (vec![1], Some(&false), Role::Secondary));
+}
+
+#[test]
+fn who_has_offered_to_be_outdated_is_so_though_the_answer_is_lost() {
+    let mut scene = connected();
+    scene.ask_for_promotion();
+    scene.command(Command::Disconnect { force: false });
+    scene.say(Stream::Meta, &Packet::ConnectionStateChangeReply(StateRefusal::PrimaryNop.number()));
+    scene.cut();
+    assert_eq!(scene.state().disk, DiskState::Outdated);
+}
+
+#[test]
+fn a_primary_without_a_disk_does_not_have_the_only_copy_outdated() {
+    let mut scene = connected();
+    scene.promote();
+    scene.lose_disk();
+    let mask = StateWord::default().with_conn(31);
+    let value = StateWord::default().with_conn(ConnectionState::Disconnecting.number());
+    let outdating = StateChange { mask: mask.with_disk(15), value: value.with_disk(DiskState::Outdated.number()) };
+    for change in [outdating, StateChange { mask, value }] {
+        scene.say(Stream::Data, &Packet::ConnectionStateChangeRequest(change));
+    }
+    assert_eq!(answers(&scene), [StateRefusal::NoUpToDateDisk.number(), 1]);
+}
+
+/// If the answer is lost, the Primary goes on with it.
+#[test]
+fn no_generation_begins_before_a_primary_says_that_its_disk_is_gone() {
+    let mut scene = connected();
+    scene.ask_for_promotion();
+    ask_to_detach(&mut scene);
+    assert_eq!(answers(&scene), [1, 1]);
+    scene.cut();
+    assert!(scene.generations().current.same_as(COMMON));
+}
+
+#[test]
+fn a_primary_that_detaches_does_not_let_its_peer_do_so() {
+    let mut scene = connected();
+    scene.promote();
+    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    scene.command(Command::Detach { volume: 0, force: false });
+    ask_to_detach(&mut scene);
+    assert_eq!(answers(&scene), [StateRefusal::ConcurrentStateChange.number()]);
+}
+
+#[test]
+fn a_primary_whose_disk_hangs_in_its_promotion_goes_on_with_the_peers() {
+    let mut scene = connected();
+    scene.holds_back = |_| true;
+    scene.command(Command::Primary { force: false });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.command(Command::Detach { volume: 0, force: true });
+    scene.write(3, 1);
+    assert_eq!(scene.heard_all(data_of).len(), 1);
+}
+
+#[test]
+fn a_primary_without_good_data_does_not_pretend_to_be_forced() {
+    let mut scene = connected();
+    scene.promote();
+    scene.lose_disk();
+    scene.order(Command::Primary { force: true });
+    scene.cut();
+    let id = scene.command(Command::Primary { force: true });
+    assert_eq!(scene.answers.get(&id), Some(&false));
+}
