@@ -7,6 +7,7 @@
 //! What is remembered here is worth nothing in another reign. Everything that lasts is in the log.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +57,8 @@ pub(super) struct Lead {
     doubt_ends: Option<Instant>,
     /// When the next node is lost, unless it is heard before.
     patience_ends: Option<Instant>,
+    /// Since when it has listened without a break, and with a majority behind it; and when it did last.
+    listening: Range<Instant>,
     reviewed: Instant,
     /// When a node may have joined last.
     joined: Instant,
@@ -126,6 +129,7 @@ impl Controller {
             is_vetoed: false,
             doubt_ends: None,
             patience_ends: None,
+            listening: reign.since..now,
             reviewed: now,
             joined: now,
             turns: Vec::new(),
@@ -242,6 +246,9 @@ impl Controller {
         let (now, at) = (self.now, Some(self.date));
         // Several heartbeats may be late on a busy machine.
         let patience = self.timing.lease() * 2 / 3;
+        // To a leader that was cut off, or stood still, everybody is silent; and what it finds would be written by its successor.
+        let was_deaf = !self.sight.has_quorum || now.since(lead.listening.end) > patience / 2;
+        lead.listening = if was_deaf { now } else { lead.listening.start }..now;
         let mut reports = Vec::new();
         lead.patience_ends = None;
         for (name, member) in &self.state.members {
@@ -250,7 +257,8 @@ impl Controller {
             }
             let status = self.state.status.nodes.get(name);
             let (incarnation, contact) = (member.incarnation, self.sight.contacts.get(name));
-            let heard = lead.heard(contact);
+            let is_heard = now.since(lead.heard(contact)) < patience;
+            let heard = lead.heard(contact).max(lead.listening.start);
             let is_silent = now.since(heard) >= patience;
             lead.patience_ends = lead.patience_ends.into_iter().chain((!is_silent).then_some(heard + patience)).min();
             let takes_part = status.is_some_and(|node| node.is_member);
@@ -260,16 +268,21 @@ impl Controller {
                 incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
             let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
             let node = name.clone();
-            reports.push(match (takes_part, is_silent) {
+            reports.push(match (takes_part, is_heard) {
                 (true, _) if is_silent || !is_known => Report::Lost { node, at },
-                (false, false) if contact.is_some() && is_latest && !has_ended => {
+                (false, true) if contact.is_some() && is_latest && !has_ended => {
                     Report::Joined { node, daemon: incarnation, at }
                 }
                 _ => continue,
             });
             lead.judging.insert(name.clone());
         }
-        reports.into_iter().for_each(|report| self.report(report));
+        for report in reports {
+            if let Report::Lost { node, .. } = &report {
+                self.log(Level::Warn, format!("{node} is taken for lost: it is silent, or has started anew"));
+            }
+            self.report(report);
+        }
     }
 
     pub(super) fn on_judged(&mut self, node: &str) {
@@ -465,4 +478,56 @@ fn in_words(plan: &Plan) -> String {
     words.truncate(8);
     let more = if left > 0 { format!(", and {left} more") } else { String::new() };
     format!("{}{more}", words.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::cluster::controller::{Event, Sight};
+    use crate::cluster::grants::Timing;
+    use crate::cluster::state::{LeaderId, Member};
+    use crate::cluster::status::Moment;
+    use crate::model::member::Incarnation;
+
+    /// At which of these looks, in ms and with a majority or without, a leader finds a node lost that it has never heard.
+    fn lost_at(looks: impl IntoIterator<Item = (u64, bool)>) -> Option<u64> {
+        let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
+        let (addresses, fingerprint) = Default::default();
+        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
+        for entry in [
+            Entry::Admit { node: "bravo".into(), member },
+            Entry::Start { node: "bravo".into(), incarnation },
+            Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(incarnation), at: None }),
+        ] {
+            state.apply(LeaderId::default(), &entry).expect("it is followed");
+        }
+        let (state, mut controller) =
+            (Arc::new(state), Controller::new("alpha".into(), incarnation, Timing::ORDINARY, true));
+        let mut finds = |milliseconds: u64, event: Event<'_>| {
+            let (now, mut actions) = (Instant::default() + Duration::from_millis(milliseconds), Vec::new());
+            controller.handle((now, Moment(0)), &state, event, &mut actions);
+            actions
+                .iter()
+                .any(|it| matches!(it, Action::Insist(entry) if matches!(**entry, Entry::Report(Report::Lost { .. }))))
+        };
+        finds(0, Event::Reign(Some(Reign { number: 1, id: LeaderId::default(), since: Instant::default() })));
+        let mut looks = looks.into_iter();
+        looks
+            .find(|&(at, has_quorum)| finds(at, Event::Look(Sight { has_quorum, ..Sight::default() })))
+            .map(|look| look.0)
+    }
+
+    #[test]
+    fn only_a_leader_that_could_have_heard_a_node_takes_it_for_lost() {
+        let times = || (0..50).map(|look| look * 100);
+        assert_eq!(lost_at(times().map(|at| (at, true))), Some(1000));
+        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "it was cut off");
+        assert_eq!(
+            lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
+            Some(3000),
+            "it stood still"
+        );
+    }
 }

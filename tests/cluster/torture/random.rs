@@ -109,10 +109,11 @@ impl Rack {
         Self { disks, lab: lab.begun(), client, dice: Dice::new(seed), sectors_undone: 0 }
     }
 
-    fn suffer(&mut self, fault: Fault) {
+    fn suffer(&mut self, seed: u64, fault: Fault) {
         let (side, primary) = (self.dice.below(2) as usize, self.lab.serving());
         let length = Duration::from_millis(self.dice.below(TROUBLE_MS) >> self.dice.below(3));
-        println!("{fault:?} for {length:?} on {}; {} serves", self.lab.nodes[side].name, self.lab.nodes[primary].name);
+        let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
+        println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
         // It does not connect a second time, so it works where the Primary has to stay.
         let is_unnoticed = matches!(fault, Fault::Disk(_) | Fault::PowerLoss | Fault::Kill) && side != primary;
         let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
@@ -175,8 +176,7 @@ fn torture(seed: u64, length: Duration) {
     let more = std::iter::repeat_with(|| FAULTS[dice.below(FAULTS.len() as u64) as usize]);
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for fault in FAULTS.into_iter().chain(more.take_while(|_| begun.elapsed() < length)) {
-        print!("seed {seed}: ");
-        rack.suffer(fault);
+        rack.suffer(seed, fault);
         *counts.entry(format!("{fault:?}")).or_default() += 1;
     }
     let (faults, writes) = (counts.values().sum::<u64>(), held(&rack.client).acknowledged);
