@@ -470,7 +470,9 @@ impl World {
         let is_only_good = new.connection == ConnectionState::Connected
             && (new.peer_role, new.peer_disk, new.disk)
                 == (Role::Primary, DiskState::Inconsistent, DiskState::UpToDate);
-        if new.is_alone() || (was_written && new.is_lonely()) || is_only_good {
+        // Its writes are not mirrored yet, and are answered under a generation that the target has not.
+        let is_ahead_of_target = (new.role, new.connection) == (Role::Primary, ConnectionState::WfBitMapS);
+        if new.is_alone() || (was_written && new.is_lonely()) || is_only_good || is_ahead_of_target {
             self.begin_alone(volume, node);
         }
         if new.role == Role::Primary && old.is_none_or(|old| old.role != Role::Primary) {
