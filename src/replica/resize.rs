@@ -546,7 +546,8 @@ impl Resource {
                 self.send_sizes(volume, peer, None, flags);
             }
         }
-        if let Some(peer) = sync {
+        // A full sync may have begun meanwhile, which takes what was added along.
+        if let Some(peer) = sync.filter(|peer| self.view(volume, *peer).conn == ConnectionState::Connected) {
             self.peers[peer].volumes[volume].sync_added = true;
             self.begin_source(volume, peer);
         }

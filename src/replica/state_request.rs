@@ -334,6 +334,8 @@ impl Resource {
             }
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         } else if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            // One of what was added may have been about to begin.
+            disk.writer.forget_resync(peer);
             disk.after_pages(Then::SourcePages(peer));
         }
         Ok(())

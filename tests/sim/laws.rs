@@ -15,7 +15,7 @@ use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
-use shimai::replica::settings::OnCongestion;
+use shimai::replica::settings::{OnCongestion, OnIoError};
 
 use crate::client::{Asked, Outstanding};
 use crate::contents::SECTOR;
@@ -23,7 +23,7 @@ use crate::disk::span_of;
 use crate::fork;
 use crate::machine::{Facts, words};
 use crate::oracle::{Seen, look};
-use crate::profile::name;
+use crate::profile::{Fault, name};
 use crate::world::World;
 
 /// What the checkers remember from event to event.
@@ -573,7 +573,9 @@ impl World {
         }
         let may_be_back = self.watch.all_counted_at[volume].is_some_and(|crashes| crashes < self.watch.crashes);
         let excused = self.watch.full_sync_was_due[volume] || self.watch.void || self.operator.gave_up_data;
-        if excused || log_may_be_torn || may_be_back {
+        // A disk that is kept has what it failed to read marked.
+        let marks_reads = self.profile.has(Fault::DiskDeath) && self.profile.volume.on_io_error == OnIoError::PassOn;
+        if excused || log_may_be_torn || may_be_back || marks_reads {
             return;
         }
         self.count("checks: no excess");

@@ -170,6 +170,22 @@ fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake()
 }
 
 #[test]
+fn a_full_sync_that_is_agreed_on_while_the_volume_grows_is_named_once() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.grow_disk(GROWN);
+    scene.command(resize());
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.holds_back = is_superblock;
+    scene.say_sizes(new_size(), 0, new_size(), 0);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.let_go();
+    assert_eq!(scene.heard_all(sync_uuid_of), [scene.generations().bitmap[0]]);
+    assert_eq!(scene.generations().history[0], GenerationId::NONE);
+}
+
+#[test]
 fn no_room_is_offered_while_the_old_superblock_is_being_blanked() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);
