@@ -18,7 +18,7 @@ use flate2::read::GzDecoder;
 use serde_json::Value;
 
 const GOLDEN: &str = "tests/golden/data";
-const CORPUS: &str = "fuzz/corpus";
+pub(crate) const CORPUS: &str = "fuzz/corpus";
 
 /// Of a conversation; more would only make each try slower.
 const CONVERSATION_BYTES: usize = 24 << 10;
@@ -227,7 +227,7 @@ fn put(target: &str, name: &str, bytes: &[u8]) -> Result<()> {
 }
 
 /// All files with that extension, in subfolders as well.
-fn files(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+pub(crate) fn files(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("{folder:?}"))? {
         let path = entry?.path();

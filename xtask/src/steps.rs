@@ -1,8 +1,7 @@
 //! What is run: one row a step.
 
-use crate::{packages, peers, seeds};
+use crate::{fuzz, packages, peers};
 use anyhow::{Context, Result, bail};
-use std::path::Path;
 use std::process::Command;
 
 /// One step of a run.
@@ -32,6 +31,9 @@ const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&
 const fn target(name: &'static str, heading: &'static str, release: bool) -> Step {
     Step { name, heading, work: Work::Target { target: name, release, environment: &[] } }
 }
+
+/// From this seed on the simulator draws storms.
+const FIRST_STORM: u64 = 1_000_000_000_000_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -115,7 +117,12 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "seeds",
         heading: "a million worlds that depend on the commit (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
-        work: Work::Function(seeds_of_the_commit),
+        work: Work::Function(|| seeds_of_the_commit(0)),
+    },
+    Step {
+        name: "storms",
+        heading: "the same of small worlds with many faults",
+        work: Work::Function(|| seeds_of_the_commit(FIRST_STORM)),
     },
     Step {
         name: "replay",
@@ -220,8 +227,13 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "fuzz",
-        heading: "every decoder against random bytes (SHIMAI_FUZZ_SECONDS a target)",
-        work: Work::Function(fuzz),
+        heading: "every decoder against random bytes (SHIMAI_FUZZ_SECONDS each, SHIMAI_FUZZ_TARGETS)",
+        work: Work::Function(fuzz::fuzz),
+    },
+    Step {
+        name: "asan",
+        heading: "the tests of src/io under AddressSanitizer",
+        work: Work::Function(address_sanitizer),
     },
     // Last, since they need the network.
     Step { name: "deny", heading: "licences and sources of dependencies", work: Work::Function(deny) },
@@ -253,11 +265,11 @@ pub(crate) fn print() {
 }
 
 /// Each commit tries other worlds than the one before, and the same ones wherever it is tried.
-fn seeds_of_the_commit() -> Result<()> {
+fn seeds_of_the_commit(first: u64) -> Result<()> {
     let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("git does not name the commit")?;
     let commit = String::from_utf8_lossy(&said.stdout).trim().to_owned();
     let base = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let base = base.context("this is no checkout of git")?.to_string();
+    let base = (first + base.context("this is no checkout of git")?).to_string();
     println!("commit {commit}");
     let mut command = crate::run::cargo();
     command.args(["test", "--locked", "--release", "--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
@@ -275,45 +287,15 @@ fn advisories() -> Result<()> {
     run(Command::new("cargo").args(["deny", "check", "advisories"]))
 }
 
-fn fuzz() -> Result<()> {
-    let targets = fuzz_targets(Path::new("fuzz/fuzz_targets"))?;
-    packages::install_compiler()?;
-    ensure_cargo_command("fuzz")?;
-    seeds::write()?;
-    let seconds = std::env::var("SHIMAI_FUZZ_SECONDS").unwrap_or_else(|_| "60".into());
-    for target in targets {
-        println!("-- {target}, {seconds} s");
-        let mut command = Command::new("cargo");
-        command.args(["fuzz", "run", &target, "--", &format!("-max_total_time={seconds}"), "-max_len=32768"]);
-        let dictionary = format!("fuzz/dictionaries/{target}.dict");
-        if Path::new(&dictionary).exists() {
-            command.arg(format!("-dict={dictionary}"));
-        }
-        run(command.env("RUSTC_BOOTSTRAP", "1"))?;
-    }
-    Ok(())
-}
-
-fn fuzz_targets(folder: &Path) -> Result<Vec<String>> {
-    let entries = std::fs::read_dir(folder).with_context(|| format!("there are no fuzz targets in {folder:?}"))?;
-    let mut targets = Vec::new();
-    for entry in entries {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "rs")
-            && let Some(stem) = path.file_stem()
-        {
-            targets.push(stem.to_string_lossy().into_owned());
-        }
-    }
-    targets.sort();
-    if targets.is_empty() {
-        bail!("there are no fuzz targets in {folder:?}");
-    }
-    Ok(targets)
+/// The one folder that has `unsafe`; leaks count too.
+fn address_sanitizer() -> Result<()> {
+    let mut command = crate::run::cargo();
+    command.args(["test", "--locked", "--lib", "--target", fuzz::TRIPLE, "--", "io::"]);
+    run(command.env("RUSTC_BOOTSTRAP", "1").env("RUSTFLAGS", "-Zsanitizer=address"))
 }
 
 /// Installs `cargo-NAME` where it is missing.
-fn ensure_cargo_command(name: &str) -> Result<()> {
+pub(crate) fn ensure_cargo_command(name: &str) -> Result<()> {
     let is_there = Command::new("cargo").args([name, "--version"]).output().is_ok_and(|output| output.status.success());
     if is_there {
         return Ok(());
@@ -346,10 +328,5 @@ mod tests {
     #[test]
     fn a_test_run_ends_with_the_test_runners_summary() {
         assert!(matches!(TEST.last(), Some(Step { work: Work::Target { .. }, .. })));
-    }
-
-    #[test]
-    fn fuzzing_without_targets_is_a_failure() {
-        assert!(fuzz_targets(Path::new("no/such/folder")).is_err());
     }
 }
