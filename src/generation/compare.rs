@@ -10,7 +10,7 @@
 //! Each rung either asks something symmetric or is paired with its mirror, so `compare(a, b)` and `compare(b, a)` name
 //! opposite directions for whatever 128 bytes are compared.
 
-use super::rotation::orphan_sync_id;
+use super::rotation::{orphan_sync_id, was_begun_during};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
@@ -158,7 +158,8 @@ fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
     let is_counted_from = resync.same_as(source.bitmap) || has_named_resync(source, resync);
     let is_named = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
     // Who has named a resync and taken that back looks the same; what was its target may have been forced, and be blank.
-    let may_have_been_source = resync.same_as(orphan_sync_id(target.current));
+    let is_other_the_source = [source.current].iter().chain(&source.history).any(|id| was_begun_during(*id, resync));
+    let may_have_been_source = resync.same_as(orphan_sync_id(target.current)) && !is_other_the_source;
     target.bitmap.is_none() && is_named && is_counted_from && !may_have_been_source
 }
 

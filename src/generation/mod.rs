@@ -32,7 +32,7 @@ pub use self::policy::{AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Pol
 pub use self::rotation::{
     HistoryRules, adopt_skip_initial_sync, become_primary, become_secondary, follow_source_start, new_current,
     new_current_by_admin, push, rename_current, resync_finished_source, resync_finished_target, resync_may_have_ended,
-    resync_started_source, resync_started_target, skip_initial_sync, to_be_followed, tuple_of,
+    resync_started_source, resync_started_target, skip_initial_sync, to_be_followed, tuple_of, was_begun_during,
 };
 pub use self::rules::{Repair, Rule, Strategy, Verdict};
 pub use self::tuple::{Context, Tuple};

@@ -202,6 +202,12 @@ pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
     }
 }
 
+/// Whether a generation shows that the source of that resync has begun it.
+#[must_use]
+pub fn was_begun_during(generation: GenerationId, resync: GenerationId) -> bool {
+    (generation.0 ^ mix(resync.masked())) & FOLLOWED_BITS == 0
+}
+
 /// A resync to here begins, under the id the peer sent. Our data is a mix from now on, which only this id names.
 pub fn resync_started_target(set: &mut GenerationSet, peer: usize, sync_id: GenerationId, rules: HistoryRules) {
     let ended = set.current;

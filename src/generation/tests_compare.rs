@@ -95,6 +95,10 @@ fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() 
     // Nor if it was the source, and its target was forced.
     let taken_back = rotation::orphan_sync_id(GenerationId(B)).0;
     case([B, 0, taken_back, C], [A, taken_back, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
+    let mut source = GenerationSet::default();
+    source.bitmap[0] = GenerationId(taken_back);
+    let ahead = to_be_followed(&source, 0, E << 32);
+    case([B, 0, taken_back, C], [A, taken_back, ahead, F], Strategy::TargetBitmap, Rule::PeerWentOn);
 }
 
 #[test]

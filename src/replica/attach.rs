@@ -70,7 +70,7 @@ enum Stage {
     },
     Replayed,
     LogEmptied,
-    /// Ready; the peer is comparing what it was told before, or the manager has yet to say that this disk does not count.
+    /// Ready; the peer is comparing what it was told before, its writes for the disk before are not refused yet, or the manager has yet to say that this disk does not count.
     HandshakeEnds,
 }
 
@@ -397,7 +397,9 @@ impl Resource {
     pub(super) fn finish_attach(&mut self, volume: usize) {
         // It may have failed while the superblock was being written.
         let Some(mut attach) = self.volumes[volume].attach.take() else { return };
-        if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() {
+        // What was meant for the disk before is refused first: the peer has to mark it before the two are compared.
+        let has_stragglers = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
+        if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_stragglers {
             attach.stage = Stage::HandshakeEnds;
             self.volumes[volume].attach = Some(attach);
             return;

@@ -151,7 +151,9 @@ impl Resource {
     /// A piece of the peer's bitmap.
     pub(super) fn on_bitmap(&mut self, volume: usize, peer: usize, packet: &Packet) {
         let node = self.peers[peer].settings.node_id.index();
-        let is_late = self.peers[peer].volumes[volume].gave_up_resync || !self.volumes[volume].has_disk();
+        let at = &self.peers[peer].volumes[volume];
+        // A peer whose attach is not answered yet has decided by an older word, and would not send it again.
+        let is_late = (at.gave_up_resync && at.deferred_state.is_none()) || !self.volumes[volume].has_disk();
         let super::link::PeerVolume { exchange, their_bits, .. } = &mut self.peers[peer].volumes[volume];
         let Some(exchange) = exchange.as_mut() else {
             if is_late {

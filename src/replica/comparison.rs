@@ -44,6 +44,13 @@ enum Stage {
     Reading,
 }
 
+impl Comparison {
+    /// Whether it waits for a write of our own.
+    pub(super) fn is_unasked(&self) -> bool {
+        self.stage == Stage::Waiting
+    }
+}
+
 impl Resource {
     /// The source wants to compare a block. Writes of applications here wait from now on; when none is in the way, the peer
     /// is asked. Returns its key.

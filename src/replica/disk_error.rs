@@ -241,10 +241,6 @@ impl Resource {
     /// The disk is closed: nobody may still count on it.
     pub(super) fn on_disk_released(&mut self, volume: usize) {
         self.promotion_lost_disk(volume);
-        for (_, write) in self.peer_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
-            // It may wait for another volume until this one has a disk again, which knows nothing of it.
-            write.void = true;
-        }
         self.abandon_activity(volume);
         self.release_frozen(volume);
         self.open_peer_write_gate(volume);

@@ -32,6 +32,8 @@ pub(super) struct Flush {
     frozen: bool,
     /// Frozen because no copy that counts could be asked.
     starved: bool,
+    /// It began after a write was missed. Until it has said so, none that begins may overtake it with success.
+    is_last_to_fail: bool,
 }
 
 impl Flush {
@@ -59,9 +61,9 @@ impl Resource {
             true => Local::Running,
             false => Local::Absent,
         };
-        let fails = std::mem::take(&mut self.volumes[volume].is_missing_writes);
+        let fails = self.volumes[volume].is_missing_writes;
         let covers = self.volumes[volume].writes_cached;
-        let flush = Flush { id, local, covers, fails, epochs, frozen: false, starved: false };
+        let flush = Flush { id, local, covers, fails, is_last_to_fail: fails, epochs, frozen: false, starved: false };
         let flush = self.volumes[volume].flushes.insert(flush);
         if local == Local::Running {
             let operation = DiskOperation::Flush { area: Area::Data };
@@ -135,6 +137,7 @@ impl Resource {
             let request = Request { id: state.id, volume, kind: RequestKind::Flush };
             return self.volumes[volume].blocked.push_front(request);
         }
+        self.volumes[volume].is_missing_writes &= !state.is_last_to_fail;
         if saved && local == Local::Failed {
             self.leave_disk_behind(volume);
         }

@@ -491,7 +491,9 @@ impl Resource {
     /// A diskless Primary's applications have seen one generation; the disk that its peer attaches is of another one.
     pub(super) fn is_old_to_us(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
-        let comes = view.pdsk < DiskState::Inconsistent || view.pdsk == DiskState::Outdated;
+        // Consistent is one that we have gone Ahead of; what it said before it knew may still come.
+        let comes =
+            view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
         let exposed = self.volumes[volume].exposed;
         let current = self.peers[peer].volumes[volume].uuids.as_ref().map(|uuids| uuids.current);
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));

@@ -51,7 +51,7 @@ pub(super) struct PeerWrite {
     /// Its connection is gone: nobody wants an acknowledgement.
     pub(super) orphaned: bool,
     /// This disk is not compared yet, or has never taken the name of the resync: it must not be written, its range stays different.
-    pub(super) void: bool,
+    void: bool,
     /// The incarnation of the disk in whose activity log it is pinned.
     pub(super) pin: Option<u64>,
 }

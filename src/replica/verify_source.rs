@@ -160,8 +160,12 @@ impl Resource {
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         while budget >= BLOCK_SECTORS {
             let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
-            let (end, next) = (verify.blocks.end, verify.findings.next());
+            let (first, end, next) = (verify.blocks.start, verify.blocks.end, verify.findings.next());
             let Some(source) = verify.source() else { return };
+            if source.open.get(&first).is_some_and(|key| self.comparisons[*key].is_unasked()) {
+                // The target takes the first request that it gets for the beginning, and counts from there.
+                return;
+            }
             let block = source.cursor;
             if block >= end || block - next >= AHEAD_MAX || source.open_sectors() >= most.max(BLOCK_SECTORS) {
                 return;

@@ -349,6 +349,13 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             format!("shimai create-md --force {name}    (down, on the node whose data is given up; then up)"),
         );
     }
+    if has(&["but i am primary", "and feature flags"]) {
+        return explanation(
+            fact,
+            "the data under a Primary is not replaced, and this comparison cannot be settled while there is one",
+            format!("shimai secondary {name}    (on the Primary; then on both: shimai connect {name})"),
+        );
+    }
     if let Some((rule, command)) = disagreement(name, reason) {
         return explanation(fact, rule, command);
     }
@@ -549,6 +556,8 @@ mod tests {
         };
         alone("split brain, and no policy decides", "connect --discard-my-data data");
         alone("unrelated data", "create-md --force data");
+        alone("I shall become SyncTarget, but I am primary!", "secondary data");
+        alone("both sides have to support at least protocol 101 and feature flags 0x4", "secondary data");
         alone("authentication failed", "adjust data");
         alone("options differ: protocol", "adjust data");
         alone("no common version", "connect data");

@@ -210,7 +210,9 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     // Not DRBD's: one has stayed where a resync left it, whose end the other never heard of.
     let stayed = |old: Tuple, new: Tuple| {
         let resync = old.history[0];
-        let is_its_own = resync == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14);
+        let shows = |id: &u64| shimai::generation::was_begun_during(GenerationId(*id), GenerationId(resync));
+        let is_others = shows(&new.current) || new.history.iter().any(shows);
+        let is_its_own = resync == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && !is_others;
         old.bitmap == 0 && known(resync) && !is_its_own && (resync == new.bitmap || named_from(resync, new))
     };
     if stayed(a, b) || stayed(b, a) {

@@ -453,7 +453,8 @@ impl World {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
-        if !new.is_connected() && self.watch.target[volume] == Some(node) {
+        let is_called_off = old.is_some_and(|old| old.connection == ConnectionState::WfBitMapT) && !new.is_target();
+        if (!new.is_connected() || is_called_off) && self.watch.target[volume] == Some(node) {
             // The next handshake decides anew, also for a new process.
             self.watch.target[volume] = None;
         }
@@ -466,10 +467,10 @@ impl World {
         }
         // A Primary may lose its peer and be demoted in one event.
         let was_written = old.is_some_and(|old| old.role == Role::Primary || old.peer_role == Role::Primary);
-        // Its Primary's disk has failed a write: what is answered from now on may be here only.
-        let is_only_good = new.connection == ConnectionState::Connected
-            && (new.peer_role, new.peer_disk, new.disk)
-                == (Role::Primary, DiskState::Inconsistent, DiskState::UpToDate);
+        // The other disk has failed a write: what is answered from now on may be here only.
+        let is_only_good = [new.role, new.peer_role].contains(&Role::Primary)
+            && (new.connection, new.peer_disk, new.disk)
+                == (ConnectionState::Connected, DiskState::Inconsistent, DiskState::UpToDate);
         // Its writes are not mirrored yet, and are answered under a generation that the target has not.
         let is_ahead_of_target = (new.role, new.connection) == (Role::Primary, ConnectionState::WfBitMapS);
         if new.is_alone() || (was_written && new.is_lonely()) || is_only_good || is_ahead_of_target {

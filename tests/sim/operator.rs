@@ -626,8 +626,10 @@ impl World {
     fn give_up_diskless_primary(&mut self) {
         for node in 0..2 {
             // One such volume keeps the others apart too: the connection is the whole resource's.
+            let is_refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
             let useless = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).any(|facts| {
-                facts.role == Role::Primary && facts.disk <= DiskState::Inconsistent && !facts.is_connected()
+                let is_bad = facts.disk <= DiskState::Inconsistent || (is_refused && facts.disk < DiskState::UpToDate);
+                facts.role == Role::Primary && is_bad && !facts.is_connected()
             });
             if useless && self.rng.operator.chance(50) {
                 self.demote(node);

@@ -328,3 +328,16 @@ fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done()
         assert_eq!(again, parted, "another one would push out of the history what the target has");
     }
 }
+
+#[test]
+fn a_peer_that_was_left_behind_is_not_good_by_what_it_said_before_it_knew() {
+    let mut scene = Scene::begin_with(impatient());
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.write(8, 1);
+    scene.write(9, 1);
+    assert_eq!(scene.state().conn, ConnectionState::Ahead);
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
+    assert_eq!(scene.state().pdsk, DiskState::Outdated);
+}

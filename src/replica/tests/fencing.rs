@@ -568,3 +568,15 @@ fn a_frozen_primary_is_not_refused_for_the_resync_that_it_has_behind_it() {
     assert_ne!(scene.state().conn, ConnectionState::StandAlone);
     assert!(scene.generations().bitmap[0].same_as(COMMON));
 }
+
+#[test]
+fn the_bitmap_of_a_peer_whose_attach_is_not_answered_yet_is_not_overlooked() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&NEWER);
+    scene.holds_back = is_superblock;
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Outdated);
+    scene.say_uuids(&NEWER);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Outdated);
+    scene.say_bits(&[3]);
+    assert_eq!(scene.state().conn, ConnectionState::WfConnection);
+}

@@ -378,3 +378,21 @@ fn a_promotion_after_a_restart_shows_in_the_generation() {
     assert!(!scene.generations().current.same_as(known.current));
     assert_eq!(GenerationSet { current: known.current, ..scene.generations() }, known);
 }
+
+#[test]
+fn no_flush_overtakes_the_one_that_tells_of_a_missing_write() {
+    let mut settings = settings();
+    settings.volumes[0].on_io_error = OnIoError::PassOn;
+    let mut scene = Scene::begin_with(settings);
+    scene.promote();
+    scene.write(3, 1);
+    scene.holds_back = is_data_flush;
+    scene.flush();
+    scene.fail_held();
+    scene.holds_back = is_data_flush;
+    let slow = scene.flush();
+    scene.holds_back = |_| false;
+    let (quick, later) = (scene.flush(), scene.flush());
+    scene.let_go();
+    assert_eq!([slow, quick, later].map(|id| scene.replies[&id]), [false, false, true]);
+}

@@ -189,26 +189,26 @@ fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
     let mut scene = Scene::connected_for_verify();
     scene.promote();
     scene.holds_back = is_data_write;
-    let early = scene.write(0, 1);
+    let early = scene.write(1, 1);
     scene.become_verify_source(None, Some(16));
-    assert_eq!(scene.heard_all(asked_of_verify), [1], "the write of block 0 is under way");
-    let late = scene.write(1, 1);
+    assert_eq!(scene.heard_all(asked_of_verify), [0], "the write of block 1 is under way");
+    let late = scene.write(0, 1);
     assert_eq!(scene.held_back.len(), 1, "a block that is compared is not written");
-    scene.say_digest(1, 0);
-    assert_eq!(scene.heard_all(result_of), [(1, false)]);
+    scene.say_digest(0, 0);
+    assert_eq!(scene.heard_all(result_of), [(0, false)]);
     assert_eq!(scene.held_back.len(), 2, "now it is");
 
     scene.let_go();
     let write_ack =
         |request: u64, block: u64| Packet::WriteAck(BlockAck { block_id: BlockId::from_u64(request), ..ack(block, 1) });
     // The keys of the two writes are those of a table that was empty.
-    for (key, block) in [(0, 0), (1, 1)] {
+    for (key, block) in [(0, 1), (1, 0)] {
         scene.say(Stream::Meta, &write_ack(key, block));
     }
     assert_eq!(scene.replies.get(&early).and(scene.replies.get(&late)), Some(&true));
-    assert_eq!(scene.heard_all(asked_of_verify), [1, 0]);
-    scene.say_digest(0, early as u8);
-    assert_eq!(scene.heard_all(result_of), [(1, false), (0, false)]);
+    assert_eq!(scene.heard_all(asked_of_verify), [0, 1]);
+    scene.say_digest(1, early as u8);
+    assert_eq!(scene.heard_all(result_of), [(0, false), (1, false)]);
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Connected, vec![]));
 }
 
@@ -423,4 +423,19 @@ fn a_verify_that_cannot_be_is_refused_to_the_operator_and_to_the_peer() {
     assert_eq!(scene.ask_for_verify(), StateRefusal::ResyncRunning.number());
     let again = scene.command(verify(Some(0), None));
     assert_eq!(scene.answers.get(&again), Some(&false), "one that runs begins nowhere else");
+}
+
+/// The target would take a later one for the beginning, and be done one block early.
+#[test]
+fn the_first_block_of_a_verify_is_asked_for_first_though_it_is_being_written() {
+    let mut scene = Scene::begin_with(verifying_settings());
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.write(0, 1);
+    scene.command(Command::Verify { volume: 0, start: None, stop: None });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    scene.pass(Duration::from_millis(100));
+    scene.acknowledge();
+    scene.pass(Duration::from_millis(100));
+    assert_eq!(scene.heard_all(asked_of_verify)[..2], [0, 1]);
 }
