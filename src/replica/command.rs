@@ -536,7 +536,9 @@ impl Resource {
         let is_connected =
             (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         let concerns = self.peers[peer].role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare;
-        if !is_connected || !concerns {
+        // Without a good disk it fences nobody, and ours is the one to go on with.
+        let has_data = (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk == DiskState::UpToDate);
+        if !is_connected || !concerns || !has_data {
             return false;
         }
         if !std::mem::replace(&mut self.commands.parting_asked, true) {

@@ -43,7 +43,7 @@ impl Flush {
     }
 
     pub(super) fn fail(&mut self) {
-        self.fails = true;
+        (self.fails, self.is_last_to_fail) = (true, false);
     }
 }
 

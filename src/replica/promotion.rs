@@ -87,7 +87,7 @@ impl Promotion {
 impl Resource {
     pub(super) fn begin_promotion(&mut self, id: CommandId, force: bool) {
         if self.role == Role::Primary {
-            if force && !self.reaches_all_data() {
+            if force && !(0..self.volumes.len()).all(|volume| self.reaches_data(volume)) {
                 let name = &self.settings.name;
                 let sentence =
                     "this node is Primary and reaches no good data; a disk is not declared good under its applications";

@@ -359,7 +359,7 @@ impl Resource {
             return StateRefusal::NoUpToDateDisk.number();
         }
         let is_old_then = outdates(change.mask.disk(), change.value.disk());
-        let has_data = self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate);
+        let has_data = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
         if primary && is_old_then && !has_data {
             // No copy would be current any more.
             return StateRefusal::NoUpToDateDisk.number();

@@ -59,6 +59,8 @@ pub(super) struct Lead {
     patience_ends: Option<Instant>,
     /// Since when it has listened without a break, and with a majority behind it; and when it did last.
     listening: Range<Instant>,
+    /// The word of that may come a moment after the election.
+    has_had_quorum: bool,
     reviewed: Instant,
     /// When a node may have joined last.
     joined: Instant,
@@ -130,6 +132,7 @@ impl Controller {
             doubt_ends: None,
             patience_ends: None,
             listening: reign.since..now,
+            has_had_quorum: false,
             reviewed: now,
             joined: now,
             turns: Vec::new(),
@@ -247,10 +250,14 @@ impl Controller {
         // Several heartbeats may be late on a busy machine.
         let patience = self.timing.lease() * 2 / 3;
         // To a leader that was cut off, or stood still, everybody is silent; and what it finds would be written by its successor.
-        let was_deaf = !self.sight.has_quorum || now.since(lead.listening.end) > patience / 2;
+        lead.has_had_quorum |= self.sight.has_quorum;
+        let was_deaf = (lead.has_had_quorum && !self.sight.has_quorum) || now.since(lead.listening.end) > patience / 2;
         lead.listening = if was_deaf { now } else { lead.listening.start }..now;
-        let mut reports = Vec::new();
         lead.patience_ends = None;
+        if !self.sight.has_quorum {
+            return;
+        }
+        let mut reports = Vec::new();
         for (name, member) in &self.state.members {
             if member.kind != MemberKind::Node || lead.judging.contains(name) {
                 continue;
@@ -522,7 +529,7 @@ mod tests {
     #[test]
     fn only_a_leader_that_could_have_heard_a_node_takes_it_for_lost() {
         let times = || (0..50).map(|look| look * 100);
-        assert_eq!(lost_at(times().map(|at| (at, true))), Some(1000));
+        assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
         assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "it was cut off");
         assert_eq!(
             lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
