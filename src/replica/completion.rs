@@ -271,6 +271,16 @@ impl Resource {
         self.give_up_writes(peer, writes);
     }
 
+    /// The peer's disk is gone. That it refuses what is on its way may be heard only after its next disk has got our bitmap.
+    pub(super) fn mark_unacknowledged(&mut self, volume: usize, peer: usize) {
+        let writes = self.writes.iter().map(|(_, write)| write);
+        let sent =
+            writes.filter(|write| write.volume == volume && matches!(write.net[peer], Net::Sent | Net::Accepted));
+        for range in sent.map(|write| write.range).collect::<Vec<_>>() {
+            self.mark_out_of_sync(volume, range);
+        }
+    }
+
     /// These will not be confirmed any more.
     pub(super) fn give_up_writes(&mut self, peer: usize, writes: Vec<usize>) {
         if !writes.is_empty() {

@@ -500,6 +500,15 @@ impl Resource {
             let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
             return self.refuse_as_we_are(peer, &sentence);
         }
+        let has_writes = self.suspended_no_data || !self.volumes[volume].owed.is_empty();
+        if has_writes
+            && old.conn == C::Connected
+            && theirs.disk == DiskState::Negotiating
+            && old.disk <= DiskState::Failed
+        {
+            // They are sent at once. It must have heard before that nothing is compared, and begun a generation for them.
+            self.send_state(volume, peer);
+        }
         let openers = std::mem::take(&mut self.volumes[volume].openers);
         let changed = self.change(volume, peer, new, origin);
         self.volumes[volume].openers = openers;

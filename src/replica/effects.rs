@@ -174,6 +174,7 @@ impl Resource {
         }
         if old.pdsk >= DiskState::Inconsistent && new.pdsk < DiskState::Inconsistent {
             self.peer_lacks_disk_to_resize(volume, peer);
+            self.mark_unacknowledged(volume, peer);
         }
         self.pause_changed(volume, peer, old, new);
         if old.susp_nod && !new.susp_nod {

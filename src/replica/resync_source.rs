@@ -74,7 +74,7 @@ impl Resource {
         let known = target.is_none() || target.is_just_created() || target.same_as(generations.current);
         let equal = generations.bitmap[index].is_none() && known;
         generation::resync_started_source(generations, index, target, rules);
-        self.peers[peer].volumes[volume].unheard_equal_start = equal;
+        self.peers[peer].volumes[volume].unheard_equal_start |= equal;
         self.after_superblock(volume, Then::SourceReady(peer));
     }
 

@@ -250,9 +250,10 @@ impl Resource {
             self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
             return self.after_agreeing_to_part(peer, change, code);
         }
+        let before = self.view(volume, peer).conn;
         let code = self.agree(volume, peer, change);
         self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
-        if code >= 1 && change.mask.conn() == CONN_MASK {
+        if code >= 1 && self.view(volume, peer).conn != before {
             self.after_agreeing(volume, peer);
         }
     }

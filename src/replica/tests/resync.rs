@@ -347,6 +347,8 @@ fn a_full_sync_is_named_once_though_the_peer_asks_for_something_else_meanwhile()
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
     let name = scene.generations().bitmap[0];
     scene.ask_for_promotion();
+    let [mask, value] = [31, ConnectionState::StartingSyncT.number()].map(|conn| StateWord::default().with_conn(conn));
+    scene.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     scene.let_go();
     assert_eq!(scene.heard_all(sync_uuid_of), [name]);
 }

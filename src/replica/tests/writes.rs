@@ -149,3 +149,31 @@ fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() 
     scene.fail_held();
     assert_eq!(scene.state().disk, DiskState::Diskless);
 }
+
+/// The refusal comes on the other stream, perhaps after the next bitmap has left.
+#[test]
+fn what_is_on_its_way_to_a_disk_that_has_failed_is_marked_at_once() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.write(5, 1);
+    scene.say_state(ConnectionState::Connected, DiskState::Failed, DiskState::UpToDate);
+    assert_eq!(scene.bits(), [5]);
+}
+
+#[test]
+fn a_disk_that_comes_is_answered_before_it_is_sent_what_has_waited_for_it() {
+    let mut scene = Scene::begin_with(Settings { suspend_without_data: true, ..settings() });
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.lose_disk();
+    scene.write(5, 1);
+    scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Diskless);
+    let block_id = scene.heard(data_of).block_id;
+    scene.say(Stream::Meta, &Packet::NegAck(BlockAck { block_id, ..ack(5, 1) }));
+    scene.said.clear();
+    scene.say_uuids(&NEWER);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
+    let is_word = scene.heard_all(|it| matches!(it, Packet::State(_) | Packet::Data(_)).then(|| data_of(it).is_none()));
+    assert_eq!(is_word[..2], [true, false]);
+}
