@@ -65,6 +65,8 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
         story.until_answered();
         story.world.command(0, Command::Detach { volume: 0, force: false });
         story.until_disk(0, DiskState::Diskless);
+        // The peer begins its generation, and tells it.
+        story.run_for(SECOND);
         let stalled_until = story.world.now + 60 * SECOND;
         story.world.nodes[1].stalled_until = stalled_until;
         story.world.read(0, 0, (0, 8));
