@@ -57,7 +57,7 @@ impl Places {
             Order::Acquaint(known) => Deed::Tell(Event::Acquainted(self.expected(&known))),
             Order::Permit(permit) => Deed::Tell(Event::Permitted(Some(self.grant(&permit)))),
             Order::Advance(generations) => Deed::Tell(Event::Advance(self.in_order(&generations))),
-            Order::Vouch => Deed::Command(Command::Vouch),
+            Order::Vouch { node } => Deed::Command(Command::Vouch { is_own: node == self.node }),
             Order::Part { keeps_secondary } => Deed::Command(Command::Part { keeps_secondary }),
             Order::Serve => Deed::Command(Command::Primary { force: false }),
             Order::StepDown => Deed::Command(Command::StepDown),
@@ -108,8 +108,8 @@ fn volume(volume: &VolumeTenure) -> Volume {
     Volume {
         has_disk: volume.disk >= DiskState::Inconsistent,
         is_consistent: matches!(volume.disk, DiskState::Consistent | DiskState::UpToDate),
+        is_current: volume.disk == DiskState::UpToDate,
         is_inconsistent: volume.disk == DiskState::Inconsistent,
-
         is_mirrored: volume.is_connected && volume.peer_disk == DiskState::UpToDate,
         // A node without a disk has no copy, though it is there.
         is_connected: volume.is_connected && volume.peer_disk >= DiskState::Inconsistent,

@@ -104,7 +104,7 @@ impl Resource {
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((volume, id)),
             Command::Part { keeps_secondary } => return self.part(id, keeps_secondary),
-            Command::Vouch => self.vouch(),
+            Command::Vouch { is_own } => self.vouch(is_own),
             Command::StepDown => {
                 self.commands.leaving_clients = Some(id);
                 return self.begin_demotion(id);

@@ -384,8 +384,11 @@ pub enum Command {
         /// Whether a connected peer that is Secondary is kept: it has sent its last write before it said so.
         keeps_secondary: bool,
     },
-    /// Refused unless every peer has everything. Asked after the grant that counts them, that is so until their loss is told.
-    Vouch,
+    /// Refused unless a copy has everything. Asked after the grant that counts it, that is so until its loss is told.
+    Vouch {
+        /// The one here; otherwise every peer's.
+        is_own: bool,
+    },
     /// Become Secondary whoever has the volumes open: what is under way ends well, what is asked meanwhile fails. For a planned move.
     StepDown,
     /// The manager's grant is over: become Secondary whoever has the volumes open; what was not answered fails.

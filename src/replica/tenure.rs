@@ -87,6 +87,9 @@ impl Resource {
             }
         }
         self.own_loss_told &= self.door.counts_own();
+        if !before.counts_own() && self.role == Role::Primary && !self.is_current_here() {
+            self.tell_own_loss();
+        }
         if !self.door.is_lapsed(self.now) {
             for (id, result) in std::mem::take(&mut self.held_replies) {
                 self.reply(id, result);
@@ -212,13 +215,21 @@ impl Resource {
         }
     }
 
-    pub(super) fn vouch(&self) -> Result<(), Refusal> {
+    fn is_current_here(&self) -> bool {
+        self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate)
+    }
+
+    pub(super) fn vouch(&self, is_own: bool) -> Result<(), Refusal> {
         let mut views =
             (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |it| self.view(it, peer)));
-        if views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate) {
-            return Ok(());
-        }
-        Err(Refusal::state(StateRefusal::InTransientState, "the peer has fallen behind again"))
+        let has_everything = if is_own {
+            // Only a Primary tells of the loss of its disk.
+            self.role == Role::Primary && self.door.counts_own() && !self.own_loss_told && self.is_current_here()
+        } else {
+            views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
+        };
+        let refusal = || Refusal::state(StateRefusal::InTransientState, "that copy has fallen behind again");
+        has_everything.then_some(()).ok_or_else(refusal)
     }
 
     /// Whether the manager has yet to say that a lost copy does not count.

@@ -173,9 +173,10 @@ impl Controller {
         match action {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
             HolderAction::Silence => self.log(Level::Warn, "no lease has been renewed for half its time"),
-            HolderAction::Propose { resource, entry: entry @ grants::Entry::Count { .. } } => {
+            HolderAction::Propose { resource, entry: grants::Entry::Count { claim, replica } } => {
                 // A copy that was lost before the permit came to count it lacks what was answered meanwhile.
-                self.order_for(Purpose::Count(entry), resource, Order::Vouch);
+                let order = Order::Vouch { node: replica.node.clone() };
+                self.order_for(Purpose::Count(grants::Entry::Count { claim, replica }), resource, order);
             }
             HolderAction::Propose { resource, entry: entry @ grants::Entry::Drop { .. } } => {
                 // The holder asks again as long as it wants that.
@@ -188,7 +189,11 @@ impl Controller {
                 self.seats.entry(resource).or_default().standing = Some(is_counted);
             }
             HolderAction::Permit { resource, permit } => {
-                self.seats.entry(resource.clone()).or_default().permit = Some(permit.clone());
+                let seat = self.seats.entry(resource.clone()).or_default();
+                let counts = |permit: &Permit| permit.counted.contains(&self.node);
+                if seat.permit.replace(permit.clone()).is_some_and(|former| !counts(&former)) && counts(&permit) {
+                    seat.lost_disk = None;
+                }
                 self.order(&resource, Order::Permit(permit));
             }
             HolderAction::Begin { ticket, resource, epoch, step } => self.begin_step(ticket, resource, epoch, step),
@@ -368,9 +373,10 @@ impl Controller {
         let (is_connected, is_mirrored) =
             (facts.volumes.values().all(|volume| volume.is_connected), facts.is_mirrored());
         let replica = self.other_replica(facts).filter(|_| is_connected);
+        let is_current = facts.is_serving && facts.is_current();
         let Some(seat) = self.seats.get_mut(resource).filter(|seat| !seat.is_outdated) else { return };
         seat.met.clone_from(&replica);
-        self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored });
+        self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });
     }
 
     /// The other node that has a copy, and its latest start.

@@ -22,8 +22,11 @@ pub enum Order {
     Acquaint(Acquaintance),
     /// Under which conditions requests are answered from now on.
     Permit(Permit),
-    /// Fails unless the peer has everything. Asked after the permit that counts it, that is so until its loss is told.
-    Vouch,
+    /// Fails unless a copy has everything. Asked after the permit that counts it, that is so until its loss is told.
+    Vouch {
+        /// Whose copy.
+        node: String,
+    },
     /// Write these generations to the disks here.
     Advance(BTreeMap<u16, u64>),
     /// End the connection to whoever served before, and let all that came over it reach the disk.
@@ -103,7 +106,9 @@ pub struct Volume {
     pub has_disk: bool,
     /// Whether our disk has all data of some moment: that of its generation.
     pub is_consistent: bool,
-    /// Whether it is known not to: it is blank, or the target of a resync.
+    /// Whether that moment is now, for all that is known here.
+    pub is_current: bool,
+    /// Whether it is known to be of no moment: it is blank, or the target of a resync.
     pub is_inconsistent: bool,
     /// Whether the peer is connected, and its disk has everything that we have.
     pub is_mirrored: bool,
@@ -164,6 +169,12 @@ impl Facts {
     #[must_use]
     pub fn lacks_data(&self) -> bool {
         self.volumes.values().any(|volume| !volume.has_disk || volume.is_inconsistent)
+    }
+
+    /// Whether every disk here has everything.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(|volume| volume.is_current)
     }
 
     /// Whether the peer has everything.

@@ -87,6 +87,8 @@ struct Held {
     lost: Vec<(String, BTreeMap<u16, u64>)>,
     /// The connected replica, if it has everything.
     mirror: Option<Grantee>,
+    /// The own disks were as good as a replica that counted, and have missed nothing since.
+    has_caught_up: bool,
     /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
     counting: BTreeMap<String, (Incarnation, u64)>,
     /// The last proposal, and when it was made.
@@ -163,6 +165,7 @@ impl Seat {
             required: self.record.counted.keys().cloned().collect(),
             lost: Vec::new(),
             mirror: None,
+            has_caught_up: false,
             counting: BTreeMap::new(),
             asked: None,
             told: None,
@@ -206,6 +209,7 @@ impl Seat {
         let volumes = self.record.generations.keys();
         let Some(held) = &mut self.held else { return };
         held.mirror.take_if(|replica| replica.node == node);
+        held.has_caught_up &= self.record.holder.as_ref().is_some_and(|holder| holder.node != node);
         if !held.has_lost(node) {
             held.lost.push((node.to_owned(), volumes.map(|volume| (*volume, next_generation(seed))).collect()));
         }
@@ -226,6 +230,13 @@ impl Seat {
             Some(replica) if has_restarted(&replica) => self.on_lost(&replica.node, seed),
             replica => held.mirror = replica.filter(|_| is_mirrored),
         }
+    }
+
+    /// A disk's own word is not enough: it must have been compared with one that has every answered write.
+    pub(super) fn on_own_state(&mut self, is_current: bool) {
+        let Some(held) = &mut self.held else { return };
+        let counts = |it: &Grantee| self.record.counted.contains_key(&it.node) && !held.has_lost(&it.node);
+        held.has_caught_up = is_current && (held.has_caught_up || held.mirror.as_ref().is_some_and(counts));
     }
 
     pub(super) fn on_durable(&mut self, generations: &BTreeMap<u16, u64>) {
@@ -424,7 +435,8 @@ impl Held {
             return Some(Entry::Adopt { claim, generations: carried.clone() });
         }
         let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
-        if let Some(replica) = self.mirror.clone().filter(is_new) {
+        let own = record.holder.as_ref().filter(|_| self.has_caught_up);
+        if let Some(replica) = self.mirror.iter().chain(own).find(|it| is_new(it)).cloned() {
             return Some(Entry::Count { claim, replica });
         }
         let has_parents = record.generations.values().any(|fork| !fork.parents.is_empty());

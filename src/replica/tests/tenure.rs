@@ -451,6 +451,16 @@ fn a_copy_that_is_lost_just_before_it_comes_to_count_is_told_of() {
     assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
 }
 
+#[test]
+fn a_disk_of_ours_that_is_lost_just_before_it_comes_to_count_is_told_of() {
+    let mut scene = primary();
+    permit(&mut scene, false, true);
+    scene.lose_disk();
+    assert!(scene.lost.is_empty());
+    permit(&mut scene, true, true);
+    assert_eq!(scene.lost, [LostCopy::Own]);
+}
+
 /// Its state comes over the other stream, later or never; and the peer could be promoted meanwhile.
 #[test]
 fn a_write_that_a_counted_peer_refuses_waits_until_that_does_not_count() {

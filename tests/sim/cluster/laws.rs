@@ -141,6 +141,10 @@ impl World {
                 self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
             }
         }
+        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.counted.contains_key(&it.node));
+        if after.epoch == before.epoch && counts(&after) && !counts(before) {
+            self.pair.count("own disks counted again");
+        }
         self.check_counted();
     }
 

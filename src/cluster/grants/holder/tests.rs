@@ -18,7 +18,12 @@ fn nodes(names: &[&str]) -> BTreeSet<String> {
 }
 
 fn meets(incarnation: Incarnation, is_mirrored: bool) -> Event {
-    Event::Meets { resource: "data".into(), replica: Some(Grantee { node: "b".into(), incarnation }), is_mirrored }
+    let replica = Some(Grantee { node: "b".into(), incarnation });
+    Event::Meets { resource: "data".into(), replica, is_mirrored, is_current: true }
+}
+
+fn lost(node: &str) -> Event {
+    Event::Lost { resource: "data".into(), node: node.into() }
 }
 
 struct Table {
@@ -301,6 +306,31 @@ fn a_failed_disk_drops_its_own_node() {
     let actions = table.handle(210, Event::Tick);
     assert_eq!(actions.iter().find(|it| matches!(it, Action::Advance { .. })), None, "no disk here counts");
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["b"])));
+}
+
+#[test]
+fn an_own_disk_that_has_caught_up_counts_again_and_outlives_the_other() {
+    let mut table = Table::serving();
+    let actions = table.handle(200, lost("a"));
+    table.follow_proposal(&actions);
+    table.handle(210, Event::Tick);
+    let actions = table.handle(220, meets(START, true));
+    assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["a", "b"])));
+    table.handle(230, lost("b"));
+    table.follow_proposal(&actions);
+    let actions = table.handle(240, Event::Tick);
+    table.follow_proposal(&actions);
+    assert!(table.state.grants.record("data").unwrap().counted.keys().eq(["a"]));
+}
+
+#[test]
+fn an_own_disk_that_was_not_compared_with_one_that_counts_does_not_count() {
+    let mut table = Table::serving();
+    let actions = table.handle(200, lost("a"));
+    table.follow_proposal(&actions);
+    table.handle(210, lost("b"));
+    let alone = Event::Meets { resource: "data".into(), replica: None, is_mirrored: false, is_current: true };
+    assert_eq!(table.handle(220, alone), []);
 }
 
 #[test]
