@@ -73,6 +73,10 @@ impl Resource {
         if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
             self.expose(volume, peer, old.disk);
         }
+        if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
+        {
+            self.wait_for_name_of_target(volume, peer);
+        }
         if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
             // Nobody will name anything.
             let now = self.now;
@@ -218,6 +222,15 @@ impl Resource {
         let says_good =
             old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
         if self.role == Role::Primary && says_good && is_served && begins_one {
+            self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
+        }
+    }
+
+    /// The same if the disk went as a source, and its target turns out to have been done.
+    fn wait_for_name_of_target(&mut self, volume: usize, peer: usize) {
+        let exposed = self.volumes[volume].exposed;
+        let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
+        if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_named) {
             self.volumes[volume].unnamed_until = Some(self.now + NAMING_PATIENCE);
         }
     }

@@ -92,6 +92,11 @@ impl Disk {
 }
 
 impl Volume {
+    /// Whether a resync of what was added begins here as soon as the size is durable.
+    pub(super) fn is_to_sync_added(&self) -> bool {
+        self.size_change.as_ref().is_some_and(|change| change.sync.is_some())
+    }
+
     fn is_shrinking(&self, sectors: u64) -> bool {
         sectors < self.device_sectors
     }

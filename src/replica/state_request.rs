@@ -196,6 +196,10 @@ impl Resource {
             }
             Agreement::Verify(id, part) => {
                 let begun = self.begin_verify(volume, peer, part);
+                if begun == Err(StateRefusal::ResyncRunning) {
+                    // It waits for blocks to compare, and nothing on the wire takes a verify back.
+                    self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has begun meanwhile");
+                }
                 self.answer(id, begun.map_err(Refusal::from));
             }
         }

@@ -521,3 +521,19 @@ fn a_verify_does_not_go_on_in_a_volume_that_has_shrunk() {
     scene.say_sizes(old_size(), 800, 0, 0);
     assert_eq!((scene.size(), scene.state().conn), (800, ConnectionState::WfConnection));
 }
+
+#[test]
+fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
+    let mut settings = settings();
+    settings.peers[0].verify_alg = "crc32c".into();
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.grow_disk(GROWN);
+    scene.command(resize());
+    let verify = scene.command(Command::Verify { volume: 0, start: None, stop: None });
+    scene.holds_back = is_superblock;
+    scene.say_sizes(new_size(), 0, new_size(), 0);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.answers.get(&verify), scene.state().conn), (Some(&false), ConnectionState::WfConnection));
+}

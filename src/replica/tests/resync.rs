@@ -364,3 +364,17 @@ fn a_full_sync_that_its_target_has_not_noted_is_made_up_for() {
     scene.shake_hands(&EQUAL);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
 }
+
+#[test]
+fn a_write_waits_for_the_generation_of_a_target_that_was_done_when_its_source_failed() {
+    let mut scene = Scene::begin();
+    scene.become_source(&[3]);
+    let current = scene.generations().current;
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
+    let write = scene.write(5, 1);
+    scene.acknowledge();
+    assert_eq!(scene.replies.get(&write), None);
+    scene.say_uuids(&Theirs { bitmap: current, ..NEWER });
+    assert_eq!(scene.replies.get(&write), Some(&true));
+}
