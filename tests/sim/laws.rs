@@ -261,10 +261,15 @@ impl World {
             && peer_is_good
             && is_kept
             && outstanding.session == Some(self.watch.sessions);
+        // Its refusal of a write may be here long before the word that its disk has gone.
+        let has_gone = self.facts(1 - node, volume).is_some_and(|peer| peer.disk != DiskState::UpToDate);
         for (on, counts) in [(node, facts.disk == DiskState::UpToDate), (1 - node, peer_counts)] {
             let stable = &self.nodes[on].disks[volume].stable;
             let missing = due.iter().find(|&&(sector, id)| {
-                counts && !self.oracle.was_at_least((volume, on), sector, look(sector, stable.sector(sector)), id)
+                let is_refused = on != node && has_gone && self.is_marked(node, volume, (sector, sector + 1));
+                counts
+                    && !is_refused
+                    && !self.oracle.was_at_least((volume, on), sector, look(sector, stable.sector(sector)), id)
             });
             if let Some(&(sector, id)) = missing {
                 let held = look(sector, stable.sector(sector));
@@ -453,7 +458,11 @@ impl World {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
-        let is_called_off = old.is_some_and(|old| old.connection == ConnectionState::WfBitMapT) && !new.is_target();
+        let is_called_off = !new.is_target()
+            && old.is_some_and(|old| match old.connection {
+                ConnectionState::WfSyncUuid => !new.is_in_sync(),
+                connection => connection == ConnectionState::WfBitMapT,
+            });
         if (!new.is_connected() || is_called_off) && self.watch.target[volume] == Some(node) {
             // The next handshake decides anew, also for a new process.
             self.watch.target[volume] = None;
@@ -517,6 +526,8 @@ impl World {
             if let Some(own) = own {
                 // The source may have gone on alone long ago.
                 self.oracle.copies[volume][node].allow(own);
+            } else {
+                self.oracle.copies[volume][1 - node].left_behind = None;
             }
         }
         self.observe_pair(volume, node, new);

@@ -5,10 +5,7 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[
-    // Bits are left after a handshake that finds nothing to sync. The copies are equal.
-    (1_000_000_000_671_005, "G5"),
-];
+pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

@@ -22,8 +22,8 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// Larger volumes are not given up as a whole.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
-/// Seeds from this one on are storms: see [`Profile::make_storm`].
-pub(crate) const FIRST_STORM: u64 = 1_000_000_000_000_000;
+/// All seeds from this one on are storms: see [`Profile::make_storm`].
+const FIRST_STORM: u64 = 1_000_000_000_000_000;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -206,7 +206,17 @@ pub(crate) struct Profile {
 }
 
 impl Profile {
+    /// The world of a seed: every second one is a storm.
+    pub(crate) fn of(seed: u64) -> Self {
+        Self::of_kind(seed, seed.is_multiple_of(2) || seed >= FIRST_STORM)
+    }
+
+    /// One that is no storm.
     pub(crate) fn draw(seed: u64) -> Self {
+        Self::of_kind(seed, false)
+    }
+
+    fn of_kind(seed: u64, is_storm: bool) -> Self {
         let mut rng = Rng::new(mix(seed));
         let rng = &mut rng;
         let large = rng.chance(30);
@@ -255,7 +265,7 @@ impl Profile {
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };
-        if seed >= FIRST_STORM {
+        if is_storm {
             profile.make_storm();
         }
         profile.draw_later_additions();

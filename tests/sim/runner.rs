@@ -311,7 +311,7 @@ fn seeds_hold_every_law() {
     let default = if cfg!(debug_assertions) { 60 } else { 2000 };
     let seeds = setting("SHIMAI_SIM_SEEDS").unwrap_or(default);
     let before = processor_seconds();
-    let totals = run_many(base, seeds, Profile::draw, 20 + OPEN.len());
+    let totals = run_many(base, seeds, Profile::of, 20 + OPEN.len());
     totals.report(processor_seconds() - before);
     let (open, new): (Vec<_>, Vec<_>) = totals.failures.iter().partition(|(seed, failure)| is_open(*seed, failure.law));
     println!("{} seeds break a law that is known to be open (tests/sim/open.rs)", open.len());
@@ -324,7 +324,7 @@ fn seeds_hold_every_law() {
         "these seeds hold every law now; take them off the list: {settled:?}"
     );
     if let Some((seed, failure)) = new.first() {
-        explain(Profile::draw(*seed), false);
+        explain(Profile::of(*seed), false);
         panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
     }
 }
@@ -332,7 +332,7 @@ fn seeds_hold_every_law() {
 #[test]
 fn one_seed() {
     if let Some(seed) = setting("SHIMAI_SIM_SEED") {
-        explain(Profile::draw(seed), true);
+        explain(Profile::of(seed), true);
     }
 }
 
@@ -340,7 +340,7 @@ fn one_seed() {
 fn a_seed_runs_the_same_twice() {
     let seeds = if cfg!(debug_assertions) { 12 } else { 200 };
     for seed in 1..=seeds {
-        let [first, second] = [0, 1].map(|_| run(Profile::draw(seed), false));
+        let [first, second] = [0, 1].map(|_| run(Profile::of(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }
