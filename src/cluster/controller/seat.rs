@@ -373,7 +373,7 @@ impl Controller {
         let (is_connected, is_mirrored) =
             (facts.volumes.values().all(|volume| volume.is_connected), facts.is_mirrored());
         let replica = self.other_replica(facts).filter(|_| is_connected);
-        let is_current = facts.is_serving && facts.is_current();
+        let is_current = Some(facts.is_serving && facts.is_current()).filter(|it| !it || facts.is_settled());
         let Some(seat) = self.seats.get_mut(resource).filter(|seat| !seat.is_outdated) else { return };
         seat.met.clone_from(&replica);
         self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });

@@ -60,8 +60,8 @@ pub enum Event {
         replica: Option<Grantee>,
         /// Whether it has everything, and every write is answered only when it has it.
         is_mirrored: bool,
-        /// Whether the own disks are UpToDate under a Primary.
-        is_current: bool,
+        /// Whether the own disks are UpToDate under a Primary; `None` while they are, and a crash might not leave them so.
+        is_current: Option<bool>,
     },
     /// Generations are durable on the own disks.
     Durable {
@@ -293,7 +293,7 @@ impl Holder {
             Event::Meets { resource, replica, is_mirrored, is_current } => {
                 if let Some(seat) = self.seats.get_mut(&resource) {
                     seat.on_meets(replica, is_mirrored, &mut self.seed);
-                    seat.on_own_state(is_current);
+                    is_current.into_iter().for_each(|is_current| seat.on_own_state(is_current));
                 }
             }
             Event::Durable { resource, generations } => self.tell(&resource, |seat| seat.on_durable(&generations)),

@@ -431,12 +431,14 @@ impl Held {
         if self.durable != record.current() {
             return None;
         }
-        if let Some(carried) = self.carried.last().filter(|_| self.required.iter().eq([context.node])) {
+        let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
+        let own = record.holder.as_ref().filter(|own| self.has_caught_up && is_new(own));
+        // Before the own disk counts again, the record forgets the generation under which it was struck off.
+        if let Some(carried) = self.carried.last().filter(|_| own.is_some() || self.required.iter().eq([context.node]))
+        {
             return Some(Entry::Adopt { claim, generations: carried.clone() });
         }
-        let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
-        let own = record.holder.as_ref().filter(|_| self.has_caught_up);
-        if let Some(replica) = self.mirror.iter().chain(own).find(|it| is_new(it)).cloned() {
+        if let Some(replica) = self.mirror.as_ref().filter(|it| is_new(it)).or(own).cloned() {
             return Some(Entry::Count { claim, replica });
         }
         let has_parents = record.generations.values().any(|fork| !fork.parents.is_empty());

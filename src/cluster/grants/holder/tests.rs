@@ -19,7 +19,7 @@ fn nodes(names: &[&str]) -> BTreeSet<String> {
 
 fn meets(incarnation: Incarnation, is_mirrored: bool) -> Event {
     let replica = Some(Grantee { node: "b".into(), incarnation });
-    Event::Meets { resource: "data".into(), replica, is_mirrored, is_current: true }
+    Event::Meets { resource: "data".into(), replica, is_mirrored, is_current: Some(true) }
 }
 
 fn lost(node: &str) -> Event {
@@ -313,11 +313,15 @@ fn an_own_disk_that_has_caught_up_counts_again_and_outlives_the_other() {
     let mut table = Table::serving();
     let actions = table.handle(200, lost("a"));
     table.follow_proposal(&actions);
-    table.handle(210, Event::Tick);
-    let actions = table.handle(220, meets(START, true));
+    let interim = BTreeMap::from([(0, 10)]);
+    table.handle(210, Event::Carries { resource: "data".into(), generations: interim });
+    let actions = table.handle(215, meets(START, true));
+    table.follow_proposal(&actions);
+    let actions = table.handle(220, Event::Tick);
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["a", "b"])));
     table.handle(230, lost("b"));
     table.follow_proposal(&actions);
+    assert!(!table.state.grants.record("data").unwrap().fits(&BTreeMap::from([(0, 8)])), "the disk as it failed");
     let actions = table.handle(240, Event::Tick);
     table.follow_proposal(&actions);
     assert!(table.state.grants.record("data").unwrap().counted.keys().eq(["a"]));
@@ -329,7 +333,7 @@ fn an_own_disk_that_was_not_compared_with_one_that_counts_does_not_count() {
     let actions = table.handle(200, lost("a"));
     table.follow_proposal(&actions);
     table.handle(210, lost("b"));
-    let alone = Event::Meets { resource: "data".into(), replica: None, is_mirrored: false, is_current: true };
+    let alone = Event::Meets { resource: "data".into(), replica: None, is_mirrored: false, is_current: Some(true) };
     assert_eq!(table.handle(220, alone), []);
 }
 
