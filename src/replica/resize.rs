@@ -92,11 +92,6 @@ impl Disk {
 }
 
 impl Volume {
-    /// Whether a resync of what was added begins here as soon as the size is durable.
-    pub(super) fn is_to_sync_added(&self) -> bool {
-        self.size_change.as_ref().is_some_and(|change| change.sync.is_some())
-    }
-
     fn is_shrinking(&self, sectors: u64) -> bool {
         sectors < self.device_sectors
     }
@@ -557,6 +552,12 @@ impl Resource {
             self.begin_source(volume, peer);
         }
         self.conclude_resize(volume);
+    }
+
+    /// Whether a resync of what was added is about to begin, though the state is still Connected.
+    pub(super) fn is_to_sync_added(&self, volume: usize, peer: usize) -> bool {
+        let change = self.volumes[volume].size_change.as_ref();
+        self.peers[peer].volumes[volume].sync_added || change.is_some_and(|change| change.sync == Some(peer))
     }
 
     /// Whether a range reaches to where the disk does not know yet that it belongs to the device.

@@ -132,7 +132,7 @@ impl Resource {
             (view.pdsk < DiskState::Inconsistent, R::NoRemoteDisk),
             (self.verify_algorithm(peer).is_none(), R::NoVerifyAlg),
             (self.version(peer) < VERSION_MIN, R::NotSupported),
-            (view.conn > ConnectionState::Connected || self.volumes[volume].is_to_sync_added(), R::ResyncRunning),
+            (view.conn > ConnectionState::Connected || self.is_to_sync_added(volume, peer), R::ResyncRunning),
             (view.disk != DiskState::UpToDate || view.pdsk != DiskState::UpToDate, R::NoUpToDateDisk),
         ];
         rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
