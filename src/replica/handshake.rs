@@ -275,7 +275,9 @@ impl Resource {
         let both = if theirs.d_size == 0 { state.device_sectors.min(own) } else { own.min(theirs.d_size) };
         let size = stricter(both, user);
         let valuable = state.disk_state >= DiskState::Outdated;
-        if valuable && size < state.device_sectors {
+        // Our own operator has asked for it, and the peer has done it.
+        let is_wanted = state.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
+        if valuable && size < state.device_sectors && !is_wanted {
             let reason = format!("The peer's disk size is too small! ({size} < {} sectors)", state.device_sectors);
             return self.stand_alone(peer, &reason);
         }
@@ -288,6 +290,7 @@ impl Resource {
             return;
         }
         self.volumes[volume].user_sectors = user;
+        self.volumes[volume].unanswered_shrink = None;
         self.set_size(volume, size, true);
     }
 

@@ -423,6 +423,8 @@ impl Resource {
         self.role = Role::Primary;
         self.tell_role_of_further_volumes();
         self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
+        // Applications may write behind that end from now on.
+        self.volumes.iter_mut().for_each(|volume| volume.unanswered_shrink = None);
         self.commands.promotion = Some(promotion);
         for volume in (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);

@@ -60,6 +60,8 @@ pub(super) struct Resize {
     id: CommandId,
     wanted: Wanted,
     stage: Stage,
+    /// If it shrinks: the limit that held before.
+    limit_before: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +110,7 @@ impl Resource {
         if let Err(refusal) = self.may_resize(volume, wanted) {
             return self.answer(id, Err(refusal));
         }
-        self.volumes[volume].resize = Some(Resize { id, wanted, stage: Stage::Measuring });
+        self.volumes[volume].resize = Some(Resize { id, wanted, stage: Stage::Measuring, limit_before: None });
         self.measure(volume);
     }
 
@@ -170,7 +172,12 @@ impl Resource {
             Err(refusal) => return self.answer_resize(volume, Err(refusal)),
         };
         let peer = (0..self.peers.len()).find(|peer| self.view(volume, *peer).conn == ConnectionState::Connected);
-        self.volumes[volume].user_sectors = wanted.limit();
+        let state = &mut self.volumes[volume];
+        let limit_before = state.is_shrinking(sectors).then_some(state.user_sectors);
+        if let Some(resize) = state.resize.as_mut() {
+            resize.limit_before = limit_before;
+        }
+        (state.user_sectors, state.unanswered_shrink) = (wanted.limit(), None);
         let shrinks_first = self.volumes[volume].is_shrinking(sectors) && self.role == Role::Primary;
         if peer.is_none() || shrinks_first {
             self.set_size(volume, sectors, !wanted.assume_clean);
@@ -268,6 +275,8 @@ impl Resource {
     }
 
     /// The connection is gone: what the peer made of our question nobody knows. If it has grown, we do at the next handshake.
+    /// No handshake shrinks a good disk unasked, so a smaller limit is taken back: it holds if the peer has it, and else a Primary
+    /// that has shrunk grows again.
     pub(super) fn give_up_resizes(&mut self, peer: usize) {
         for volume in 0..self.volumes.len() {
             let state = &mut self.volumes[volume];
@@ -277,7 +286,17 @@ impl Resource {
                 change.sync = change.sync.filter(|target| *target != peer);
             }
             if state.resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
-                let sentence = match state.user_sectors {
+                let asked = state.user_sectors;
+                let resize = state.resize.as_ref().filter(|resize| resize.wanted.limit() == asked);
+                let limit_before = resize.and_then(|resize| resize.limit_before);
+                if let Some(limit) = limit_before {
+                    state.user_sectors = limit;
+                    state.unanswered_shrink = (self.role != Role::Primary).then_some(asked);
+                }
+                let sentence = match asked {
+                    _ if limit_before.is_some() => {
+                        "the connection was lost meanwhile; the volume may keep its size: try again when it is back"
+                    }
                     0 => "the connection was lost meanwhile; both nodes agree on the size when it is back",
                     _ => "the connection was lost meanwhile; give the same size on both nodes, then connect them",
                 };
@@ -305,6 +324,7 @@ impl Resource {
         let state = &mut self.volumes[volume];
         state.asked_for_room.clear();
         state.size_change = None;
+        state.unanswered_shrink = None;
         self.answer_resize(volume, Err(StateRefusal::IsDiskless.into()));
     }
 }

@@ -164,6 +164,8 @@ pub(super) struct Volume {
     pub(super) device_sectors: u64,
     /// The most that the device may have, whatever the disks have room for: configured, or told since; 0 for no limit.
     pub(super) user_sectors: u64,
+    /// A smaller size that we, as Secondary, have asked of the peer, whose answer was lost: it may have it by now.
+    pub(super) unanswered_shrink: Option<u64>,
     /// The device has another size than its disk says durably.
     pub(super) size_change: Option<SizeChange>,
     /// A resize that an operator has asked for and that is not answered.
@@ -238,6 +240,7 @@ impl Volume {
             disk_state: DiskState::Diskless,
             device_sectors: 0,
             user_sectors: settings_sectors,
+            unanswered_shrink: None,
             size_change: None,
             resize: None,
             asked_for_room: Vec::new(),

@@ -356,6 +356,13 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             format!("shimai secondary {name}    (on the Primary; then on both: shimai connect {name})"),
         );
     }
+    if has(&["can only connect to data"]) {
+        return explanation(
+            fact,
+            "a Primary without a disk takes only the generation that its applications know: another may have been written to",
+            format!("shimai secondary {name} && shimai connect {name}"),
+        );
+    }
     if let Some((rule, command)) = disagreement(name, reason) {
         return explanation(fact, rule, command);
     }
@@ -558,6 +565,7 @@ mod tests {
         alone("unrelated data", "create-md --force data");
         alone("I shall become SyncTarget, but I am primary!", "secondary data");
         alone("both sides have to support at least protocol 101 and feature flags 0x4", "secondary data");
+        alone("Can only connect to data with current UUID=0000000000001000", "secondary data");
         alone("authentication failed", "adjust data");
         alone("options differ: protocol", "adjust data");
         alone("no common version", "connect data");

@@ -341,3 +341,26 @@ fn a_peer_that_was_left_behind_is_not_good_by_what_it_said_before_it_knew() {
     scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
     assert_eq!(scene.state().pdsk, DiskState::Outdated);
 }
+
+/// The target has never asked for anything, so it may still have the generation that both had.
+#[test]
+fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
+    let mut scene = serving();
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    let name = scene.heard(sync_uuid_of);
+    for block in [1, 3] {
+        assert_eq!(scene.state().conn, ConnectionState::SyncSource);
+        scene.write(block, 1);
+        scene.write(block + 1, 1);
+        assert_eq!(scene.state().conn, ConnectionState::Ahead);
+        if block == 1 {
+            scene.confirm(1);
+            scene.pass(Duration::from_secs(1));
+        }
+    }
+    scene.cut();
+    let generations = scene.generations();
+    assert!(generations.history[..2].iter().any(|id| id.same_as(COMMON)), "{generations:?}");
+    assert!(generations.bitmap[0].same_as(name));
+}

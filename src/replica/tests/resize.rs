@@ -537,3 +537,50 @@ fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
     assert_eq!((scene.answers.get(&verify), scene.state().conn), (Some(&false), ConnectionState::WfConnection));
 }
+
+#[test]
+fn a_primary_whose_shrinking_was_not_heard_grows_again() {
+    for was_heard in [false, true] {
+        let mut scene = Scene::begin();
+        scene.shake_hands(&EQUAL);
+        scene.promote();
+        let id = scene.command(resize_to(800));
+        scene.cut();
+        assert_eq!((scene.code_of(id), scene.size()), (Some(-15), 800));
+        scene.agree_on_terms(&EQUAL);
+        assert_eq!(scene.heard(sizes_of).u_size, 0, "a peer that has not shrunk would refuse a limit");
+        let (limit, size) = if was_heard { (800, 800) } else { (0, old_size()) };
+        scene.say_sizes(old_size(), limit, size, 0);
+        scene.say_uuids(&EQUAL);
+        scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+        assert_eq!((scene.size(), scene.state().conn), (size, ConnectionState::WfBitMapS));
+        assert_eq!(scene.bits(), scene.blocks_from(800));
+    }
+}
+
+#[test]
+fn a_secondary_that_has_asked_to_shrink_does_as_its_peer_unless_it_was_primary_since() {
+    use ConnectionState::{Connected, StandAlone, WfReportParams};
+    for (was_heard, was_primary, expected) in [
+        (false, false, (old_size(), WfReportParams)),
+        (true, false, (800, WfReportParams)),
+        (true, true, (old_size(), StandAlone)),
+    ] {
+        let mut scene = Scene::begin();
+        scene.shake_hands(&EQUAL);
+        let word = StateWord::default().with_conn(Connected.number()).with_disk(DiskState::UpToDate.number());
+        scene.say(Stream::Data, &Packet::State(word.with_role(Role::Primary.number())));
+        let id = scene.command(resize_to(800));
+        scene.cut();
+        assert_eq!((scene.code_of(id), scene.size()), (Some(-15), old_size()));
+        if was_primary {
+            scene.promote();
+            scene.write(500, 1);
+            scene.order(Command::Secondary);
+        }
+        scene.agree_on_terms(&EQUAL);
+        let (limit, size) = if was_heard { (800, 800) } else { (0, old_size()) };
+        scene.say_sizes(old_size(), limit, size, 0);
+        assert_eq!((scene.size(), scene.state().conn), expected, "heard: {was_heard}, Primary: {was_primary}");
+    }
+}

@@ -232,3 +232,18 @@ fn who_becomes_primary_after_one_without_a_disk_begins_a_generation() {
     assert!(!ours.current.same_as(read_there.current));
     assert!(ours.bitmap[0].same_as(read_there.bitmap[0]), "the disk that it once had is as old as before");
 }
+
+/// A peer that has named our loss looks like one that was Primary meanwhile, and has written.
+#[test]
+fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.cut();
+    scene.greet(&NEWER);
+    assert_eq!(scene.state().conn, ConnectionState::StandAlone);
+    scene.order(Command::Secondary);
+    scene.shake_hands(&NEWER);
+    assert_eq!(scene.state().conn, ConnectionState::Connected);
+}

@@ -177,3 +177,71 @@ fn a_disk_that_comes_is_answered_before_it_is_sent_what_has_waited_for_it() {
     let is_word = scene.heard_all(|it| matches!(it, Packet::State(_) | Packet::Data(_)).then(|| data_of(it).is_none()));
     assert_eq!(is_word[..2], [true, false]);
 }
+
+/// A write of the peer.
+fn their_write(block: u64) -> Packet {
+    Packet::Data(Data {
+        sector: BlockIndex(block).sector(),
+        block_id: BlockId::from_u64(block),
+        sequence: 1,
+        flags: crate::wire::packet::DataFlags::SEND_WRITE_ACK,
+        digest: Bytes::new(),
+        payload: Bytes::from(vec![0xdd; 4096]),
+    })
+}
+
+#[test]
+fn a_peer_that_attaches_is_not_compared_before_its_writes_are_on_our_disk() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
+    scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::Diskless.number())));
+    scene.holds_back = is_data_write;
+    scene.say(Stream::Data, &their_write(5));
+    assert_eq!(scene.held_back.len(), 1);
+    scene.said.clear();
+    scene.say_uuids(&EQUAL);
+    scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::Negotiating.number())));
+    assert_eq!((scene.said.len(), scene.state().conn), (0, ConnectionState::Connected));
+    scene.let_go();
+    assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::WfBitMapS, vec![5]));
+}
+
+/// It waits for an epoch of another volume. Both volumes are on the scene's one disk; nothing here tells their metadata apart.
+#[test]
+fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
+    let say_of_second = |scene: &mut Scene, packet: &Packet| {
+        let mut bytes = BytesMut::new();
+        let payload = packet.encode(VERSION, scene.features(), VolumeNumber(1), &mut bytes);
+        bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
+        scene.event(Event::Received { socket: scene.link[0], bytes: bytes.freeze() });
+    };
+    let mut settings = settings();
+    let second = VolumeSettings { number: VolumeNumber(1), ..settings.volumes[0].clone() };
+    settings.volumes.push(second);
+    let mut scene = Scene::begin_with(settings);
+    scene.order(Command::Attach { volume: 1, facts: scene.device() });
+    scene.shake_hands(&EQUAL);
+    // Of the second volume the peer says what we have said first.
+    let kinds: [fn(&Packet) -> bool; 3] =
+        [|it| matches!(it, Packet::Sizes(_)), |it| matches!(it, Packet::Uuids(_)), |it| matches!(it, Packet::State(_))];
+    for kind in kinds {
+        let packet = scene.said.iter().find(|it| kind(it)).expect("it was said").clone();
+        say_of_second(&mut scene, &packet);
+    }
+    assert_eq!(scene.machine.view(1, 0).conn, ConnectionState::Connected);
+
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.holds_back = is_data_write;
+    say_of_second(&mut scene, &their_write(9));
+    scene.say(Stream::Data, &Packet::Barrier(BarrierId([1; 4])));
+    scene.say(Stream::Data, &their_write(5));
+    scene.said.clear();
+    let id = scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    assert_eq!((scene.answers.get(&id), scene.state().disk), (None, DiskState::Attaching));
+    scene.let_go();
+    assert_eq!((scene.answers.get(&id), scene.block_on_disk(5)), (Some(&true), 0));
+    let is_refusal = scene
+        .heard_all(|it| matches!(it, Packet::NegAck(_) | Packet::Uuids(_)).then_some(matches!(it, Packet::NegAck(_))));
+    assert_eq!(is_refusal, [true, false]);
+}
