@@ -1,10 +1,10 @@
 //! Running steps: headings, times, and a clear word about those that fail.
 
 use crate::steps::{Step, Work, run as run_command};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 /// Goes to the root of the workspace, wherever the command was typed.
@@ -28,6 +28,7 @@ pub(crate) fn run(command: &str, steps: &[Step], names: &[String], after_failure
     let chosen = choose(steps, names)?;
     let mut times: Vec<(&str, Duration)> = Vec::new();
     let mut failed: Vec<&str> = Vec::new();
+    let mut beside = None;
     for (index, step) in chosen.iter().enumerate() {
         let is_last = index + 1 == chosen.len();
         if is_last && !times.is_empty() {
@@ -36,7 +37,17 @@ pub(crate) fn run(command: &str, steps: &[Step], names: &[String], after_failure
         println!("\n== {}: {}", step.name, step.heading);
         std::io::stdout().flush()?;
         let begin = Instant::now();
-        let result = perform(&step.work).with_context(|| format!("step `{}` failed", step.name));
+        let result = match (beside.take(), chosen.get(index + 1).map(|next| &next.work)) {
+            (Some(ended), _) => tell(ended),
+            (None, Some(Work::Beside(next))) => std::thread::scope(|scope| {
+                let next = scope.spawn(|| run_humbly(&next()?));
+                let result = perform(&step.work);
+                beside = Some(next.join().expect("it does not panic"));
+                result
+            }),
+            (None, _) => perform(&step.work),
+        };
+        let result = result.with_context(|| format!("step `{}` failed", step.name));
         let elapsed = begin.elapsed();
         match result {
             Ok(()) => {
@@ -82,6 +93,7 @@ fn print_times(times: &[(&str, Duration)]) {
 fn perform(work: &Work) -> Result<()> {
     match work {
         Work::Function(function) => function(),
+        Work::Beside(command) => run_command(&mut command()?),
         Work::Cargo { arguments, environment } => run_command(with_defaults(cargo().args(*arguments), environment)),
         Work::Target { target, release, environment } => {
             let folder = format!("tests/{target}/main.rs");
@@ -97,6 +109,27 @@ fn perform(work: &Work) -> Result<()> {
             run_command(with_defaults(&mut command, environment))
         }
     }
+}
+
+/// At the lowest priority, and without a word until it has ended.
+fn run_humbly(command: &Command) -> Result<Output> {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => nice.env(name, value),
+            None => nice.env_remove(name),
+        };
+    }
+    nice.output().with_context(|| format!("cannot run {nice:?}"))
+}
+
+fn tell(ended: Result<Output>) -> Result<()> {
+    let Output { status, stdout, stderr } = ended?;
+    std::io::stderr().write_all(&stderr)?;
+    std::io::stdout().write_all(&stdout)?;
+    ensure!(status.success(), "it has ended with {status}");
+    Ok(())
 }
 
 /// Build scripts see the same environment as under a cargo that was typed; else each would build everything anew for the other.
@@ -139,6 +172,16 @@ mod tests {
         let expected = "2 of 3 steps failed; again: cargo xtask all first third";
         assert_eq!(outcome(&[], AfterFailure::GoOn), expected);
         assert_eq!(outcome(&["second"], AfterFailure::GoOn), "passed");
+    }
+
+    #[test]
+    fn a_step_beside_another_fails_by_its_own_name() {
+        let steps = [
+            Step { name: "first", heading: "passes", work: Work::Function(|| Ok(())) },
+            Step { name: "beside", heading: "fails", work: Work::Beside(|| Ok(Command::new("false"))) },
+        ];
+        let error = run("all", &steps, &[], AfterFailure::Stop).unwrap_err();
+        assert_eq!(error.to_string(), "again: cargo xtask all beside");
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(crate) enum Work {
     Target { target: &'static str, release: bool, environment: &'static [(&'static str, &'static str)] },
     /// Rust code of this program.
     Function(fn() -> Result<()>),
+    /// A program that begins with the step before it, and takes what that leaves of the processors.
+    Beside(fn() -> Result<Command>),
 }
 
 const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
@@ -32,7 +34,11 @@ const fn target(name: &'static str, heading: &'static str, release: bool) -> Ste
     Step { name, heading, work: Work::Target { target: name, release, environment: &[] } }
 }
 
-/// From this seed on the simulator draws storms.
+/// The simulator's seeds from 1 to this one hold every law.
+const SEEDS: u64 = 1_000_000;
+/// More than two processors try in eight minutes.
+const SEEDS_OF_A_COMMIT: u64 = 200_000;
+/// From this seed on it draws only storms.
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
@@ -85,8 +91,9 @@ pub(crate) const TEST: &[Step] = &[
     target("replay", "a kernel's words, changed at random", true),
     target("address", "virtual addresses between hosts made of namespaces", false),
     INTEROP,
-    CLUSTER,
     target("e2e", "real daemons, real clients", true),
+    Step { name: "seeds", heading: "eight minutes of worlds that the commit picks", work: Work::Beside(some_seeds) },
+    CLUSTER,
 ];
 
 /// Pairs with a kernel's node.
@@ -116,13 +123,13 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "seeds",
-        heading: "a million worlds that depend on the commit (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
-        work: Work::Function(|| seeds_of_the_commit(0)),
+        heading: "a million worlds (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
+        work: Work::Function(|| run(&mut seeds(1, SEEDS))),
     },
     Step {
         name: "storms",
-        heading: "the same of small worlds with many faults",
-        work: Work::Function(|| seeds_of_the_commit(FIRST_STORM)),
+        heading: "a million new ones, small and with many faults, that depend on the commit",
+        work: Work::Function(|| run(&mut seeds(FIRST_STORM + number_of_the_commit()?, SEEDS))),
     },
     Step {
         name: "replay",
@@ -265,15 +272,26 @@ pub(crate) fn print() {
 }
 
 /// Each commit tries other worlds than the one before, and the same ones wherever it is tried.
-fn seeds_of_the_commit(first: u64) -> Result<()> {
+fn number_of_the_commit() -> Result<u64> {
     let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("git does not name the commit")?;
-    let commit = String::from_utf8_lossy(&said.stdout).trim().to_owned();
-    let base = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let base = (first + base.context("this is no checkout of git")?).to_string();
-    println!("commit {commit}");
+    let commit = String::from_utf8_lossy(&said.stdout);
+    let number = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    number.context("this is no checkout of git")
+}
+
+fn seeds(first: u64, count: u64) -> Command {
     let mut command = crate::run::cargo();
     command.args(["test", "--locked", "--release", "--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
-    run(crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &base), ("SHIMAI_SIM_SEEDS", "1000000")]))
+    let [first, count] = [first, count].map(|number| number.to_string());
+    crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &first), ("SHIMAI_SIM_SEEDS", &count)]);
+    command
+}
+
+/// A stretch of the million.
+fn some_seeds() -> Result<Command> {
+    let mut command = seeds(1 + number_of_the_commit()? % (SEEDS - SEEDS_OF_A_COMMIT), SEEDS_OF_A_COMMIT);
+    crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_SECONDS", "480")]);
+    Ok(command)
 }
 
 fn deny() -> Result<()> {
