@@ -1,13 +1,13 @@
 //! Taking a backing device, and giving it back.
 //!
 //! ```text
-//! attach: superblock ─ read ─▶ activity log ─ read ─▶ bitmap ─ read, in pieces ─▶ replay ─▶ pages ─▶ log := empty ─▶ superblock
+//! attach: superblock ─ read ─▶ activity log ─ read ─▶ bitmap ─ read, in pieces ─▶ replay ─▶ pages ─▶ superblock ─▶ log := empty
 //! close:  wait for I/O ─▶ pages ─▶ log := empty ─▶ superblock (clean) ─▶ release
 //! ```
 //!
 //! After a crash every extent that the activity log names is marked out of sync. The order of the three writes matters: the
-//! bits first, then the log that vouched for them, then the superblock. While attached the superblock says "unclean"; a disk
-//! closed here can be attached by a kernel without `apply-al`.
+//! bits first, then the superblock, by which the log counts no more, then the log. While attached the superblock says
+//! "unclean"; a disk closed here can be attached by a kernel without `apply-al`.
 //!
 //! Internal metadata is at the end of its device. If the device has grown since, it is where the end was, and the sizes that
 //! were remembered say where to look; before the disk comes in its metadata moves to the new end (`metadata_move`).
@@ -148,7 +148,10 @@ impl Resource {
             }
             Stage::Log(superblock, layout) => self.on_log_read(volume, command, facts, *superblock, layout, &bytes),
             Stage::Bitmap { page, replay } => self.on_bitmap_read(volume, command, facts, page, replay, &bytes),
-            Stage::Replayed | Stage::LogEmptied => self.finish_log_reset(volume, command, facts),
+            Stage::Replayed | Stage::LogEmptied => {
+                self.volumes[volume].attach = Some(Attach { command, facts, stage: Stage::LogEmptied });
+                self.settle_place(volume);
+            }
             Stage::HandshakeEnds => unreachable!("nothing is read any more"),
         }
     }
@@ -313,14 +316,10 @@ impl Resource {
         }
     }
 
-    /// Bitmap pages are out: empty the log (if it needs it), for an attach or for a clean close.
+    /// Bitmap pages are out, for an attach or for a clean close.
     pub(super) fn close_with_superblock(&mut self, volume: usize) {
-        if let Some(attach) = self.volumes[volume].attach.take() {
-            if matches!(attach.stage, Stage::LogEmptied) {
-                return self.finish_log_reset(volume, attach.command, attach.facts);
-            }
-            self.volumes[volume].attach = Some(attach);
-            return self.empty_log(volume, false);
+        if self.volumes[volume].attach.is_some() {
+            return self.claim_disk(volume);
         }
         if !self.writes_late_bits(volume) {
             self.empty_log(volume, true);
@@ -339,13 +338,24 @@ impl Resource {
         self.actions.push(Action::Disk { volume, ticket, operation });
     }
 
-    /// The log is empty: say that the disk is in use, then decide what it is worth.
-    fn finish_log_reset(&mut self, volume: usize, command: CommandId, facts: DeviceFacts) {
-        self.volumes[volume].attach = Some(Attach { command, facts, stage: Stage::LogEmptied });
-        let disk = self.volumes[volume].disk.as_mut().expect("the disk whose log was emptied");
+    /// Says that the disk is in use, and that its log counts no more: one that is torn as it is emptied would mark everything.
+    fn claim_disk(&mut self, volume: usize) {
+        let state = &mut self.volumes[volume];
+        let disk = state.disk.as_mut().expect("the disk whose log was applied");
+        if state.attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::Replayed)) {
+            disk.superblock.flags.remove(DeviceFlags::PRIMARY_IND);
+            disk.superblock.flags.set(DeviceFlags::CRASHED_PRIMARY, disk.crashed_primary);
+        }
         disk.superblock.set_clean(false);
         disk.writer.superblock_changed();
         disk.writer.after_superblock(Then::Attached);
+    }
+
+    pub(super) fn on_disk_claimed(&mut self, volume: usize) {
+        match self.volumes[volume].attach.as_ref().map(|attach| &attach.stage) {
+            Some(Stage::Replayed) => self.empty_log(volume, false),
+            _ => self.settle_place(volume),
+        }
     }
 
     /// The superblock says that the disk is in use. Its metadata goes where it belongs before it comes in.

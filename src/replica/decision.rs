@@ -120,6 +120,9 @@ impl Resource {
                 "its role has changed while a volume grows",
             );
         }
+        if theirs.conn == ConnectionState::StartingSyncS && self.view(volume, peer).conn == ConnectionState::Connected {
+            self.overtake_answer(volume, peer);
+        }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
         self.peers[peer].volumes[volume].deferred_state = (attaches && !self.is_at_rest(volume)).then_some(word);
@@ -129,7 +132,9 @@ impl Resource {
         self.forget_leaving_disk(volume, peer, &mut theirs);
         self.overlook_old_word(volume, peer, word, &mut theirs);
         self.consider_end_of_verify(volume, peer, word);
-        if self.is_old_to_us(volume, peer) {
+        // Our disk may have gone since its generations were let in, and then nothing is compared.
+        let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
+        if self.is_old_to_us(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
             theirs.real_disk = theirs.real_disk.min(DiskState::Outdated);
         }
         let old = self.view(volume, peer);

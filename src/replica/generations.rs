@@ -507,10 +507,15 @@ impl Resource {
         // Consistent is one that we have gone Ahead of; what it said before it knew may still come.
         let comes =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
+        comes && self.is_other_than_exposed(volume, peer)
+    }
+
+    /// Whether we are a Primary without a disk, and the peer has told of another generation than our applications have seen.
+    pub(super) fn is_other_than_exposed(&self, volume: usize, peer: usize) -> bool {
         let exposed = self.volumes[volume].exposed;
         let current = self.peers[peer].volumes[volume].uuids.as_ref().map(|uuids| uuids.current);
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
-        self.role == Role::Primary && view.disk < DiskState::Inconsistent && comes && is_other
+        self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
     }
 
     fn adopt_skipped_sync(&mut self, volume: usize, peer: usize, current: crate::model::generation_id::GenerationId) {

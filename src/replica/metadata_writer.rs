@@ -466,7 +466,7 @@ impl Resource {
         match then {
             Then::Answer(id) => self.answer(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
-            Then::Attached => self.settle_place(volume),
+            Then::Attached => self.on_disk_claimed(volume),
             Then::Promoted => self.promoted_on_disk(volume),
             Then::Forced => self.forced_generation_is_durable(volume),
             Then::DemotedPages => self.demoted_pages(volume),

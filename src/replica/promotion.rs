@@ -433,6 +433,7 @@ impl Resource {
             // The peer went while all was being made ready.
             (0..self.peers.len()).for_each(|peer| self.fence_lost_peer(peer));
         }
+        (0..self.peers.len()).for_each(|peer| self.stop_waiting_for_added(peer));
     }
 
     fn take_role_on_disk(&mut self, volume: usize) {

@@ -574,6 +574,13 @@ impl Resource {
         self.conclude_resize(volume);
     }
 
+    /// We have become Primary. A peer that hears of that before it grows takes us for the source of what is added.
+    pub(super) fn stop_waiting_for_added(&mut self, peer: usize) {
+        if self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid) {
+            self.lose_connection(peer, ConnectionState::NetworkFailure, "our role has changed while a volume grows");
+        }
+    }
+
     /// Whether a resync of what was added is about to begin, though the state is still Connected.
     pub(super) fn is_to_sync_added(&self, volume: usize, peer: usize) -> bool {
         let change = self.volumes[volume].size_change.as_ref();

@@ -212,6 +212,19 @@ fn who_waits_for_what_was_added_connects_anew_if_its_source_steps_down() {
 }
 
 #[test]
+fn who_waits_for_what_was_added_connects_anew_if_it_is_promoted() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    scene.command(Command::Primary { force: false });
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    assert_eq!(scene.state().conn, ConnectionState::WfSyncUuid);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.state().role, scene.state().conn), (Role::Primary, ConnectionState::WfConnection));
+}
+
+#[test]
 fn room_that_comes_during_a_handshake_is_not_taken() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);

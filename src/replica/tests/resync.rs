@@ -378,3 +378,12 @@ fn a_write_waits_for_the_generation_of_a_target_that_was_done_when_its_source_fa
     scene.say_uuids(&Theirs { bitmap: current, ..NEWER });
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
+
+#[test]
+fn a_word_of_the_source_that_overtakes_its_answer_begins_no_comparison() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let id = scene.command(Command::Invalidate { volume: 0 });
+    scene.say_state(ConnectionState::StartingSyncS, DiskState::UpToDate, DiskState::Consistent);
+    assert_eq!((scene.answers.get(&id), scene.state().conn), (Some(&true), ConnectionState::WfSyncUuid));
+}

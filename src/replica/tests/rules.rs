@@ -247,3 +247,16 @@ fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
     scene.shake_hands(&NEWER);
     assert_eq!(scene.state().conn, ConnectionState::Connected);
 }
+
+#[test]
+fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
+    let mut scene = Scene::begin();
+    scene.promote();
+    scene.write(5, 1);
+    scene.greet(&EQUAL);
+    scene.holds_back = |_| true;
+    scene.read(5, 1);
+    scene.fail_held();
+    scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+    assert_eq!((scene.state().disk, scene.state().pdsk), (DiskState::Diskless, DiskState::Outdated));
+}

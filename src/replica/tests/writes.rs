@@ -245,3 +245,21 @@ fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
         .heard_all(|it| matches!(it, Packet::NegAck(_) | Packet::Uuids(_)).then_some(matches!(it, Packet::NegAck(_))));
     assert_eq!(is_refusal, [true, false]);
 }
+
+#[test]
+fn a_log_that_is_torn_while_it_is_emptied_marks_nothing() {
+    let mut scene = Scene::begin();
+    scene.promote();
+    scene.write(5, 1);
+    scene.view.clone_from(&scene.stable);
+    scene.machine = Resource::new(scene.settings.clone());
+    let is_log = |it: &DiskOperation| matches!(it, DiskOperation::Write { payload, .. } if payload.len() == 32 << 10);
+    scene.holds_back = is_log;
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    let [(_, DiskOperation::Write { offset, .. })] = scene.held_back[..] else { panic!("the log is being emptied") };
+    scene.stable[offset as usize..][..32 << 10].fill(0x5a);
+    // The one extent is all of this disk: without its bits it shows whether they are set anew.
+    scene.stable[offset as usize - 4096..][..4096].fill(0);
+    scene.lose_power();
+    assert!(scene.bits().is_empty());
+}
