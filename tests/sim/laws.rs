@@ -629,9 +629,10 @@ impl World {
     /// The other side has left the resync, wrote alone and keeps its own bit; this one has not heard of it yet.
     fn peer_left(&self, node: usize, volume: usize, block: u64) -> bool {
         let Some(peer) = &self.nodes[1 - node].process else { return false };
-        let connection = crate::machine::facts(&peer.resource, volume).connection;
-        matches!(connection, ConnectionState::Connected | ConnectionState::Ahead)
-            && crate::machine::is_dirty(&peer.resource, volume, block)
+        let facts = crate::machine::facts(&peer.resource, volume);
+        // What a disk that has gone keeps is for D4 to judge.
+        matches!(facts.connection, ConnectionState::Connected | ConnectionState::Ahead)
+            && (facts.dirty.is_none() || crate::machine::is_dirty(&peer.resource, volume, block))
     }
 
     /// A write of an application or a disk works on the block, or nothing is promised of it.

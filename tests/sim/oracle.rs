@@ -390,7 +390,13 @@ impl Oracle {
         other: Option<Seen>,
     ) {
         let ids = self.legal(volume, node, sector);
-        if let Seen::Write(id) = before
+        let is_zeroing = |id: &u64| self.record(*id).is_some_and(|record| record.zeroes && record.acked);
+        let held = match before {
+            Seen::Write(id) => Some(id),
+            Seen::Zeroes => ids.iter().copied().filter(is_zeroing).max(),
+            Seen::Garbage => None,
+        };
+        if let Some(id) = held
             && other == Some(before)
             && self.record(id).is_some_and(|record| record.acked)
             && !self.is_at_least((volume, node), sector, after, id)
