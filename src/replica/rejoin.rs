@@ -29,7 +29,7 @@ pub(super) struct Rejoin {
 }
 
 impl Resource {
-    /// The disk has lost its cache, and writes of the peer with it.
+    /// The connection has to begin anew: the disk has lost its cache and writes of the peer with it, say.
     pub(super) fn part_to_rejoin(&mut self, peer: usize, reason: &str) {
         if self.role == Role::Primary {
             // The first of several disks that fail at once has ended the connection.

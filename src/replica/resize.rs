@@ -577,7 +577,7 @@ impl Resource {
     /// We have become Primary. A peer that hears of that before it grows takes us for the source of what is added.
     pub(super) fn stop_waiting_for_added(&mut self, peer: usize) {
         if self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid) {
-            self.lose_connection(peer, ConnectionState::NetworkFailure, "our role has changed while a volume grows");
+            self.part_to_rejoin(peer, "our role has changed while a volume grows");
         }
     }
 

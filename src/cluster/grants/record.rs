@@ -117,7 +117,8 @@ pub enum Entry {
         /// Whose replica, and which start of its daemon has it.
         replica: Grantee,
     },
-    /// The only replica that counts has begun a generation by DRBD's own rules, as it does when it loses one that it resynchronises.
+    /// The only replica that counts has begun a generation by DRBD's own rules, as it does when it loses one that it resynchronises,
+    /// or when the holder loses its disk.
     Adopt {
         /// Who says so.
         claim: Claim,
