@@ -316,7 +316,10 @@ impl Resource {
             Outcome::Source { .. } => self.objection_to_source(peer, theirs.role, &other),
             _ => None,
         };
-        if let Some(why) = objection.filter(|_| meets || [own_disk, theirs.disk].contains(&DiskState::Negotiating)) {
+        // When both attach at once, neither may be Negotiating any more.
+        let appears = self.view(volume, peer).pdsk < DiskState::Negotiating;
+        let comes = appears || [own_disk, theirs.disk].contains(&DiskState::Negotiating);
+        if let Some(why) = objection.filter(|_| meets || comes) {
             return Err(NoWay::AgainstRecord(why));
         }
         if let Outcome::Refuse(reason) = decision.outcome {

@@ -42,6 +42,8 @@ pub(crate) struct Copy {
     owed: BTreeMap<u64, u64>,
     /// The same, as long as the connection over which it goes.
     transit: BTreeMap<u64, u64>,
+    /// Sector → id of an acknowledged write that the other copy has lost, even to one that may legally stand in its place.
+    undone: BTreeMap<u64, u64>,
     /// Was the only disk under a Primary since both copies were last the same.
     pub(crate) alone: bool,
     /// The order of things when that began, and the generation that the other disk had then.
@@ -68,6 +70,7 @@ impl Copy {
     pub(crate) fn forget_others_lack(&mut self) {
         self.exclusive.clear();
         let transit = &self.transit;
+        self.undone.clear();
         self.owed.retain(|sector, _| transit.contains_key(sector));
     }
 }
@@ -331,7 +334,7 @@ impl Oracle {
     /// What the other copy has lost since it was acknowledged is on its way again.
     pub(crate) fn send_again(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
-        copy.transit.extend(&copy.owed);
+        copy.transit.extend(copy.undone.iter().chain(&copy.owed));
     }
 
     /// Nothing is on its way from this node any more.
@@ -399,9 +402,11 @@ impl Oracle {
         if let Some(id) = held
             && other == Some(before)
             && self.record(id).is_some_and(|record| record.acked)
-            && !self.is_at_least((volume, node), sector, after, id)
         {
-            self.copies[volume][1 - node].owed.insert(sector, id);
+            self.copies[volume][1 - node].undone.insert(sector, id);
+            if !self.is_at_least((volume, node), sector, after, id) {
+                self.copies[volume][1 - node].owed.insert(sector, id);
+            }
         }
         if !self.is_among(after, &ids) {
             let id = if let Seen::Write(id) = after { id } else { 0 };

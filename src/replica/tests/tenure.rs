@@ -431,6 +431,19 @@ fn a_secondary_is_no_source_for_a_copy_that_counts() {
 }
 
 #[test]
+fn a_secondary_is_no_source_for_a_copy_that_counts_and_appears_without_negotiating() {
+    let mut scene = Scene::begin_with(managed());
+    scene.open_streams(&EQUAL);
+    scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
+    scene.machine.begin_generation(0, 0);
+    scene.event(Event::Acquainted(vec![Expectation { precedence: Precedence::Theirs, ..acquaintance(None, 1) }]));
+    assert_eq!(scene.state().conn, ConnectionState::Connected);
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::Connected, DiskState::Outdated, DiskState::Diskless);
+    assert!(scene.state().conn < ConnectionState::Connected);
+}
+
+#[test]
 fn no_policy_solves_a_split_brain_under_a_manager() {
     let mut settings = managed();
     settings.peers[0].after_split_brain[0] = AfterSplitBrain::DiscardLeastChanges;
