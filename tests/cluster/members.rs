@@ -1,6 +1,7 @@
 //! Members with something wrong about them: a store from a backup, a calendar that is off, a cable that breaks while they join, a machine
 //! and a link that are full.
 
+use crate::faketime;
 use crate::harness::network::inside;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
@@ -48,7 +49,7 @@ fn the_log_is_not_begun_on_a_volume() {
 #[test]
 fn calendars_that_are_an_hour_off_change_nothing() {
     let mut lab = Lab::apart();
-    let library = run(tool("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+    let library = faketime::library();
     for (side, offset) in [(1, "-1h"), (ARBITER, "+1h")] {
         let variables = [("LD_PRELOAD", library.trim()), ("FAKETIME", offset), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
         lab.nodes[side].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));

@@ -5,11 +5,12 @@
 
 use super::client::Client;
 use super::disk::{Disk, Health};
+use crate::faketime;
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
-use crate::harness::tools::{output, run, tool};
+use crate::harness::tools::{output, tool};
 use crate::lab::Lab;
 use crate::pause;
 use crate::random::variable;
@@ -90,7 +91,7 @@ fn shift_calendar(lab: &Lab, side: usize, hours: i64) {
 impl Rack {
     fn new(seed: u64) -> Self {
         let mut lab = Lab::apart();
-        let library = run(tool("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]));
+        let library = faketime::library();
         for side in 0..2 {
             shift_calendar(&lab, side, 0);
             let file = calendar(&lab, side).display().to_string();
@@ -120,6 +121,7 @@ impl Rack {
         let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
         pause(Duration::from_millis(self.dice.below(400)));
         self.strike(fault, side, length);
+        faketime::sweep();
         self.lab.recover_while(|| held(&self.client).acknowledged);
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         let mut client = held(&self.client);
