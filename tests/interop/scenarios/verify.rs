@@ -59,13 +59,13 @@ pub(crate) fn planted_differences(lab: &mut Lab, actor: Side) {
         pair.act(actor, "verify data");
         wait_verified(&pair, PLANTED.iter().map(|(_, sectors)| sectors / 2).sum());
         let log = pair.kernel().sh("dmesg");
-        // It compares in any order, and forgets a run that another one begins behind before it was logged.
+        // It compares in any order, and forgets a run if the next block that it compares begins another one. So only the last
+        // is sure to be named; which blocks it has marked shows in our log, and in the disks after the repair.
         let named = runs_in(&log);
         let is_planted = |(start, sectors): &(u64, u64)| {
             PLANTED.iter().any(|(first, all)| start >= first && start + sectors <= first + all)
         };
-        assert!(named.iter().all(is_planted), "{log}");
-        assert!([PLANTED[0], PLANTED[2]].iter().all(|run| named.contains(run)), "{log}");
+        assert!(!named.is_empty() && named.iter().all(is_planted), "{log}");
         let ours = std::fs::read_to_string(pair.ours.log()).expect("a log");
         assert_eq!(runs_in(&ours), PLANTED, "{ours}");
         assert!(log.contains("Online verify found 5 4k block out of sync!"), "{log}");
