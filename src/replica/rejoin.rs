@@ -1,8 +1,9 @@
 //! A Primary ends the connection to its only good copy, and will be back in a moment.
 //!
 //! A disk has lost what was in its cache, and writes of the peer were among it. The peer marks what it had not heard to be
-//! stable when the connection ends, so it has to end. Until it is back this node may reach no copy of the data: its applications
-//! wait for that, whatever `on-no-data-accessible` says, but not for long.
+//! stable when the connection ends, so it has to end. It also has to when a node is promoted while it waits for the resync of what
+//! a resize has added: only a handshake tells both who is the source. Until it is back this node may reach no copy of the data:
+//! its applications wait for that, whatever `on-no-data-accessible` says, but not for long.
 //!
 //! A peer that is Primary too has begun a generation meanwhile, which has everything that this node's applications have seen; so
 //! it is followed, however long it took.

@@ -1,6 +1,7 @@
 //! A disk grows, and with it the volume; or the volume shrinks.
 
 use super::*;
+use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::superblock::UnverifiedSuperblock;
 use crate::replica::refusal::Code;
@@ -222,6 +223,23 @@ fn who_waits_for_what_was_added_connects_anew_if_it_is_promoted() {
     assert_eq!(scene.state().conn, ConnectionState::WfSyncUuid);
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
     assert_eq!((scene.state().role, scene.state().conn), (Role::Primary, ConnectionState::WfConnection));
+}
+
+#[test]
+fn applications_wait_while_a_primary_with_a_bad_disk_connects_anew_for_what_was_added() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.machine.peers[0].link_mut().expect("connected").resolve = false;
+    scene.command(Command::Primary { force: false });
+    scene.machine.set_disk_state(0, DiskState::Inconsistent);
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    assert_eq!((scene.state().role, scene.state().conn), (Role::Primary, ConnectionState::WfConnection));
+    let write = scene.write(5, 1);
+    assert_eq!(scene.replies.get(&write), None, "the only good copy will be back soon");
+    scene.pass(Duration::from_secs(10));
+    assert_eq!(scene.replies.get(&write), Some(&false), "it has not come");
 }
 
 #[test]
@@ -549,6 +567,30 @@ fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
     scene.say_sizes(new_size(), 0, new_size(), 0);
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
     assert_eq!((scene.answers.get(&verify), scene.state().conn), (Some(&false), ConnectionState::WfConnection));
+}
+
+/// The state is Connected while the size is written, and again while the name of the resync is.
+#[test]
+fn a_verify_is_refused_until_the_resync_of_what_was_added_has_begun() {
+    let mut settings = settings();
+    settings.peers[0].verify_alg = "crc32c".into();
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.grow_disk(GROWN);
+    scene.command(resize());
+    scene.holds_back = is_superblock;
+    scene.say_sizes(new_size(), 0, new_size(), 0);
+    let mut waits = 0;
+    while scene.state().conn == ConnectionState::Connected {
+        let verify = scene.command(Command::Verify { volume: 0, start: None, stop: None });
+        assert_eq!(scene.code_of(verify), Some(StateRefusal::ResyncRunning.number()));
+        let (ticket, operation) = scene.held_back.remove(0);
+        let ended = scene.end(ticket, &operation);
+        scene.event(ended);
+        waits += 1;
+    }
+    assert_eq!((waits, scene.state().conn), (2, ConnectionState::SyncSource));
 }
 
 #[test]
