@@ -23,8 +23,10 @@ use crate::activity_log::Plan;
 use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::{ActivityRecord, RecordKind};
-use crate::metadata::flags::DeviceFlags;
+use crate::metadata::flags::{DeviceFlags, PeerFlags};
+use crate::metadata::layout::Format;
 use crate::model::ids::CommandId;
+use crate::model::state::DiskState;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 
 /// Neighbouring pages written by one operation: 256 KiB, a size every disk takes at once.
@@ -446,6 +448,16 @@ impl Resource {
         Some(version)
     }
 
+    /// A Primary without a disk writes here. The flags of a disk that negotiates do not follow its state yet, so the superblock
+    /// may not tell of that Primary.
+    pub(super) fn let_log_count(&mut self, volume: usize) {
+        let state = &self.volumes[volume];
+        let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
+        if !counts && state.disk_state == DiskState::Negotiating {
+            self.superblock_changed(volume);
+        }
+    }
+
     /// The disk went away before `then` could follow: whoever waits for an answer gets one.
     pub(super) fn do_without_disk(&mut self, then: Then) {
         match then {
@@ -501,19 +513,19 @@ impl Resource {
         let primary = disk.keeps_primary_mark(facts.primary_here);
         let crashed = disk.crashed_primary;
         let superblock = &mut disk.superblock;
-        let v09 = superblock.format == crate::metadata::layout::Format::V09;
+        let v09 = superblock.format == Format::V09;
         let mut set = |flag, on| superblock.flags.set(flag, on);
-        if state >= crate::model::state::DiskState::Inconsistent {
-            set(DeviceFlags::CONSISTENT, state > crate::model::state::DiskState::Inconsistent);
-            set(DeviceFlags::WAS_UP_TO_DATE, state > crate::model::state::DiskState::Outdated);
+        if state >= DiskState::Inconsistent {
+            set(DeviceFlags::CONSISTENT, state > DiskState::Inconsistent);
+            set(DeviceFlags::WAS_UP_TO_DATE, state > DiskState::Outdated);
         }
         set(DeviceFlags::PRIMARY_IND, primary);
         set(DeviceFlags::CRASHED_PRIMARY, crashed || (v09 && primary));
         for (node, connected, outdated) in facts.peers {
             let index = disk.peer_index(node);
             let superblock = &mut disk.superblock;
-            superblock.set_peer_flag(index, crate::metadata::flags::PeerFlags::CONNECTED, connected);
-            superblock.set_peer_flag(index, crate::metadata::flags::PeerFlags::OUTDATED, outdated);
+            superblock.set_peer_flag(index, PeerFlags::CONNECTED, connected);
+            superblock.set_peer_flag(index, PeerFlags::OUTDATED, outdated);
         }
         primary && !was_primary
     }

@@ -133,6 +133,7 @@ impl Resource {
         let for_diskless = self.view(volume, peer).pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
+            self.let_log_count(volume);
         }
         let write = self.peer_writes.insert(PeerWrite {
             volume,

@@ -207,6 +207,21 @@ fn a_peer_that_attaches_is_not_compared_before_its_writes_are_on_our_disk() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::WfBitMapS, vec![5]));
 }
 
+/// The log counts only on a disk whose superblock tells of a Primary.
+#[test]
+fn a_write_of_a_diskless_peer_on_a_disk_that_negotiates_is_marked_after_a_crash() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::Diskless.number())));
+    scene.attach();
+    scene.say(Stream::Data, &their_write(5));
+    assert_eq!((scene.state().disk, scene.block_on_disk(5)), (DiskState::Negotiating, 0xdd));
+    scene.lose_power();
+    assert!(scene.bits().contains(&5));
+}
+
 /// It waits for an epoch of another volume. Both volumes are on the scene's one disk; nothing here tells their metadata apart.
 #[test]
 fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
