@@ -96,6 +96,8 @@ pub(super) struct MetadataWriter {
     wanted: u64,
     writing: Option<u64>,
     durable: u64,
+    /// The version that has last set PRIMARY_IND. The activity log counts only with that flag: no write begins before.
+    log_counts_from: u64,
     superblock_waiters: Vec<(u64, Then)>,
     pages_wanted: BTreeSet<usize>,
     /// Pages in flight and their submission numbers.
@@ -188,6 +190,11 @@ impl MetadataWriter {
 
     pub(super) fn is_durable(&self, version: u64) -> bool {
         self.durable >= version
+    }
+
+    /// Whether a crash would find a superblock that does not tell yet of the Primary that writes, here or without a disk there.
+    pub(super) fn is_log_void(&self) -> bool {
+        !self.is_durable(self.log_counts_from)
     }
 }
 
@@ -439,11 +446,10 @@ impl Resource {
     pub(super) fn superblock_changed(&mut self, volume: usize) -> Option<u64> {
         self.stirred = true;
         let begins = self.refresh_flags(volume);
-        let state = &mut self.volumes[volume];
-        let version = state.disk.as_mut()?.writer.superblock_changed();
+        let writer = &mut self.volumes[volume].disk.as_mut()?.writer;
+        let version = writer.superblock_changed();
         if begins {
-            // The log counts only if the superblock tells of a Primary, here or without a disk there: no write begins before.
-            state.peer_write_gate = Some(state.peer_write_gate.map_or(version, |gate| gate.max(version)));
+            writer.log_counts_from = version;
         }
         Some(version)
     }

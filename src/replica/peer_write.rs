@@ -241,8 +241,8 @@ impl Resource {
     pub(super) fn gate_holds_peer_writes(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
         // A disk that is given up may never end its superblock, and takes no write.
-        let disk = state.disk.as_ref().filter(|_| state.has_disk());
-        state.peer_write_gate.zip(disk).is_some_and(|(version, disk)| !disk.writer.is_durable(version))
+        let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
+        disk.writer.is_log_void() || state.peer_write_gate.is_some_and(|version| !disk.writer.is_durable(version))
     }
 
     /// The superblock that foreign writes wait for is durable (or the reason to wait is gone).

@@ -1,5 +1,6 @@
 //! A disk grows, and with it the volume; or the volume shrinks.
 
+use super::writes::their_write;
 use super::*;
 use crate::control::refusal::StateRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
@@ -240,6 +241,24 @@ fn applications_wait_while_a_primary_with_a_bad_disk_connects_anew_for_what_was_
     assert_eq!(scene.replies.get(&write), None, "the only good copy will be back soon");
     scene.pass(Duration::from_secs(10));
     assert_eq!(scene.replies.get(&write), Some(&false), "it has not come");
+}
+
+/// The resync that will not begin lets the peer's writes go; the superblock that lets the log count does not.
+#[test]
+fn a_source_that_loses_its_disk_before_the_resync_begins_writes_only_under_a_log_that_counts() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    let word = StateWord::default().with_role(Role::Primary.number()).with_conn(ConnectionState::Connected.number());
+    scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::UpToDate.number())));
+    scene.grow_disk(GROWN);
+    scene.say_sizes(new_size(), 0, 0, 0);
+    scene.machine.hold_peer_writes(0, 0);
+    scene.holds_back = is_superblock;
+    scene.say(Stream::Data, &Packet::State(word.with_disk(DiskState::Failed.number())));
+    scene.say(Stream::Data, &their_write(5));
+    assert_eq!((scene.state().disk, scene.block_on_disk(5)), (DiskState::UpToDate, 0));
+    scene.let_go();
+    assert_eq!(scene.block_on_disk(5), 0xdd);
 }
 
 #[test]

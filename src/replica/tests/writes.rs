@@ -179,7 +179,7 @@ fn a_disk_that_comes_is_answered_before_it_is_sent_what_has_waited_for_it() {
 }
 
 /// A write of the peer.
-fn their_write(block: u64) -> Packet {
+pub(super) fn their_write(block: u64) -> Packet {
     Packet::Data(Data {
         sector: BlockIndex(block).sector(),
         block_id: BlockId::from_u64(block),
