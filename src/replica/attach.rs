@@ -448,7 +448,7 @@ impl Resource {
             at.may_be_read_there |= is_alone && !self.door.is_managed();
         }
         // The handshake compares what the peer sends in answer to our offer, not what it sent before.
-        (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].uuids = None);
+        (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].forget_uuids());
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
         // A peer without a disk compares nothing, and would take what negotiates for current.
         let is_compared = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);

@@ -513,7 +513,7 @@ impl Resource {
     /// Whether we are a Primary without a disk, and the peer has told of another generation than our applications have seen.
     pub(super) fn is_other_than_exposed(&self, volume: usize, peer: usize) -> bool {
         let exposed = self.volumes[volume].exposed;
-        let current = self.peers[peer].volumes[volume].uuids.as_ref().map(|uuids| uuids.current);
+        let current = self.peers[peer].volumes[volume].known_generation();
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));
         self.role == Role::Primary && self.volumes[volume].disk_state < DiskState::Inconsistent && is_other
     }

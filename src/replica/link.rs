@@ -260,10 +260,21 @@ impl PeerVolume {
         }
     }
 
+    /// The peer's current generation, or the last that was heard of.
+    pub(super) fn known_generation(&self) -> Option<GenerationId> {
+        self.uuids.as_ref().map(|uuids| uuids.current).or(self.last_generation)
+    }
+
+    /// Nothing is compared before the peer has told its generations again.
+    pub(super) fn forget_uuids(&mut self) {
+        self.last_generation = self.known_generation();
+        self.uuids = None;
+    }
+
     /// A new connection begins: nothing of the old one counts.
     pub(super) fn forget_connection(&mut self) {
         self.conn = ConnectionState::WfReportParams;
-        self.last_generation = self.uuids.take().map(|uuids| uuids.current).or(self.last_generation);
+        self.forget_uuids();
         self.divergence = None;
         self.sizes = None;
         (self.told_blocks, self.told_room) = (None, 0);

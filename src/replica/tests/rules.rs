@@ -248,6 +248,23 @@ fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
     assert_eq!(scene.state().conn, ConnectionState::Connected);
 }
 
+/// Our attach forgets the peer's generations, to compare those that it answers with.
+#[test]
+fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
+    let mut scene = Scene::begin();
+    scene.promote();
+    scene.write(5, 1);
+    scene.greet(&EQUAL);
+    scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
+    assert_eq!(scene.state().pdsk, DiskState::Outdated);
+    scene.attach();
+    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::Diskless);
+    assert_eq!((scene.state().disk, scene.state().pdsk), (DiskState::Negotiating, DiskState::Outdated));
+}
+
 #[test]
 fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
     let mut scene = Scene::begin();
