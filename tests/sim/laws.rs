@@ -58,6 +58,8 @@ pub(crate) struct Watch {
     pub(crate) has_warned: [bool; 2],
     /// A resize has been asked for.
     pub(crate) grows: Vec<bool>,
+    /// By volume and node: it was in sync when it was invalidated, and its resync has not begun.
+    is_invalidated_whole: Vec<[bool; 2]>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
     pub(crate) disturbed: bool,
     /// Double faults have left no good copy: what applications read is nobody's promise any more.
@@ -83,6 +85,7 @@ impl Watch {
             attaches: [0; 2],
             has_warned: [false; 2],
             grows: vec![false; volumes],
+            is_invalidated_whole: vec![[false; 2]; volumes],
             disturbed: false,
             void: false,
         }
@@ -368,9 +371,10 @@ impl World {
         let Some(facts) = self.facts(node, volume) else { return };
         // Behind, it still gets what was sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;
-        // What is mirrored to a target that waits for the name of a resync of nothing but what was added keeps its order.
-        let is_added_only = self.watch.grows[volume] && facts.connection == ConnectionState::WfSyncUuid;
-        if takes_blocks && !is_added_only && self.is_stably_consistent(node, volume) {
+        // A target that waits for the name of a resync may have missed nothing: what is mirrored to it keeps its order.
+        let lacks_nothing = self.watch.grows[volume] || self.watch.is_invalidated_whole[volume][node];
+        let is_in_order = lacks_nothing && facts.connection == ConnectionState::WfSyncUuid;
+        if takes_blocks && !is_in_order && self.is_stably_consistent(node, volume) {
             self.fail("D8", format!("{} takes foreign data before Inconsistent is stable", name(node)));
         }
         if let DiskOperation::Write { offset, payload, .. } = operation
@@ -458,6 +462,9 @@ impl World {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
+        let is_whole = &mut self.watch.is_invalidated_whole[volume][node];
+        *is_whole = matches!(new.connection, ConnectionState::StartingSyncT | ConnectionState::WfSyncUuid)
+            && (*is_whole || old.is_some_and(|old| old.is_in_sync()));
         let is_called_off = !new.is_target()
             && old.is_some_and(|old| match old.connection {
                 ConnectionState::WfSyncUuid => !new.is_in_sync(),
