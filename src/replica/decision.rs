@@ -486,6 +486,10 @@ impl Resource {
         // A word that the peer said before it heard of our disk decides nothing about it.
         let comparable = is_compared && old.conn >= C::Connected;
         let waits = comparable && self.peers[peer].volumes[volume].uuids.is_none();
+        if waits && new.disk == DiskState::Negotiating && new.pdsk == DiskState::Outdated {
+            // The rules would take the two for compared, and so for current.
+            new.pdsk = old.pdsk;
+        }
         if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
             let state = &self.volumes[volume];
             // The peer may have answered them by its own disk, before that went.
@@ -559,9 +563,10 @@ impl Resource {
         }
     }
 
-    /// In step with the peer from here on: a diskless node shows the peer's generation.
+    /// In step with the peer from here on: a diskless node shows the peer's generation, unless its applications know better.
     fn exchange_generations(&mut self, volume: usize, peer: usize) {
         if !self.volumes[volume].has_disk()
+            && !self.is_other_than_exposed(volume, peer)
             && let Some(tuple) = self.peer_tuple(volume, peer)
         {
             self.volumes[volume].exposed = tuple.current;

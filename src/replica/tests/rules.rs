@@ -248,9 +248,8 @@ fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
     assert_eq!(scene.state().conn, ConnectionState::Connected);
 }
 
-/// Our attach forgets the peer's generations, to compare those that it answers with.
-#[test]
-fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
+/// A Primary has written alone, and lost its disk; its peer has none either, and tells of the generation before.
+fn offered_an_old_disk() -> Scene {
     let mut scene = Scene::begin();
     scene.promote();
     scene.write(5, 1);
@@ -258,6 +257,24 @@ fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
     scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
     scene.order(Command::Detach { volume: 0, force: true });
     scene.say_uuids(&EQUAL);
+    scene
+}
+
+#[test]
+fn an_old_disk_that_comes_with_ours_is_none_until_they_are_compared() {
+    let mut scene = offered_an_old_disk();
+    scene.attach();
+    scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
+    assert_eq!((scene.state().disk, scene.state().pdsk), (DiskState::Negotiating, DiskState::Diskless));
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::WfBitMapT, DiskState::Outdated, DiskState::Consistent);
+    assert_eq!((scene.state().disk, scene.state().conn), (DiskState::UpToDate, ConnectionState::WfBitMapS));
+}
+
+/// Our attach forgets the peer's generations, to compare those that it answers with.
+#[test]
+fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
+    let mut scene = offered_an_old_disk();
     scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::Diskless);
     assert_eq!(scene.state().pdsk, DiskState::Outdated);
     scene.attach();
@@ -276,4 +293,8 @@ fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
     scene.fail_held();
     scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!((scene.state().disk, scene.state().pdsk), (DiskState::Diskless, DiskState::Outdated));
+    // Nor when it comes again, and has not heard of that.
+    scene.cut();
+    scene.shake_hands(&EQUAL);
+    assert_ne!(scene.state().pdsk, DiskState::UpToDate);
 }
