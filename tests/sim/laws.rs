@@ -503,6 +503,8 @@ impl World {
         self.watch.crashes += u64::from(went);
         let came = new.disk > DiskState::Failed && old.is_none_or(|old| old.disk <= DiskState::Failed);
         self.watch.attaches[node] += u64::from(came);
+        // It may have gone before the bits that a resync had cleared were written.
+        self.watch.resynced[volume] &= !came;
         // Detached, or failed.
         self.watch.disturbed |= old.is_some_and(|old| old.disk > new.disk && new.disk <= DiskState::Inconsistent);
         if new.is_target() && !old.is_some_and(|old| old.is_target()) {
@@ -556,6 +558,7 @@ impl World {
     /// The node has decided (or agreed) to take the other one's data.
     fn on_target(&mut self, node: usize, volume: usize) {
         self.watch.target[volume] = Some(node);
+        self.watch.resynced[volume] = true;
         self.watch.unflushed[volume][node].clear();
         self.count("resyncs");
         let given_up = self.oracle.copies[volume][node].given_up;
@@ -657,7 +660,7 @@ impl World {
         if in_sync && !self.watch.in_sync[volume] {
             self.check_same(volume, "after the handshake or the resync");
             let target = self.watch.target[volume].take();
-            self.watch.resynced[volume] = target.is_some();
+            self.watch.resynced[volume] &= target.is_some();
             let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
             self.oracle.unify(volume, target, views);
             self.count("times in sync");
