@@ -358,6 +358,13 @@ impl Resource {
             // A word of ours made it forget that it had agreed, and we have agreed to its wish before its answer came.
             return self.fail_promotion(self.explain_promotion(0, peer, StateRefusal::TwoPrimaries));
         }
+        let needs_peer =
+            |volume: usize| !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate;
+        if (0..self.volumes.len()).any(needs_peer) && (0..self.peers.len()).any(|peer| self.waits_for_added(peer)) {
+            // The new role would end the connection to the only good copy.
+            let sentence = "a volume is growing, and the data is on the peer; try again";
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+        }
         // A handshake may have found it good meanwhile: a generation that its peer does not get would part equal copies.
         let is_forced =
             |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;

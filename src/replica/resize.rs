@@ -574,9 +574,14 @@ impl Resource {
         self.conclude_resize(volume);
     }
 
+    /// Whether a volume waits for the peer to begin the resync of what was added.
+    pub(super) fn waits_for_added(&self, peer: usize) -> bool {
+        self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid)
+    }
+
     /// We have become Primary. A peer that hears of that before it grows takes us for the source of what is added.
     pub(super) fn stop_waiting_for_added(&mut self, peer: usize) {
-        if self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid) {
+        if self.waits_for_added(peer) {
             self.part_to_rejoin(peer, "our role has changed while a volume grows");
         }
     }

@@ -227,20 +227,17 @@ fn who_waits_for_what_was_added_connects_anew_if_it_is_promoted() {
 }
 
 #[test]
-fn applications_wait_while_a_primary_with_a_bad_disk_connects_anew_for_what_was_added() {
+fn who_waits_for_what_was_added_is_not_promoted_on_the_peers_data() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.machine.peers[0].link_mut().expect("connected").resolve = false;
-    scene.command(Command::Primary { force: false });
+    let id = scene.command(Command::Primary { force: false });
     scene.machine.set_disk_state(0, DiskState::Inconsistent);
     scene.grow_disk(GROWN);
     scene.say_sizes(new_size(), 0, 0, 0);
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
-    assert_eq!((scene.state().role, scene.state().conn), (Role::Primary, ConnectionState::WfConnection));
-    let write = scene.write(5, 1);
-    assert_eq!(scene.replies.get(&write), None, "the only good copy will be back soon");
-    scene.pass(Duration::from_secs(10));
-    assert_eq!(scene.replies.get(&write), Some(&false), "it has not come");
+    assert_eq!((scene.state().role, scene.state().conn), (Role::Secondary, ConnectionState::WfSyncUuid));
+    assert_eq!(scene.code_of(id), Some(StateRefusal::InTransientState.number()));
 }
 
 /// The resync that will not begin lets the peer's writes go; the superblock that lets the log count does not.
