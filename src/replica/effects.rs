@@ -153,6 +153,9 @@ impl Resource {
             // A resync has brought what it lacked, or other applications begin with what it has.
             self.volumes[volume].left_behind = false;
         }
+        let went_ahead = &mut self.peers[peer].volumes[volume].went_ahead;
+        let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
+        *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
         self.notice_own_loss(old, new);
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;

@@ -507,7 +507,7 @@ impl Resource {
         // Consistent is one that we have gone Ahead of; what it said before it knew may still come.
         let comes =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
-        comes && self.is_other_than_exposed(volume, peer)
+        (comes || self.peers[peer].volumes[volume].went_ahead) && self.is_other_than_exposed(volume, peer)
     }
 
     /// Whether we are a Primary without a disk, and the peer has told of another generation than our applications have seen.

@@ -196,6 +196,8 @@ pub(super) struct PeerVolume {
     pub(super) unacked: u64,
     /// Sectors of writes that were sent and are not confirmed with their epoch.
     pub(super) in_flight_sectors: u64,
+    /// We are Ahead, or were when our disk went: the peer lacks writes, whatever it says of a resync before them.
+    pub(super) went_ahead: bool,
     /// While we are Ahead.
     pub(super) catch_up: CatchUp,
     /// We went Ahead of a resync that has a name: the next one goes by the same.
@@ -253,6 +255,7 @@ impl PeerVolume {
             pending_acks: 0,
             unacked: 0,
             in_flight_sectors: 0,
+            went_ahead: false,
             catch_up: CatchUp::Draining,
             keeps_name: false,
             name_is_overtaken: false,

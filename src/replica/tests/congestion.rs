@@ -342,6 +342,18 @@ fn a_peer_that_was_left_behind_is_not_good_by_what_it_said_before_it_knew() {
     assert_eq!(scene.state().pdsk, DiskState::Outdated);
 }
 
+#[test]
+fn a_target_that_was_left_behind_is_not_good_by_having_been_done() {
+    let mut scene = Scene::begin_with(impatient());
+    scene.become_source(&[3]);
+    scene.write(8, 1);
+    scene.write(9, 1);
+    assert_eq!((scene.state().conn, scene.state().pdsk), (ConnectionState::Ahead, DiskState::Inconsistent));
+    scene.order(Command::Detach { volume: 0, force: true });
+    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
+    assert_eq!(scene.state().pdsk, DiskState::Outdated);
+}
+
 /// The target has never asked for anything, so it may still have the generation that both had.
 #[test]
 fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
