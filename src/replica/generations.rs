@@ -187,8 +187,7 @@ impl Resource {
     fn expose(&mut self, volume: usize, peer: usize, old: DiskState) {
         self.wait_for_name(volume, peer, old);
         if old != DiskState::UpToDate {
-            self.volumes[volume].exposed = self.peer_tuple(volume, peer).map(|it| it.current).unwrap_or_default();
-            return;
+            return self.expose_other_than_disk(volume, peer);
         }
         let index = self.generation_index(volume, peer);
         let theirs = self.peer_tuple(volume, peer);
@@ -210,6 +209,17 @@ impl Resource {
         if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].generation_due) {
             self.note_missing(volume);
         }
+    }
+
+    /// The disk was not good, and may have failed before it could note that. Without a connection the peer's last generation
+    /// counts, unless this node has gone on from that.
+    fn expose_other_than_disk(&mut self, volume: usize, peer: usize) {
+        let theirs = self.peers[peer].volumes[volume].known_generation().unwrap_or_default();
+        let is_away = self.peer_tuple(volume, peer).is_none();
+        let own = self.own_tuple(volume, peer).filter(|own| is_away && !own.bitmap.is_none());
+        let state = &mut self.volumes[volume];
+        state.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
+        state.left_behind |= self.role == Role::Primary;
     }
 
     /// What is written now is on the peer's disk only, and ours still says that it is as good. If both nodes lost power before

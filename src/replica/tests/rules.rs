@@ -248,6 +248,25 @@ fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
     assert_eq!(scene.state().conn, ConnectionState::Connected);
 }
 
+#[test]
+fn a_target_whose_disk_failed_before_it_said_so_does_not_take_that_disk_back() {
+    let mut scene = Scene::begin();
+    let as_good = scene.stable.clone();
+    scene.become_target(&[3]);
+    scene.say(Stream::Data, &Packet::SyncUuid(GenerationId(0x3000)));
+    scene.promote();
+    scene.cut();
+    scene.order(Command::Detach { volume: 0, force: true });
+    assert_eq!(scene.machine.volumes[0].exposed, THEIRS);
+    // The generations say nothing if the resync was between equal ones.
+    for exposed in [THEIRS, COMMON] {
+        scene.machine.volumes[0].exposed = exposed;
+        (scene.view, scene.stable) = (as_good.clone(), as_good.clone());
+        let id = scene.command(Command::Attach { volume: 0, facts: scene.device() });
+        assert_eq!((scene.answers.get(&id), scene.state().disk), (Some(&false), DiskState::Diskless));
+    }
+}
+
 /// A Primary has written alone, and lost its disk; its peer has none either, and tells of the generation before.
 fn offered_an_old_disk() -> Scene {
     let mut scene = Scene::begin();
