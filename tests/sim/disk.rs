@@ -232,9 +232,10 @@ impl Disk {
     pub(crate) fn end(&mut self, number: u64, rng: &mut Rng) -> Option<Ended> {
         let flight = self.in_flight.remove(&number)?;
         let lost = self.lose_unflushed(&flight, rng);
+        let changes_before = self.ended;
         let result = if flight.fails { self.end_failed(&flight, rng) } else { Ok(self.end_well(&flight)) };
         let changed = span_of(&flight.operation).filter(|(_, changes)| *changes).map(|(span, _)| span);
-        let proves = if result.is_ok() { flight.proves() } else { 0 };
+        let proves = if result.is_ok() || self.ended > changes_before { flight.proves() } else { 0 };
         Some(Ended { incarnation: flight.incarnation, ticket: flight.ticket, result, changed, proves, lost })
     }
 
