@@ -527,7 +527,8 @@ impl World {
         let came_in_sync = new.is_in_sync() && !old.is_some_and(|old| old.is_in_sync());
         if came_in_sync && self.watch.target[volume] == Some(node) {
             // The target is done before the source hears of it.
-            let is_parted = !self.facts(1 - node, volume).is_some_and(|source| source.is_connected());
+            let is_parted =
+                !self.facts(1 - node, volume).is_some_and(|source| source.is_connected() && !source.is_ahead());
             let own = is_parted.then(|| self.oracle.copies[volume][node].clone());
             self.oracle.adopt(volume, node);
             // The source may never be seen in sync, if the target goes on alone at once.
