@@ -43,7 +43,9 @@ impl Resource {
 
     /// Whether a peer that we find again has gone on from the data that our applications know.
     pub(super) fn has_gone_on_from(&self, exposed: GenerationId, theirs: &Uuids) -> bool {
-        self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on) && exposed.same_as(theirs.bitmap)
+        // The bitmap of a source counts from the name of its resync: the generation that it leaves goes into the history.
+        let is_parent = exposed.same_as(theirs.bitmap) || exposed.same_as(theirs.history[0]);
+        self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on) && is_parent
     }
 
     /// When applications have waited long enough.

@@ -429,4 +429,7 @@ fn the_other_primary_may_have_gone_on_however_many_disks_have_failed() {
         flags: UuidFlags::default(),
     };
     assert!(scene.machine.has_gone_on_from(COMMON, &theirs));
+    let of_a_source = Uuids { bitmap: GenerationId(0x3000), history: [COMMON, GenerationId::NONE], ..theirs };
+    assert!(scene.machine.has_gone_on_from(COMMON, &of_a_source));
+    assert!(!scene.machine.has_gone_on_from(GenerationId(0x4000), &of_a_source));
 }
