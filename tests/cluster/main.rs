@@ -15,7 +15,6 @@ mod crashes;
 mod cuts;
 mod drills;
 mod failover;
-mod faketime;
 mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
@@ -33,6 +32,9 @@ mod operations;
 mod pairs;
 mod pauses;
 mod policies;
+#[path = "../rack/mod.rs"]
+#[allow(dead_code, reason = "the torture with a kernel uses the rest")]
+mod rack;
 mod random;
 mod recipes;
 mod rollouts;
@@ -46,8 +48,4 @@ mod wires;
 mod witness;
 mod writer;
 
-/// Lets others run for a moment. Clients rest between requests; no test waits for anything by this.
-#[expect(clippy::disallowed_methods, reason = "a client that rests is what is wanted here")]
-fn pause(time: std::time::Duration) {
-    std::thread::sleep(time);
-}
+use rack::{faketime, pause};

@@ -5,6 +5,7 @@ use crate::harness::network::inside;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, PATIENCE, telling};
 use crate::pairs::pair;
+use crate::rack::variable;
 use crate::services::Diary;
 use crate::tiebreakers::with_disk;
 use std::process::Child;
@@ -14,10 +15,6 @@ use std::time::Duration;
 const TROUBLE_MS: u64 = 6000;
 
 const ADDRESS: &str = "10.77.0.100/24";
-
-pub(crate) fn variable(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
-}
 
 /// One thing goes wrong. What stands still is woken at the end of the round.
 fn strike(lab: &mut Lab, dice: &mut Dice, still: &mut Vec<usize>) {

@@ -46,6 +46,7 @@ const PROGRAMS: &[&str] = &[
     "blkdiscard",
     "blockdev",
     "dmsetup",
+    "qemu-nbd",
 ];
 /// drbdadm and drbdsetup become these when they find a kernel with DRBD 8.4.
 const EIGHT_FOUR: &[&str] = &["/lib/drbd/drbdadm-84", "/lib/drbd/drbdsetup-84"];

@@ -4,6 +4,8 @@ use crate::harness::network::inside;
 use crate::harness::tools::find;
 use crate::harness::wait::until;
 use crate::image::Image;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -19,6 +21,10 @@ const COMMAND: Duration = Duration::from_secs(180);
 
 /// The emulator's own socket.
 const MONITOR: &str = "monitor.sock";
+/// Holds the emulator's process id.
+const PROCESS: &str = "qemu.pid";
+/// A further disk, if a machine's folder has it.
+pub(crate) const VOLATILE_DISK: &str = "vdd.img";
 
 /// Where a machine is attached.
 #[derive(Clone, Debug)]
@@ -106,7 +112,14 @@ impl Machine {
         }
         // Read by whoever wants it: /dev/vdc.
         let ours = format!("file={},format=raw,if=virtio,readonly=on", image.ours.display());
-        command.args(["-drive", &ours]).stdin(Stdio::piped());
+        command.args(["-drive", &ours]);
+        // /dev/vdd. Its errors go to the machine, also for lack of room. Through a page cache, one flush that fails would fail all.
+        let volatile = folder.join(VOLATILE_DISK);
+        if volatile.exists() {
+            let how = "format=raw,if=virtio,cache=none,discard=unmap,werror=report";
+            command.args(["-drive", &format!("file={},{how}", volatile.display())]);
+        }
+        command.arg("-pidfile").arg(folder.join(PROCESS)).stdin(Stdio::piped());
         let keeper = spawn_kept(&mut command, &folder.join("qemu.log"));
         let control = connected(&socket, folder);
         Self { name, folder: folder.to_owned(), place, keeper, control: Mutex::new(BufReader::new(control)) }
@@ -127,6 +140,12 @@ impl Machine {
     /// The file behind a disk: the first is `/dev/vda` inside.
     pub(crate) fn disk(&self, number: usize) -> PathBuf {
         disks(&self.folder)[number].clone()
+    }
+
+    /// Sends a signal to the emulator.
+    pub(crate) fn signal(&self, which: Signal) {
+        let process = fs::read_to_string(self.folder.join(PROCESS)).expect("the emulator runs");
+        kill(Pid::from_raw(process.trim().parse().expect("a number")), which).expect("the emulator runs");
     }
 
     /// Gives a disk another size, while it is in use.

@@ -12,6 +12,9 @@ mod image;
 mod machine;
 mod many;
 mod pair;
+#[path = "../rack/mod.rs"]
+#[allow(dead_code, reason = "the clusters' torture uses the rest")]
+mod rack;
 mod scenarios;
 
 use image::Image;

@@ -11,7 +11,7 @@
 
 use crate::harness::Node;
 use crate::harness::cluster::{is_in_sync, is_quiet};
-use crate::harness::configuration::{Files, Format, MetaDisk, Options, RESOURCE};
+use crate::harness::configuration::{Files, Format, MetaDisk, Options, PORT, RESOURCE};
 use crate::harness::disks::{first_difference, make_sparse};
 use crate::harness::drbdmeta::Place as MetadataPlace;
 use crate::harness::nbd::Nbd;
@@ -19,7 +19,9 @@ use crate::harness::network::{inside, sweep};
 use crate::harness::tools::{output, run, tool};
 use crate::harness::wait::{LONG, until};
 use crate::image::Image;
-use crate::machine::{Machine, Place};
+use crate::machine::{Machine, Place, VOLATILE_DISK};
+use crate::rack::disk::Disk;
+use nix::sys::signal::Signal;
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -85,6 +87,8 @@ pub(crate) struct Lab {
     machine: Option<Machine>,
     /// Only where a scenario wants it.
     twin: Option<Machine>,
+    /// Of bravo: a disk that can fail and lose its cache.
+    volatile: Option<Disk>,
     image: Arc<Image>,
     namespace: String,
     folder: tempfile::TempDir,
@@ -104,7 +108,11 @@ impl Lab {
             ip(&["-n", &namespace, "addr", "add", &format!("{own}/24"), "dev", INTERFACE]);
         }
         ip(&["-n", &namespace, "link", "set", INTERFACE, "up"]);
-        let mut lab = Self { machine: None, twin: None, image: image.clone(), namespace, folder };
+        let file = folder.path().join("bravo").join(VOLATILE_DISK);
+        fs::create_dir(folder.path().join("bravo")).expect("the folder is ours");
+        make_sparse(&file, DISK_MIB << 20);
+        let volatile = Some(Disk::over(&file, 1));
+        let mut lab = Self { machine: None, twin: None, volatile, image: image.clone(), namespace, folder };
         let bravo = lab.switched_on("bravo", "tap2", KERNEL_BRAVO);
         lab.twin = with_twin.then(|| lab.switched_on("alpha", "tap3", KERNEL_ALPHA));
         bravo.wait_until_ready();
@@ -132,6 +140,10 @@ impl Lab {
     /// Switches the machine alpha off: no row wants it any more, and it would only take its share of the processors.
     pub(crate) fn dismiss_twin(&mut self) {
         self.twin = None;
+    }
+
+    pub(crate) fn volatile_disk(&self) -> &Disk {
+        self.volatile.as_ref().expect("it is there until the lab goes")
     }
 
     /// Where our daemons run.
@@ -166,7 +178,8 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        (self.machine, self.twin) = (None, None);
+        // A machine does not end while its disk stalls.
+        (self.volatile, self.machine, self.twin) = (None, None, None);
         let _ = output(tool("ip").args(["netns", "del", &self.namespace]));
     }
 }
@@ -176,6 +189,8 @@ pub(crate) struct Pair<'a> {
     pub(crate) lab: &'a mut Lab,
     pub(crate) ours: Node,
     text: String,
+    /// The file below the kernel's disk.
+    kernels_file: PathBuf,
     /// Where our side's files are; removed with the pair.
     folder: tempfile::TempDir,
 }
@@ -196,11 +211,24 @@ const COMPLAINTS: [&str; 9] = [
 impl<'a> Pair<'a> {
     /// Blank disks, the configuration on both nodes, nothing runs.
     pub(crate) fn new(lab: &'a mut Lab, options: &Options) -> Self {
+        let file = lab.kernel().disk(0);
+        Self::on(lab, options, "/dev/vda", file)
+    }
+
+    /// The same with [`Lab::volatile_disk`] as the kernel's.
+    pub(crate) fn on_the_volatile_disk(lab: &'a mut Lab, options: &Options) -> Self {
+        let file = lab.volatile_disk().path().to_owned();
+        let pair = Self::on(lab, options, "/dev/vdd", file);
+        pair.kernel().sh("/usr/sbin/blkdiscard -f /dev/vdd && sync /dev/vdd");
+        pair
+    }
+
+    fn on(lab: &'a mut Lab, options: &Options, device: &str, kernels_file: PathBuf) -> Self {
         heal(&lab.namespace);
         let folder = tempfile::Builder::new().prefix("pair-").tempdir_in(lab.folder.path()).expect("there is room");
         let disk = folder.path().join("disk0.img");
         make_sparse(&disk, DISK_MIB << 20);
-        let inside = PathBuf::from("/dev/vda");
+        let inside = PathBuf::from(device);
         let files = [&disk, &inside].map(|disk| vec![Files { disk: disk.clone(), metadata: disk.clone() }]);
         let mut options = options.clone();
         // The loss of a peer is noticed as soon as it can be.
@@ -219,7 +247,7 @@ impl<'a> Pair<'a> {
             if emptied.exit == 0 { Ok(()) } else { Err(emptied.out) }
         });
         kernel.put("/etc/drbd.conf", text.as_bytes());
-        Self { lab, ours, text, folder }
+        Self { lab, ours, text, kernels_file, folder }
     }
 
     /// As `new`; metadata is made, both are up and connected.
@@ -343,7 +371,7 @@ impl<'a> Pair<'a> {
     pub(crate) fn file(&self, side: Side) -> PathBuf {
         match side {
             Side::Ours => self.ours.disks[0].clone(),
-            Side::Kernels => self.kernel().disk(0),
+            Side::Kernels => self.kernels_file.clone(),
         }
     }
 
@@ -362,7 +390,7 @@ impl<'a> Pair<'a> {
         assert!(complaint.is_none(), "{complaint:?}\n{log}");
         let bytes = self.ours.status().volumes[0].size_sectors * 512;
         assert!(bytes > 30 << 20, "{bytes} bytes are no volume of {DISK_MIB} MiB");
-        let difference = first_difference(&self.ours.disks[0], &self.kernel().disk(0), bytes);
+        let difference = first_difference(&self.ours.disks[0], &self.kernels_file, bytes);
         assert!(difference.is_none(), "{}\n{}", difference.unwrap_or_default(), self.kernel().log_tail());
     }
 
@@ -430,6 +458,21 @@ impl<'a> Pair<'a> {
         for chain in ["INPUT", "OUTPUT"] {
             let end = if chain == "INPUT" { "-i" } else { "-o" };
             run(inside(&self.lab.namespace, "iptables").args(["-w", "-A", chain, end, INTERFACE, "-j", "DROP"]));
+        }
+    }
+
+    /// What that side sends to its peer is lost until `heal`; its clients are served.
+    pub(crate) fn lose_packets_of(&self, side: Side) {
+        let chain = if side == Side::Ours { "OUTPUT" } else { "INPUT" };
+        let rule = format!("-w -A {chain} -p tcp -m multiport --ports {PORT} -j DROP");
+        run(inside(&self.lab.namespace, "iptables").args(rule.split(' ')));
+    }
+
+    /// To our daemon, or to the emulator.
+    pub(crate) fn signal(&self, side: Side, which: Signal) {
+        match side {
+            Side::Ours => self.ours.signal(which),
+            Side::Kernels => self.kernel().signal(which),
         }
     }
 

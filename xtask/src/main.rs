@@ -42,7 +42,7 @@ fn dispatch(arguments: &[String]) -> Result<()> {
         [command, names @ ..] if command == "bench" => run::run("bench", steps::BENCH, names, AfterFailure::GoOn),
         [command] if command == "interop" => run::run("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         [command] if command == "mutants" => part_of_full(&["mutants"]),
-        [command] if command == "torture" => part_of_full(&["packages", "torture"]),
+        [command] if command == "torture" => part_of_full(&["packages", "torture", "kernel-torture"]),
         [command] if command == "steps" => {
             steps::print();
             Ok(())

@@ -199,6 +199,14 @@ pub(crate) const FULL: &[Step] = &[
         },
     },
     Step {
+        name: "kernel-torture",
+        heading: "the same faults, with the kernel's DRBD as one of the nodes (SHIMAI_TORTURE_SECONDS)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "interop", "--", "torture"],
+            environment: &[("SHIMAI_TORTURE_SECONDS", "3600")],
+        },
+    },
+    Step {
         name: "idle",
         heading: "what a cluster costs while nothing happens (SHIMAI_IDLE_SECONDS)",
         work: Work::Cargo {

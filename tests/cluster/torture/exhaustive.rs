@@ -2,13 +2,13 @@
 //!
 //! `SHIMAI_TORTURE_STRIDE=N` takes every Nth workload.
 
-use super::client::{Client, sectors};
-use super::disk::{Disk, Health};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::{SHORT, until};
 use crate::harness::{Cluster, Format, Options};
-use crate::random::variable;
+use crate::rack::client::{Client, sectors};
+use crate::rack::disk::{Disk, Health};
+use crate::rack::variable;
 use nix::sys::signal::Signal;
 
 type Request = fn(&mut Client, &mut Nbd) -> Result<(), String>;

@@ -3,56 +3,23 @@
 //!
 //! Each fault comes once, then at random until `SHIMAI_TORTURE_SECONDS` are over, in `SHIMAI_TORTURE_CLUSTERS` clusters at a time.
 
-use super::client::Client;
-use super::disk::{Disk, Health};
 use crate::faketime;
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
-use crate::harness::tools::{output, tool};
 use crate::lab::Lab;
 use crate::pause;
-use crate::random::variable;
+use crate::rack::client::Client;
+use crate::rack::disk::{Disk, Health};
+use crate::rack::faults::{self, FAULTS, Fault};
+use crate::rack::variable;
 use nix::sys::signal::Signal;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// For how long a fault lasts, at most: long enough for a takeover, and often shorter.
-const TROUBLE_MS: u64 = 4000;
 const REST: Duration = Duration::from_millis(3);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
-    Kill,
-    Stop,
-    PowerLoss,
-    SitePowerLoss,
-    Cut,
-    OneWayCut,
-    Disk(Health),
-    /// The daemon gets no more memory than it has.
-    MemoryLimit,
-    /// Its calendar jumps by up to a day.
-    ClockShift,
-}
-
-const FAULTS: [Fault; 12] = [
-    Fault::PowerLoss,
-    Fault::SitePowerLoss,
-    Fault::Disk(Health::FailsFlush),
-    Fault::Disk(Health::Dead),
-    Fault::Disk(Health::Full),
-    Fault::Disk(Health::Stalled),
-    Fault::Kill,
-    Fault::Stop,
-    Fault::Cut,
-    Fault::OneWayCut,
-    Fault::MemoryLimit,
-    Fault::ClockShift,
-];
 
 struct Rack {
     disks: [Disk; 2],
@@ -80,29 +47,10 @@ fn keep_working(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut dice: 
     }
 }
 
-fn calendar(lab: &Lab, side: usize) -> PathBuf {
-    lab.nodes[side].folder.join("calendar")
-}
-
-fn shift_calendar(lab: &Lab, side: usize, hours: i64) {
-    shimai::io::files::replace(&calendar(lab, side), format!("{hours:+}h\n").as_bytes()).expect("the folder is ours");
-}
-
 impl Rack {
     fn new(seed: u64) -> Self {
         let mut lab = Lab::apart();
-        let library = faketime::library();
-        for side in 0..2 {
-            shift_calendar(&lab, side, 0);
-            let file = calendar(&lab, side).display().to_string();
-            let variables = [
-                ("LD_PRELOAD", library.trim()),
-                ("FAKETIME_TIMESTAMP_FILE", &file),
-                ("FAKETIME_CACHE_DURATION", "1"),
-                ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-            ];
-            lab.nodes[side].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));
-        }
+        lab.nodes[..2].iter_mut().for_each(faults::give_calendar);
         let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
         let (client, sockets) = (Arc::default(), [0, 1].map(|side: usize| lab.nodes[side].nbd_socket()));
         let worker = Arc::downgrade(&client);
@@ -112,7 +60,7 @@ impl Rack {
 
     fn suffer(&mut self, seed: u64, fault: Fault) {
         let (side, primary) = (self.dice.below(2) as usize, self.lab.serving());
-        let length = Duration::from_millis(self.dice.below(TROUBLE_MS) >> self.dice.below(3));
+        let length = faults::draw_length(&mut self.dice);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
         // It does not connect a second time, so it works where the Primary has to stay.
@@ -143,14 +91,14 @@ impl Rack {
             Fault::Cut => self.lab.network.unplug(side),
             Fault::OneWayCut => self.lab.network.lose(side, 1 - side),
             Fault::Disk(health) => self.disks[side].set(health),
-            Fault::MemoryLimit => self.limit_memory(side, "0"),
-            Fault::ClockShift => shift_calendar(&self.lab, side, self.dice.below(49) as i64 - 24),
+            Fault::MemoryLimit => faults::limit_memory(&self.lab.nodes[side], "0"),
+            Fault::ClockShift => faults::shift_calendar(&self.lab.nodes[side], &mut self.dice),
         }
         pause(length);
         match fault {
             Fault::Stop => self.lab.stand_still(side, false),
             Fault::Disk(_) => self.disks[side].set(Health::Well),
-            Fault::MemoryLimit => self.limit_memory(side, "unlimited"),
+            Fault::MemoryLimit => faults::limit_memory(&self.lab.nodes[side], "unlimited"),
             _ => {}
         }
     }
@@ -164,26 +112,13 @@ impl Rack {
             self.sectors_undone += self.disks[*side].lose_power();
         }
     }
-
-    fn limit_memory(&self, side: usize, bytes: &str) {
-        let process = self.lab.nodes[side].process().to_string();
-        let is_set = output(tool("prlimit").args(["--pid", &process, &format!("--as={bytes}:")])).status.success();
-        assert!(is_set || bytes == "unlimited", "only a daemon that has died of it keeps its limit");
-    }
 }
 
 fn torture(seed: u64, length: Duration) {
-    let (mut rack, begun) = (Rack::new(seed), Instant::now());
-    let mut dice = Dice::new(seed << 32);
-    let more = std::iter::repeat_with(|| FAULTS[dice.below(FAULTS.len() as u64) as usize]);
-    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
-    for fault in FAULTS.into_iter().chain(more.take_while(|_| begun.elapsed() < length)) {
-        rack.suffer(seed, fault);
-        *counts.entry(format!("{fault:?}")).or_default() += 1;
-    }
-    let (faults, writes) = (counts.values().sum::<u64>(), held(&rack.client).acknowledged);
-    let (seconds, undone) = (begun.elapsed().as_secs(), rack.sectors_undone);
-    println!("TOTAL seed {seed}: {seconds} s, {faults} faults, {writes} writes, {undone} sectors undone: {counts:?}");
+    let mut rack = Rack::new(seed);
+    let faults = faults::inflict(&FAULTS, seed, length, |fault| rack.suffer(seed, fault));
+    let writes = held(&rack.client).acknowledged;
+    println!("TOTAL seed {seed}: {faults}, {writes} writes, {} sectors undone", rack.sectors_undone);
 }
 
 #[test]

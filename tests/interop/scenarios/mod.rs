@@ -11,6 +11,7 @@ mod resync;
 mod soak;
 mod split_brain;
 mod split_brain_table;
+mod torture;
 mod two_primaries;
 mod verify;
 mod writes;
@@ -100,6 +101,7 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "resize, shrunk" resize::shrunk,
     "resize, disks that grew while they were down" resize::grown_while_down,
     "everything at random" soak::soak,
+    "torture" torture::torture,
     "congestion, pull-ahead" congestion::pull_ahead,
     "congestion, pull-ahead again and again" congestion::again_and_again,
     "online verify with planted differences" verify::planted_differences,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 #[derive(Debug, Default)]
-pub(super) struct Promises {
+pub(crate) struct Promises {
     /// The last write that was acknowledged, and later ones whose outcome is unknown. A sector that is not here has zeroes.
     legal: BTreeMap<u64, BTreeSet<u64>>,
     /// What was replaced by writes that nobody has flushed.
@@ -16,12 +16,12 @@ impl Promises {
         self.legal.entry(sector).or_insert_with(|| [0].into())
     }
 
-    pub(super) fn begin(&mut self, sectors: Range<u64>, number: u64) {
+    pub(crate) fn begin(&mut self, sectors: Range<u64>, number: u64) {
         sectors.for_each(|sector| _ = self.legal(sector).insert(number));
     }
 
     /// No other write of these sectors is under way.
-    pub(super) fn acknowledge(&mut self, sectors: Range<u64>, number: u64, is_durable: bool) {
+    pub(crate) fn acknowledge(&mut self, sectors: Range<u64>, number: u64, is_durable: bool) {
         for sector in sectors {
             let former = std::mem::replace(self.legal(sector), [number].into());
             match is_durable {
@@ -32,17 +32,17 @@ impl Promises {
     }
 
     /// A flush has ended, beside which nothing was under way.
-    pub(super) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.replaced.clear();
     }
 
     /// Every copy has lost its power at once. The loss of one excuses nothing.
-    pub(super) fn excuse_unflushed(&mut self) {
+    pub(crate) fn excuse_unflushed(&mut self) {
         std::mem::take(&mut self.replaced).into_iter().for_each(|(sector, former)| self.legal(sector).extend(former));
     }
 
     /// `found`: `None` if it is nobody's.
-    pub(super) fn judge(&mut self, sector: u64, found: Option<u64>) -> Result<(), String> {
+    pub(crate) fn judge(&mut self, sector: u64, found: Option<u64>) -> Result<(), String> {
         let is_unflushed = self.replaced.get(&sector).zip(found).is_some_and(|(former, found)| former.contains(&found));
         match self.legal(sector) {
             legal if found.is_some_and(|found| legal.contains(&found)) => Ok(()),

@@ -17,21 +17,21 @@ const PLACE_SECTORS: u64 = 256;
 const REQUEST_SECTORS_MAX: u64 = 24;
 
 /// So many sectors from that one on, counted from the beginning of an extent.
-pub(super) fn sectors(extent: u64, first: u64, count: u64) -> Range<u64> {
+pub(crate) fn sectors(extent: u64, first: u64, count: u64) -> Range<u64> {
     let first = extent * EXTENT_SECTORS + first;
     first..first + count
 }
 
 #[derive(Default)]
-pub(super) struct Client {
-    pub(super) promises: Promises,
-    pub(super) acknowledged: u64,
+pub(crate) struct Client {
+    pub(crate) promises: Promises,
+    pub(crate) acknowledged: u64,
     begun: u64,
 }
 
 impl Client {
     /// Something that a database might do.
-    pub(super) fn work(&mut self, nbd: &mut Nbd, dice: &mut Dice) -> Result<(), String> {
+    pub(crate) fn work(&mut self, nbd: &mut Nbd, dice: &mut Dice) -> Result<(), String> {
         let mut draw = |extent| {
             let (first, count) = (dice.below(PLACE_SECTORS - REQUEST_SECTORS_MAX), 1 + dice.below(REQUEST_SECTORS_MAX));
             // On a file FUA flushes everything, and little would be left to lose.
@@ -48,7 +48,7 @@ impl Client {
     }
 
     /// All at once, each with FUA or not; they do not overlap.
-    pub(super) fn write(&mut self, nbd: &mut Nbd, writes: &[(Range<u64>, bool)]) -> Result<(), String> {
+    pub(crate) fn write(&mut self, nbd: &mut Nbd, writes: &[(Range<u64>, bool)]) -> Result<(), String> {
         let mut flying = BTreeMap::new();
         for (sectors, fua) in writes {
             self.begun += 1;
@@ -71,17 +71,17 @@ impl Client {
         outcome
     }
 
-    pub(super) fn zero(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
+    pub(crate) fn zero(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
         let (offset, length) = bytes(&sectors);
         self.promises.begin(sectors.clone(), 0);
         nbd.zeroes(offset, length).map(|()| self.promises.acknowledge(sectors, 0, false))
     }
 
-    pub(super) fn flush(&mut self, nbd: &mut Nbd) -> Result<(), String> {
+    pub(crate) fn flush(&mut self, nbd: &mut Nbd) -> Result<(), String> {
         nbd.flush().map(|()| self.promises.flush())
     }
 
-    pub(super) fn read_all(&mut self, nbd: &mut Nbd) -> Result<(), String> {
+    pub(crate) fn read_all(&mut self, nbd: &mut Nbd) -> Result<(), String> {
         places().try_for_each(|sectors| self.read(nbd, sectors))
     }
 
@@ -91,7 +91,7 @@ impl Client {
     }
 
     /// One copy by itself, whatever a resync would make of it.
-    pub(super) fn judge_disk(&mut self, disk: &Path) {
+    pub(crate) fn judge_disk(&mut self, disk: &Path) {
         for sectors in places() {
             let (offset, length) = bytes(&sectors);
             self.judge(sectors, &read_at(disk, offset, length as usize));

@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// How a disk behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Health {
+pub(crate) enum Health {
     Well,
     /// Everything fails.
     Dead,
@@ -38,7 +38,7 @@ struct State {
 struct Shared(Arc<(Mutex<State>, Condvar)>);
 
 /// To be dropped before its users and its folder.
-pub(super) struct Disk {
+pub(crate) struct Disk {
     shared: Shared,
     path: PathBuf,
     _session: BackgroundSession,
@@ -46,7 +46,7 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Takes the place of a file, with its contents.
-    pub(super) fn over(path: &Path, seed: u64) -> Self {
+    pub(crate) fn over(path: &Path, seed: u64) -> Self {
         let platter = Platter::new(std::fs::read(path).expect("the file is there"));
         let state = State { platter, health: Health::Well, dice: Dice::new(seed) };
         let shared = Shared(Arc::new((Mutex::new(state), Condvar::new())));
@@ -54,17 +54,21 @@ impl Disk {
         Self { shared, path: path.to_owned(), _session: session.expect("the kernel has FUSE") }
     }
 
-    pub(super) fn health(&self) -> Health {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn health(&self) -> Health {
         self.shared.state().health
     }
 
-    pub(super) fn set(&self, health: Health) {
+    pub(crate) fn set(&self, health: Health) {
         self.shared.state().health = health;
         self.shared.0.1.notify_all();
     }
 
     /// Its user has been sent SIGKILL: nothing more of that is done, and the cache is lost. How many sectors went back.
-    pub(super) fn lose_power(&self) -> u64 {
+    pub(crate) fn lose_power(&self) -> u64 {
         self.set(Health::Dead);
         wait_until_free(&self.path);
         let state = &mut *self.shared.state();
