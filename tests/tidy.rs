@@ -45,6 +45,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "engine::offline",
             "engine::PEERS_MAX",
             "engine::NBD_CLIENTS_MAX",
+            "engine::NBD_HOST_CLIENTS_MAX",
         ],
     ),
     ("bin", &["cli", "daemon"]),

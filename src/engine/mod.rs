@@ -47,7 +47,7 @@ mod tenure;
 
 pub use crate::replica::settings::PEERS_MAX;
 pub use handle::{Answer, EngineError, ResourceHandle};
-pub use nbd_server::{NBD_CLIENTS_MAX, errno, request_kind};
+pub use nbd_server::{NBD_CLIENTS_MAX, NBD_HOST_CLIENTS_MAX, errno, request_kind};
 pub use resync_order::ResyncOrder;
 pub use snapshot_store::SnapshotHeader;
 pub use specification::{BackingPaths, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};

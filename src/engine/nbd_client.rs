@@ -7,6 +7,8 @@
 //! Invariants: a client that does not read its replies is not read from; while a client closes nothing of it is parsed;
 //! a client lives until every command of it has been answered, even if nobody listens any more.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 
 use super::framing::Framing;
@@ -15,7 +17,7 @@ use super::stream::Stream;
 use super::tag::Tag;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Ring};
+use crate::io::ring::{Completion, Outcome, Ring};
 use crate::model::ids::RequestId;
 use crate::model::time::Instant;
 use crate::nbd::export::Catalogue;
@@ -29,6 +31,8 @@ const REPLY_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug)]
 pub(super) struct NbdClient {
     id: u64,
+    /// Where it comes from, if over TCP.
+    pub(super) host: Option<IpAddr>,
     pub(super) stream: Stream,
     session: Session,
     /// The open volume.
@@ -47,9 +51,16 @@ pub(super) struct NbdClient {
 
 impl NbdClient {
     /// A client that has just connected; the server speaks first.
-    pub(super) fn new(id: u64, socket: Descriptor, pool: &BufferPool, negotiate_by: Instant) -> Self {
+    pub(super) fn new(
+        id: u64,
+        socket: Descriptor,
+        host: Option<IpAddr>,
+        pool: &BufferPool,
+        negotiate_by: Instant,
+    ) -> Self {
         let mut client = Self {
             id,
+            host,
             stream: Stream::new(socket, Inbox::new(pool, Framing::Opaque)),
             session: Session::new(Limits::default()),
             volume: None,
@@ -82,6 +93,7 @@ impl NbdClient {
     /// Takes what a receive brought, for `step`.
     pub(super) fn on_received(&mut self, completion: Completion) -> Result<(), String> {
         let mut pieces = Vec::new();
+        let has_said_all = matches!(completion.result, Ok(Outcome::Transferred(0)));
         let result = self.stream.on_received(completion, &mut pieces);
         if !self.is_closing {
             for piece in pieces {
@@ -89,7 +101,9 @@ impl NbdClient {
             }
             self.is_stalled = true;
         }
-        result
+        // It may have closed its own half only, and wait for what it has asked for. If not, a send finds that out.
+        self.is_closing |= has_said_all;
+        if has_said_all { Ok(()) } else { result }
     }
 
     /// Parses what is there, if it may.

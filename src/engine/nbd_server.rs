@@ -9,6 +9,7 @@
 //! read from until others have been answered.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -35,6 +36,9 @@ use crate::replica::event::{Event, Request, RequestKind};
 
 /// Clients at once: several connections of each of several programs.
 pub const NBD_CLIENTS_MAX: usize = 128;
+
+/// Of those, over TCP from one address: no host can keep all others out.
+pub const NBD_HOST_CLIENTS_MAX: usize = NBD_CLIENTS_MAX / 2;
 
 /// Payload that all clients together may hold, in requests and in replies that they have not taken: several clients with all
 /// that one may ask for, and far more than any disk or link gains from.
@@ -126,14 +130,25 @@ impl NbdServer {
         let is_late = completion.result.is_err();
         listener.is_waiting = is_late && stream::accept(&listener.socket, true, Tag::NbdAccept(number), ring);
         let is_tcp = matches!(listener.place, NbdListen::Tcp(_));
+        let host = match &completion.result {
+            Ok(Outcome::Accepted(socket)) if is_tcp => tcp::peer_address(socket).ok().map(|address| address.ip()),
+            _ => None,
+        };
         match completion.result {
+            Ok(Outcome::Accepted(_)) if host.is_some() && self.clients_of(host) >= NBD_HOST_CLIENTS_MAX => {
+                let host = host.map(tracing::field::display);
+                tracing::warn!(
+                    host,
+                    "a client was turned away: its host has {NBD_HOST_CLIENTS_MAX} connections already"
+                );
+            }
             Ok(Outcome::Accepted(socket))
                 if self.is_accepting && self.make_room(percent_in_use(&socket), now, ring) =>
             {
                 if is_tcp && let Err(error) = tcp::configure(&socket, &CLIENT_OPTIONS) {
                     tracing::warn!(%error, "a client that vanishes may not be noticed");
                 }
-                self.adopt(socket.into(), now);
+                self.adopt(socket.into(), host, now);
             }
             Ok(Outcome::Accepted(_)) if self.is_accepting => {
                 tracing::warn!(clients = self.clients.len(), "a client was turned away")
@@ -160,10 +175,14 @@ impl NbdServer {
         !is_full || silent > 0
     }
 
-    fn adopt(&mut self, socket: Descriptor, now: Instant) {
+    fn clients_of(&self, host: Option<IpAddr>) -> usize {
+        self.clients.values().filter(|client| client.host == host).count()
+    }
+
+    fn adopt(&mut self, socket: Descriptor, host: Option<IpAddr>, now: Instant) {
         self.next_client += 1;
         let id = self.next_client;
-        self.clients.insert(id, NbdClient::new(id, socket, &self.pool, now + NEGOTIATION_PATIENCE));
+        self.clients.insert(id, NbdClient::new(id, socket, host, &self.pool, now + NEGOTIATION_PATIENCE));
     }
 
     pub(super) fn on_received(&mut self, id: u64, completion: Completion, now: Instant, ring: &mut Ring) {
@@ -447,7 +466,7 @@ mod tests {
         let (mut server, now) = (NbdServer::new(&[], BufferPool::new()).unwrap(), clock::now());
         let mut ring = Ring::new(64).unwrap();
         for _ in 0..40 {
-            server.adopt(unix::pair().unwrap().0.into(), now);
+            server.adopt(unix::pair().unwrap().0.into(), None, now);
         }
         let mut left = |percent_in_use| {
             let may_come = server.make_room(percent_in_use, now, &mut ring);

@@ -2,14 +2,18 @@
 
 use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc;
 
+use nix::sys::socket::SockaddrStorage;
+
 use super::client::NbdClient;
 use super::node::{Node, addresses};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::engine::{NBD_CLIENTS_MAX, NbdListen};
+use crate::engine::{NBD_CLIENTS_MAX, NBD_HOST_CLIENTS_MAX, NbdListen};
+use crate::io::tcp::{self, StreamOptions};
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::layout::{Format, Layout, Placement, Striping};
 use crate::metadata::superblock::{Superblock, UnverifiedSuperblock};
@@ -224,6 +228,34 @@ fn who_comes_when_all_places_are_taken_is_turned_away_and_comes_again() {
     assert_eq!(clients[0].read(0, 512).unwrap(), vec![0; 512], "the others stay");
     drop(clients.pop());
     node.wait("a place", |_| node.open("data").is_ok());
+}
+
+#[test]
+fn one_host_does_not_take_all_places() {
+    let node = Node::tuned(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
+    node.attach().unwrap();
+    node.command(Command::Primary { force: true }).unwrap();
+    let server = tcp_place(&node);
+    let open = || NbdClient::open_tcp(server, "data");
+    let mut clients: Vec<NbdClient> = (0..NBD_HOST_CLIENTS_MAX).map(|_| open().unwrap()).collect();
+    assert!(open().is_err());
+    let other = tcp::connecting(server, Some([127, 0, 0, 2].into()), &StreamOptions::default()).unwrap();
+    tcp::set_nonblocking(&other, false).unwrap();
+    nix::sys::socket::connect(other.as_raw_fd(), &SockaddrStorage::from(server)).unwrap();
+    TcpStream::from(other).read_exact(&mut [0; 18]).expect("another host is greeted");
+    drop(clients.pop());
+    node.wait("a place", |_| open().is_ok());
+}
+
+#[test]
+fn who_has_closed_its_half_is_answered_and_then_let_go() {
+    let node = primary();
+    let mut client = node.open("data").unwrap();
+    // More than a socket holds.
+    client.ask_without_listening(64, 64 << 10);
+    client.close_own_half();
+    assert_eq!(client.listen(64), 64);
+    node.wait("the volume is closed", |_| node.command(Command::Secondary).is_ok());
 }
 
 /// What the kernel's table of connections says of the server's ends: `02` is a running keepalive.

@@ -98,6 +98,11 @@ impl NbdClient {
         self.socket.write_all(&out).unwrap();
     }
 
+    /// Says nothing more, and still listens.
+    pub(super) fn close_own_half(&self) {
+        self.socket.shutdown(std::net::Shutdown::Write).unwrap();
+    }
+
     /// Takes so many answers; how many were successes.
     pub(super) fn listen(&mut self, answers: u64) -> u64 {
         let answers = (0..answers).map(|_| self.next_event().unwrap());
