@@ -8,6 +8,9 @@ use super::syntax::{
 };
 use super::value::Address;
 
+/// Two for each of the 32 nodes that DRBD allows. Each is compared with each, for every volume.
+const HOST_NAMES_MAX: usize = 64;
+
 /// All faults of a document whose single values are right.
 pub(super) fn document(document: &Document) -> Vec<ConfigError> {
     let resources = document.resources.iter().map(|resource| resource.name.as_str()).collect();
@@ -72,6 +75,10 @@ impl<'a> Checker<'a> {
     }
 
     fn resource(&mut self, resource: &'a ResourceConfig) {
+        let count = |host: &HostConfig| if let HostKind::On(names) = &host.kind { names.len() } else { 1 };
+        if resource.hosts.iter().map(count).sum::<usize>() > HOST_NAMES_MAX {
+            return self.report(&resource.place, ConfigErrorKind::Rule("a resource names at most 64 hosts"));
+        }
         let mut names: BTreeMap<&str, &Place> = BTreeMap::new();
         let mut node_ids: BTreeMap<u8, &Place> = BTreeMap::new();
         for host in &resource.hosts {
@@ -248,8 +255,9 @@ impl<'a> Checker<'a> {
 
     fn connections(&mut self, resource: &'a ResourceConfig) {
         let is_host = |name: &str| resource.hosts.iter().any(|host| host.is_named(name));
+        let volumes = resource.hosts.iter().flat_map(|host| volumes_of(resource, host)).map(|it| it.number).collect();
         for connection in &resource.connections {
-            self.connection(resource, connection, &is_host);
+            self.connection(resource, connection, &is_host, &volumes);
         }
         for host in resource.meshes.iter().flat_map(|mesh| &mesh.hosts) {
             if !is_host(&host.value) {
@@ -264,6 +272,7 @@ impl<'a> Checker<'a> {
         resource: &'a ResourceConfig,
         connection: &'a ConnectionConfig,
         is_host: &impl Fn(&str) -> bool,
+        volumes: &BTreeSet<u16>,
     ) {
         for path in &connection.paths {
             for end in &path.ends {
@@ -284,11 +293,8 @@ impl<'a> Checker<'a> {
                 self.report(&other.place, ConfigErrorKind::Rule("both ends of the connection are the same host"));
             }
         }
-        let has_volume = |number: u16| {
-            resource.hosts.iter().any(|host| volumes_of(resource, host).iter().any(|volume| volume.number == number))
-        };
         for (number, _) in &connection.volumes {
-            if !has_volume(*number) {
+            if !volumes.contains(number) {
                 let (owner, name) = ("connection".to_owned(), format!("volume {number}"));
                 self.report(
                     &connection.place,

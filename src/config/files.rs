@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::model::wildcard;
+
 /// Reads for the parser. Paths are text: a configuration names its files in text.
 pub trait Files {
     /// The bytes of a file.
@@ -52,35 +54,10 @@ impl Files for MemoryFiles {
     }
 
     fn glob(&self, pattern: &str) -> Vec<String> {
-        self.0.keys().filter(|path| matches(pattern.as_bytes(), path.as_bytes())).cloned().collect()
+        self.0.keys().filter(|path| wildcard::matches(pattern, path)).cloned().collect()
     }
 
     fn canonical(&self, path: &str) -> String {
         path.to_owned()
-    }
-}
-
-/// Whether `text` matches a pattern of `*` and `?`, neither of which crosses a slash.
-fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    match (pattern.split_first(), text.split_first()) {
-        (None, None) => true,
-        (Some((b'*', rest)), _) if matches(rest, text) => true,
-        (Some((b'*', _)), Some((byte, tail))) => *byte != b'/' && matches(pattern, tail),
-        (Some((b'?', rest)), Some((byte, tail))) => *byte != b'/' && matches(rest, tail),
-        (Some((expected, rest)), Some((byte, tail))) => expected == byte && matches(rest, tail),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_star_stays_within_its_folder() {
-        assert!(matches(b"d/*.res", b"d/a.res"));
-        assert!(matches(b"d/?.res", b"d/a.res"));
-        assert!(!matches(b"d/*.res", b"d/e/a.res"));
-        assert!(!matches(b"d/*.res", b"d/a.cfg"));
     }
 }

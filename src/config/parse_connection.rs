@@ -1,12 +1,15 @@
 //! Addresses, and what stands between hosts: connections, paths, meshes, proxies.
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
-use super::lexer::TokenKind;
+use super::lexer::{TokenKind, is_word_byte};
 use super::options::Section;
 use super::parse::{Cursor, unknown};
 use super::parse_host::VOLUME_MAX;
 use super::syntax::{ConnectionConfig, EndpointConfig, HostProxy, Located, MeshConfig, Options, PathConfig, Proxy};
 use super::value::{Address, Family};
+
+/// The zone of an IPv6 address is the name of an interface, which Linux allows no more.
+const ZONE_BYTES_MAX: usize = 15;
 
 impl Cursor {
     /// `[family] host:port`
@@ -29,7 +32,11 @@ impl Cursor {
             return Err(ConfigError::new(&at, ConfigErrorKind::Rule(rule)));
         }
         let is_valid = match family {
-            Family::Ipv6 => host.split('%').next().unwrap_or_default().parse::<core::net::Ipv6Addr>().is_ok(),
+            Family::Ipv6 => {
+                let (address, zone) = host.split_once('%').unwrap_or((&host, ""));
+                let is_zone = zone.len() <= ZONE_BYTES_MAX && zone.bytes().all(is_word_byte);
+                is_zone && address.parse::<core::net::Ipv6Addr>().is_ok()
+            }
             _ => host.parse::<core::net::Ipv4Addr>().is_ok(),
         };
         if !is_valid {

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
-use super::lexer::TokenKind;
+use super::lexer::{STRING_LIMIT, TokenKind};
 use super::options::Section;
 use super::parse::{Cursor, expected, unknown};
 use super::syntax::{DeviceConfig, HostConfig, HostKind, Located, MetaConfig, Options, VolumeConfig};
@@ -229,6 +229,9 @@ impl Cursor {
             self.errors.push(ConfigError::new(&at, ConfigErrorKind::Rule(rule)));
         }
         let name = format!("/dev/drbd{short}");
+        if name.len() > STRING_LIMIT {
+            return Err(ConfigError::new(&at, ConfigErrorKind::TooLong { what: "device name", limit: STRING_LIMIT }));
+        }
         Ok(DeviceConfig { name: Some(name), minor, place: place.clone() })
     }
 

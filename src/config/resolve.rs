@@ -157,9 +157,8 @@ impl<'a> View<'a> {
         let volumes = volumes_of(self.resource, self.me);
         let mut peers: Vec<Peer> = Vec::new();
         for link in self.links()? {
-            let peer = self.peer(&link, &volumes)?;
-            if !peers.iter().any(|other| other.node_id == peer.node_id) {
-                peers.push(peer);
+            if !peers.iter().any(|other| other.node_id == self.id(Some(link.peer))) {
+                peers.push(self.peer(&link, &volumes)?);
             }
         }
         peers.sort_by_key(|peer| peer.node_id);

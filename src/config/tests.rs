@@ -651,3 +651,16 @@ proptest! {
         prop_assert_eq!(resource.handlers.get("split-brain"), Some(&text));
     }
 }
+
+#[test]
+fn what_a_dump_could_not_say_or_a_check_not_end_is_refused() {
+    let names: Vec<String> = (0..65).map(|number| format!("h{number}")).collect();
+    for (inside, words) in [
+        (r#"floating ipv6 [::1%";"]:1;"#.to_owned(), "no IP address"),
+        (format!(r#"device "drbd{}" minor 0;"#, "a".repeat(247)), "device name"),
+        (format!("on {} {{ }}", names.join(" ")), "at most 64 hosts"),
+    ] {
+        let said = messages(&load(&format!("resource r {{ {inside} }}")).expect_err(&inside));
+        assert!(said.contains(words), "{said}");
+    }
+}

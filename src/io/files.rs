@@ -5,6 +5,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use crate::model::wildcard;
+
 /// More than any configuration has; a pipe or a device that never ends is not read for ever.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -110,48 +112,8 @@ fn below(folder: &str, part: &str) -> Vec<String> {
     let Ok(entries) = fs::read_dir(if folder.is_empty() { "." } else { folder }) else { return Vec::new() };
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     // As in a shell, what is hidden is not meant by a star.
-    let is_meant = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && is_match(part, name);
+    let is_meant = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && wildcard::matches(part, name);
     names.filter(is_meant).map(|name| join(&name)).collect()
-}
-
-/// Whether a name matches one part of a pattern.
-fn is_match(pattern: &str, name: &str) -> bool {
-    let Some(first) = pattern.chars().next() else { return name.is_empty() };
-    let rest = &pattern[first.len_utf8()..];
-    let head = name.chars().next();
-    let tail = head.map_or("", |head| &name[head.len_utf8()..]);
-    match (first, head) {
-        ('*', None) => is_match(rest, name),
-        ('*', Some(_)) => is_match(rest, name) || is_match(pattern, tail),
-        (_, None) => false,
-        ('?', Some(_)) => is_match(rest, tail),
-        ('[', Some(head)) if rest.contains(']') => {
-            let (set, rest) = rest.split_once(']').unwrap_or((rest, ""));
-            is_in_set(set, head) && is_match(rest, tail)
-        }
-        (first, Some(head)) => first == head && is_match(rest, tail),
-    }
-}
-
-/// `abc`, `a-z`, and the opposite with `!` in front.
-fn is_in_set(set: &str, wanted: char) -> bool {
-    let (set, is_negated) = set.strip_prefix('!').map_or((set, false), |set| (set, true));
-    let set: Vec<char> = set.chars().collect();
-    let mut at = 0;
-    let mut is_found = false;
-    while let Some(&low) = set.get(at) {
-        match (set.get(at + 1), set.get(at + 2)) {
-            (Some('-'), Some(&high)) => {
-                is_found |= (low..=high).contains(&wanted);
-                at += 3;
-            }
-            _ => {
-                is_found |= low == wanted;
-                at += 1;
-            }
-        }
-    }
-    is_found != is_negated
 }
 
 #[cfg(test)]

@@ -8,4 +8,5 @@ pub mod names;
 pub mod state;
 pub mod time;
 pub mod units;
+pub mod wildcard;
 pub mod zeroes;

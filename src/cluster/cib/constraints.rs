@@ -91,6 +91,8 @@ fn read_location(element: &Element, known: &BTreeSet<String>, into: &mut Configu
     if services.is_empty() {
         services.push(service(element, "rsc", known)?);
     }
+    let mut seen = BTreeSet::new();
+    services.retain(|service| seen.insert(service.clone()));
     let is_alone = services.len() == 1;
     for service in services {
         let id = if is_alone { id.to_owned() } else { format!("{id}-{service}") };

@@ -10,6 +10,9 @@ const DEPTH_MAX: usize = 8;
 /// Elements of a configuration with all copies, so that a small file cannot fill the memory; a thousand services have a tenth.
 const ELEMENTS_MAX: usize = 200_000;
 
+/// An element counts once more for so many bytes of its name and attributes.
+const ELEMENT_BYTES: usize = 256;
+
 /// The element with every reference replaced.
 pub(super) fn resolve(root: &Element) -> Result<Element, CibError> {
     let mut known = BTreeMap::new();
@@ -30,7 +33,8 @@ struct Copier<'a> {
 impl<'a> Copier<'a> {
     fn copy(&mut self, element: &'a Element, depth: usize) -> Result<Element, CibError> {
         let Element { name, line, attributes, children } = element;
-        self.count += 1;
+        let bytes = name.len() + attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
+        self.count += 1 + bytes / ELEMENT_BYTES;
         let Some(id) = element.attribute("id-ref") else {
             let children = children.iter().map(|child| self.copy(child, depth)).collect::<Result<_, _>>()?;
             return Ok(Element { name: name.clone(), line: *line, attributes: attributes.clone(), children });

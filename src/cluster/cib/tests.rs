@@ -105,3 +105,11 @@ fn a_template_counts_less_than_a_primitive_and_more_than_its_group() {
     assert_eq!(lines[1], "shimai resource create p lsb:x fake=1 op monitor interval=3s meta priority=1 --group g");
     assert_eq!(lines[3], "shimai resource utilization p cpu=3");
 }
+
+#[test]
+fn references_to_a_large_element_do_not_fill_the_memory() {
+    let level = |own: u8| format!("<a id='{own}'>{}</a>", format!("<a id-ref='{}'/>", own - 1).repeat(50));
+    let large = format!("<a id='1' x='{}'/>", "x".repeat(25_000));
+    let text = format!("<cib><configuration>{large}{}{}</configuration></cib>", level(2), level(3));
+    assert!(matches!(Cib::parse(&text), Err(CibError::Depth { .. })));
+}

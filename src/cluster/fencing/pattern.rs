@@ -14,6 +14,9 @@ const DEPTH_MAX: usize = 16;
 /// What one look at a name may cost: an expression that wants more matches nothing.
 const STEPS_MAX: usize = 100_000;
 
+/// Pieces that one look may have begun and not ended, each with its place on the stack: a few for every character of a name.
+const NESTING_MAX: usize = 4 * LENGTH_MAX;
+
 /// An expression that has been understood.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -69,7 +72,7 @@ impl Pattern {
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().take(LENGTH_MAX).collect();
-        let mut search = Search { name: &name, steps: 0 };
+        let mut search = Search { name: &name, steps: 0, nesting: 0 };
         (0..=name.len()).any(|start| search.any(&self.choices, start, &mut |_, _| true))
     }
 
@@ -195,6 +198,7 @@ impl Parser {
 struct Search<'a> {
     name: &'a [char],
     steps: usize,
+    nesting: usize,
 }
 
 /// What must match after the part that is being looked at.
@@ -214,15 +218,18 @@ impl Search<'_> {
 
     fn repeated(&mut self, piece: &Piece, times: usize, at: usize, rest: Rest<'_>) -> bool {
         self.steps += 1;
-        if self.steps > STEPS_MAX {
+        if self.steps > STEPS_MAX || self.nesting == NESTING_MAX {
             return false;
         }
+        self.nesting += 1;
         let goes_on = times < piece.most
             && self.once(&piece.unit, at, &mut |search, next| {
                 // What matches nothing matches it as often as it likes.
                 (next > at || times < piece.least) && search.repeated(piece, times + 1, next, rest)
             });
-        goes_on || (times >= piece.least && rest(self, at))
+        let matches = goes_on || (times >= piece.least && rest(self, at));
+        self.nesting -= 1;
+        matches
     }
 
     fn once(&mut self, unit: &Unit, at: usize, rest: Rest<'_>) -> bool {
@@ -245,6 +252,13 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_look_does_not_go_deeper_than_the_stack() {
+        let (empty, name) = ("()".repeat(120), "a".repeat(LENGTH_MAX));
+        assert!(!Pattern::parse(&format!("^({empty}a)*b")).unwrap().matches(&name));
+        assert!(Pattern::parse("^(a|b)*$").unwrap().matches(&name));
+    }
 
     #[test]
     fn names_match_as_one_expects() {

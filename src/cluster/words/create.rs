@@ -111,6 +111,10 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
         body.meta.target_role = Some(Role::Stopped);
     }
     let around = clone_words(draft, phrase, &name)?;
+    let group = place.as_ref().map(|place| place.group.text);
+    if group == Some(&name) || around.as_ref().is_some_and(|(clone, _)| *clone == name) {
+        return Err(id.unfit(Unfit::IsItself));
+    }
     let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
     if !is_bare {
         // What is usual a template has got when it was made; it could not know of a clone.

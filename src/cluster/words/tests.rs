@@ -375,6 +375,8 @@ fn errors_name_the_word_and_what_could_stand_there() {
         ("resuorce create x y", "\"resuorce\" is no command; did you mean \"resource\"?"),
         ("resource craete x y", "\"craete\" is no command; did you mean \"create\"?"),
         ("resource delete wbe", "\"wbe\" is no resource; did you mean \"web\"?"),
+        ("resource create x Dummy clone x", "x: it is named twice"),
+        ("resource create x Dummy --group x", "x: it is named twice"),
         ("resource create web Dummy", "there is a resource \"web\" already"),
         (
             "resource create x foo:y",
