@@ -35,7 +35,10 @@ fuzz_target!(|input: &[u8]| {
         let _ = config.resolve(&resource.name, NODE);
     }
     let text = config.dump(NODE);
-    match Config::load(FILE, &MemoryFiles::single(FILE, text.as_str())) {
+    // It names its templates, which are still there.
+    let mut with_dump = files(input);
+    with_dump.0.insert(FILE.to_owned(), text.clone().into_bytes());
+    match Config::load(FILE, &with_dump) {
         Ok(again) => {
             assert_eq!(without_comments(&again.dump(NODE)), without_comments(&text), "a dump reads back as itself")
         }

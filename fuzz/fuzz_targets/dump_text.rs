@@ -27,9 +27,12 @@ fuzz_target!(|input: &[u8]| {
     match parse(&printed) {
         Ok(again) => {
             // Drbdmeta of 9.22 cannot read `members` back, so they are read and not printed.
-            let expected = Superblock { members: 0, ..superblock };
+            let expected = Superblock { members: 0, ..superblock.clone() };
             assert_eq!(again.superblock_for(&layout), expected, "fields come back as they went");
-            assert_eq!(again.bitmap_for(&layout), words, "bits come back as they went");
+            // Behind the volume's blocks is padding, of which drbdmeta does not print the last half of a word.
+            let used = superblock.effective_size_sectors.div_ceil(8 * 64) as usize;
+            let bits = |slots: &[Vec<u64>]| slots.iter().map(|slot| slot[..used].to_vec()).collect::<Vec<_>>();
+            assert_eq!(bits(&again.bitmap_for(&layout)), bits(&words), "bits come back as they went");
         }
         Err(error) => assert!(!is_clean, "our own dump is refused: {error}\n{printed}"),
     }

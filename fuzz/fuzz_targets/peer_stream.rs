@@ -1,10 +1,19 @@
 //! A peer that says anything, on two sockets, to a live resource with a disk, applications and an operator.
+//!
+//! A first step with the number 7 chooses the settings: each bit of its two bytes is one of [`configured`]'s options.
 #![no_main]
 
 use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
-use shimai::replica::event::Command;
+use shimai::metadata::flags::DeviceFlags;
+use shimai::model::generation_id::GenerationId;
+use shimai::model::member::{Charter, Incarnation, Introduction};
+use shimai::replica::event::{Command, Event};
+use shimai::replica::settings::{Congestion, Fencing, OnCongestion};
+use shimai::replica::{Expectation, Precedence};
+use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai::wire::packet::ReplicationProtocol;
 use shimai_fuzz::disk::Disk;
 use shimai_fuzz::host::{Host, settings};
 use shimai_fuzz::script::{Step, steps};
@@ -15,7 +24,9 @@ const DISK_BYTES: u64 = 1 << 20;
 const BLOCKS: u64 = DISK_BYTES / 4096;
 
 fuzz_target!(|input: &[u8]| {
-    let mut host = Host::new(settings(0, 1), vec![Disk::formatted(DISK_BYTES, |_, _| {})]);
+    let choice =
+        steps(input).next().filter(|first| first.which == 7).and_then(|first| first.bytes.first_chunk().copied());
+    let mut host = configured(choice.map_or(0, u16::from_le_bytes));
     let mut sockets = [host.accept(), host.accept()];
     for Step { which, bytes } in steps(input) {
         let argument = bytes.first().copied().unwrap_or(0);
@@ -33,6 +44,54 @@ fuzz_target!(|input: &[u8]| {
         host.said.clear();
     }
 });
+
+fn configured(options: u16) -> Host {
+    let has = |bit: u8| options >> bit & 1 == 1;
+    let mut settings = settings(0, 1 + u16::from(has(0)));
+    let (peer, digest) = (&mut settings.peers[0], DigestAlgorithm::from_name("crc32c"));
+    peer.authentication = HmacAlgorithm::from_name("sha256").filter(|_| has(1)).map(|it| (it, b"sesame".to_vec()));
+    (peer.csums, peer.integrity) = (digest.filter(|_| has(2)), digest.filter(|_| has(3)));
+    if has(4) {
+        peer.verify_alg = "crc32c".to_owned();
+    }
+    if has(5) {
+        peer.protocol = ReplicationProtocol::A;
+        peer.congestion = Congestion { policy: OnCongestion::PullAhead, fill_sectors: 16, extents: 67 };
+    } else if has(6) {
+        peer.protocol = ReplicationProtocol::B;
+    } else {
+        peer.allow_two_primaries = has(7);
+    }
+    if has(8) {
+        peer.fencing = Fencing::ResourceAndStonith;
+    }
+    (settings.suspend_without_data, settings.is_managed) = (has(9), has(10));
+    let disk = || {
+        Disk::formatted(DISK_BYTES, |superblock, layout| {
+            if has(11) {
+                superblock.generations.current = GenerationId(0x1000);
+                superblock.effective_size_sectors = layout.usable_sectors;
+                superblock.flags = DeviceFlags::AL_CLEAN | DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE;
+            }
+        })
+    };
+    let disks = settings.volumes.iter().map(|_| disk()).collect();
+    let mut host = Host::new(settings, disks);
+    if has(10) {
+        let (charter, incarnation) = (Charter { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
+        let (resource, node) = ("data".into(), "alice".into());
+        let own = Introduction { charter, resource, node, incarnation, epoch: None, floor: 1 };
+        let precedence = Precedence::Generations;
+        host.handle(Event::Acquainted(vec![Expectation {
+            own,
+            peer: "bob".into(),
+            latest: None,
+            epoch: 1,
+            precedence,
+        }]));
+    }
+    host
+}
 
 fn command(number: u8) -> Command {
     match number {
@@ -55,6 +114,9 @@ fn command(number: u8) -> Command {
         16 => Command::Detach { volume: 0, force: false },
         17 => Command::WaitConnect,
         18 => Command::WaitSync { volume: 0 },
+        19 => Command::Verify { volume: 0, start: None, stop: None },
+        20 => Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false },
+        21 => Command::Resize { volume: 0, sectors: Some(1024), assume_peer_has_space: false, assume_clean: false },
         _ => Command::Down,
     }
 }

@@ -212,7 +212,7 @@ impl Host {
     }
 
     /// Handles an event and all that follows from it.
-    fn handle(&mut self, event: Event) {
+    pub fn handle(&mut self, event: Event) {
         self.events.push_back(event);
         let mut echoes = 0;
         while let Some(event) = self.events.pop_front() {

@@ -269,7 +269,8 @@ fn unknown_packets_are_skipped_or_refused_with_a_reason() {
         let line =
             conversation.lines.iter().rfind(|line| line.command == shimai::wire::command::Command::State.number());
         let Some(line) = line else { continue };
-        for (command, is_optional) in [(0x1f3, true), (0x7e, false)] {
+        let of_drbd_9 = (0x2e..=0x30).chain([0x35]).chain(0x40..=0x48).map(|command| (command, false));
+        for (command, is_optional) in [(0x1f3, true), (0x7e, false)].into_iter().chain(of_drbd_9) {
             let mut scene = scene(conversation);
             let mut links = [None; 2];
             let before = |other: &&Line| other.link == 0 && !std::ptr::eq(*other, line);
@@ -282,7 +283,7 @@ fn unknown_packets_are_skipped_or_refused_with_a_reason() {
             scene.say(Stream::Data, harm::with_command(line, command));
             let said = scene.log[log..].join("\n");
             assert_eq!(scene.is_open(Stream::Data), is_optional, "{}: {said}", conversation.name);
-            assert!(is_optional || said.contains("0x007e"), "{}: {said}", conversation.name);
+            assert!(is_optional || said.contains(&format!("{command:#06x}")), "{}: {said}", conversation.name);
         }
     }
 }

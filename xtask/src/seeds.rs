@@ -29,6 +29,20 @@ const CHUNK_BYTES: usize = 700;
 const INITIAL_META: [u8; 8] = [0x83, 0x74, 0x02, 0x67, 0xff, 0xf1, 0, 0];
 const INITIAL_DATA: [u8; 8] = [0x83, 0x74, 0x02, 0x67, 0xff, 0xf2, 0, 0];
 
+/// What a capture with that word in its name was made with, as `peer_stream` reads it.
+const OPTIONS: &[(&str, u16)] = &[
+    ("two-volumes", 1),
+    ("auth", 1 << 1),
+    ("csum", 1 << 2),
+    ("integrity", 1 << 3),
+    ("verify", 1 << 4),
+    ("protocol-a", 1 << 5),
+    ("ahead", 1 << 5),
+    ("protocol-b", 1 << 6),
+];
+const MANAGED: u16 = 1 << 10;
+const GOOD_DISK: u16 = 1 << 11;
+
 /// Lines of the admin socket.
 const CONTROL_LINES: &[&str] = &[
     r#"{"id":1,"verb":"status","resource":"data","options":{}}"#,
@@ -134,7 +148,11 @@ pub(crate) fn write() -> Result<()> {
     for path in files(&golden.join("wire"), "pcap")? {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         for (number, [data, meta]) in conversations(&fs::read(&path)?).iter().enumerate() {
-            put("peer_stream", &format!("{stem}-{number}"), &interleaved(data, meta))?;
+            let options = OPTIONS.iter().find(|(word, _)| stem.contains(word)).map_or(0, |(_, options)| *options);
+            for options in [options, options | GOOD_DISK, options | MANAGED] {
+                let input = [script([(7, &options.to_le_bytes()[..])].into_iter()), interleaved(data, meta)].concat();
+                put("peer_stream", &format!("{stem}-{number}-{options}"), &input)?;
+            }
             for (kind, stream) in [(0, data), (1, meta)] {
                 put("peer_packet", &format!("{stem}-{number}-{kind}"), &one_stream(kind, stream))?;
             }

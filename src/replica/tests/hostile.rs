@@ -101,3 +101,35 @@ fn who_pings_and_does_not_read_is_left() {
         assert_eq!(scene.state().conn == ConnectionState::Connected, reads);
     }
 }
+
+#[test]
+fn a_flood_of_requests_for_data_is_not_read_on() {
+    const MIB: u32 = 1 << 20;
+    let mut scene = Scene::begin();
+    scene.become_source(&[0]);
+    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
+    let mut bytes = BytesMut::new();
+    let request = BlockRequest { sector: Sector(0), block_id: BlockId::RESYNC, bytes: MIB };
+    Packet::ResyncDataRequest(request).encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);
+    let (socket, flood) = (scene.link[0], Bytes::from(bytes.repeat(1024)));
+    let mut thousands = 0;
+    while !scene.is_throttled {
+        assert!(thousands < 70, "they are read without end");
+        scene.event(Event::Received { socket, bytes: flood.clone() });
+        thousands += 1;
+    }
+    assert!((1..=128).contains(&scene.held_back.len()), "{} MiB are being read", scene.held_back.len());
+}
+
+#[test]
+fn a_thousand_connections_that_break_change_nothing() {
+    let mut scene = Scene::begin();
+    let before = scene.generations();
+    for _ in 0..1000 {
+        scene.shake_hands(&EQUAL);
+        assert_eq!(scene.state().conn, ConnectionState::Connected);
+        scene.cut();
+        assert!(!is_open(&scene, scene.link[1]), "the other stream is closed, too");
+    }
+    assert_eq!((scene.generations(), scene.bits()), (before, Vec::new()));
+}

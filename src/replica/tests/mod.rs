@@ -151,6 +151,8 @@ struct Scene {
     /// The sockets of the last link: data, meta.
     link: [SocketId; 2],
     dialled: u64,
+    /// Whether the data stream is not to be read.
+    is_throttled: bool,
     said: Vec<Packet>,
     answers: BTreeMap<u64, bool>,
     replies: BTreeMap<u64, bool>,
@@ -201,6 +203,7 @@ impl Scene {
             mouths: BTreeMap::new(),
             link: [SocketId(0); 2],
             dialled: 0,
+            is_throttled: false,
             said: Vec::new(),
             answers: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -312,9 +315,11 @@ impl Scene {
             Action::NoteGeneration { volume, generation, began } => {
                 Some(Event::GenerationsNoted { volume, began: vec![(generation, began.unwrap_or(BEGAN))] })
             }
-            Action::Log { .. } | Action::MissHandler { .. } | Action::Throttle { .. } | Action::ReleaseDisk { .. } => {
+            Action::Throttle { stop, .. } => {
+                self.is_throttled = stop;
                 None
             }
+            Action::Log { .. } | Action::MissHandler { .. } | Action::ReleaseDisk { .. } => None,
         }
     }
 
