@@ -184,7 +184,10 @@ pub(super) fn orphan_sync_id(current: GenerationId) -> GenerationId {
 #[must_use]
 pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     let bitmap = set.bitmap[peer];
-    let begun = [derived(set.history[0]), orphan_sync_id(set.current)];
+    // In v09 the history is in other sectors than the rest. Of a write that was torn it may be all that has arrived, and then begins with
+    // what the rest still holds.
+    let is_ahead = set.history[0].same_as(bitmap) || set.history[0].same_as(set.current);
+    let begun = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan_sync_id(set.current)];
     let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
     !bitmap.is_none() && (is_followed || begun.into_iter().any(|id| id.same_as(bitmap)))
 }

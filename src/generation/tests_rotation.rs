@@ -262,3 +262,18 @@ fn no_random_value_makes_a_reserved_id() {
         assert!(!set.current.is_none() && !set.current.is_just_created());
     }
 }
+
+#[test]
+fn a_resync_may_have_ended_though_the_history_is_of_a_write_that_was_torn() {
+    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
+    let mut begun = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
+    new_current(&mut begun, 1, 0x2000, true, rules);
+    resync_started_source(&mut begun, 1, GenerationId(0x1000), rules);
+    let (mut finished, mut gone_on) = (begun.clone(), begun.clone());
+    resync_finished_source(&mut finished, 1, rules);
+    new_current(&mut gone_on, 1, 0x3000, true, rules);
+    for later in [&begun, &finished, &gone_on] {
+        assert!(resync_may_have_ended(&GenerationSet { history: later.history, ..begun.clone() }, 1));
+    }
+    assert!(!resync_may_have_ended(&gone_on, 1));
+}

@@ -349,6 +349,25 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             format!("shimai create-md --force {name}    (down, on the node whose data is given up; then up)"),
         );
     }
+    if has(&["but i am inconsistent"]) {
+        return explanation(
+            fact,
+            "neither disk is whole, and one that is Inconsistent is no source until somebody says that it counts",
+            format!(
+                "shimai secondary {name} && shimai primary --force {name}    (on the node whose data is to count; then on both: \
+                 shimai connect {name})"
+            ),
+        );
+    }
+    if has(&["multiple primaries"]) {
+        return explanation(
+            fact,
+            "two Primaries do not connect without allow-two-primaries",
+            format!(
+                "shimai secondary {name}    (on the node that is not to serve; then on both: shimai connect {name})"
+            ),
+        );
+    }
     if has(&["but i am primary", "and feature flags"]) {
         return explanation(
             fact,
@@ -563,6 +582,8 @@ mod tests {
         };
         alone("split brain, and no policy decides", "connect --discard-my-data data");
         alone("unrelated data", "create-md --force data");
+        alone("State change failed: (-1) Multiple primaries not allowed by config", "secondary data");
+        alone("I shall become SyncSource, but I am inconsistent!", "secondary data && shimai primary --force data");
         alone("I shall become SyncTarget, but I am primary!", "secondary data");
         alone("both sides have to support at least protocol 101 and feature flags 0x4", "secondary data");
         alone("Can only connect to data with current UUID=0000000000001000", "secondary data");
