@@ -33,8 +33,6 @@ pub(crate) struct Disk {
     pub(crate) unreadable: std::collections::BTreeSet<u64>,
     /// Every operation fails.
     pub(crate) dead: bool,
-    /// First sector of a block that is never torn (a v09 superblock is larger than a sector and has no checksum).
-    pub(crate) untorn: Option<u64>,
     cache: VecDeque<Change>,
     in_flight: BTreeMap<u64, InFlight>,
     ended: u64,
@@ -283,21 +281,17 @@ impl Disk {
         if let Some(mut change) = change_of(&flight.operation)
             && !self.dead
         {
-            let torn =
-                self.untorn.is_some_and(|block| change.start < block + 8 && block < change.start + change.sectors);
-            if !torn {
-                if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
-                    // It is not begun unless that has worked.
-                    self.stabilise(flight.ended_before);
-                }
-                let mut after = self.view.clone();
-                change.apply_some(&mut after, rng);
-                change.bytes = Some(after.read(change.start, change.sectors)).filter(|bytes| !is_zero(bytes));
-                self.ended += 1;
-                change.number = self.ended;
-                change.apply(&mut self.view);
-                self.cache.push_back(change);
+            if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
+                // It is not begun unless that has worked.
+                self.stabilise(flight.ended_before);
             }
+            let mut after = self.view.clone();
+            change.apply_some(&mut after, rng);
+            change.bytes = Some(after.read(change.start, change.sectors)).filter(|bytes| !is_zero(bytes));
+            self.ended += 1;
+            change.number = self.ended;
+            change.apply(&mut self.view);
+            self.cache.push_back(change);
         }
         let (operation, offset, bytes) = match &flight.operation {
             DiskOperation::Read { offset, bytes, .. } => ("read", *offset, *bytes),
@@ -349,7 +343,7 @@ impl Disk {
         let (mut proven, mut proves) = (0, 0);
         for flight in std::mem::take(&mut self.in_flight).into_values() {
             let Some(change) = change_of(&flight.operation) else { continue };
-            let fate = self.fate(&change, keep, rng);
+            let fate = Self::fate(keep, rng);
             if fate != Fate::Lost && matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
                 proven = proven.max(flight.ended_before);
                 proves = proves.max(flight.proves());
@@ -361,7 +355,7 @@ impl Disk {
         let cached: Vec<Change> = self.cache.drain(..).collect();
         for change in cached {
             changed.push((change.start, change.start + change.sectors));
-            let fate = self.fate(&change, keep, rng);
+            let fate = Self::fate(keep, rng);
             self.suffer(&change, fate, rng);
         }
         for (change, fate) in survivors {
@@ -372,11 +366,10 @@ impl Disk {
         Loss { spans: changed, proves }
     }
 
-    fn fate(&self, change: &Change, keep: u64, rng: &mut Rng) -> Fate {
-        let whole = self.untorn.is_some_and(|block| change.start < block + 8 && block < change.start + change.sectors);
+    fn fate(keep: u64, rng: &mut Rng) -> Fate {
         match rng.chance(keep) {
             true => Fate::Kept,
-            false if !whole && keep > 0 && rng.chance(300) => Fate::Torn,
+            false if keep > 0 && rng.chance(300) => Fate::Torn,
             false => Fate::Lost,
         }
     }

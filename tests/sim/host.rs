@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use shimai::metadata::activity_record::initialised_block;
-use shimai::metadata::layout::{Format, Layout, Placement, superblock_offset};
+use shimai::metadata::layout::{Format, Layout, Placement};
 use shimai::metadata::superblock::{DeviceFlags, Superblock};
 use shimai::model::generation_id::GenerationId;
 use shimai::model::ids::{NodeId, SocketId, Ticket};
@@ -150,16 +150,6 @@ impl World {
         self.watch.full_sync_was_due[volume] = true;
     }
 
-    /// It is kept now. Once the metadata has moved, its superblock is written as whole as the old one was.
-    pub(crate) fn keep_sizes(&mut self, node: usize, volume: usize, sizes: RememberedSizes) {
-        self.nodes[node].remembered[volume] = Some(sizes);
-        let layout = self.layouts[volume];
-        if sizes.older.is_none() && layout.placement == Placement::Internal && layout.format == Format::V09 {
-            self.nodes[node].disks[volume].untorn =
-                superblock_offset(layout.placement, sizes.newest).map(|at| at / 512);
-        }
-    }
-
     /// The machine learns how large its devices are.
     pub(crate) fn on_measure(&mut self, node: usize, life: u32, volume: usize) {
         let host = &self.nodes[node];
@@ -180,7 +170,7 @@ impl World {
         sizes: RememberedSizes,
     ) {
         if self.nodes[node].life == life && self.is_up(node) {
-            self.keep_sizes(node, volume, sizes);
+            self.nodes[node].remembered[volume] = Some(sizes);
             self.deliver(node, Event::Disk { ticket, result: Ok(Bytes::new()) });
         }
     }
@@ -267,7 +257,6 @@ fn prepare(disk: &mut Disk, profile: &Profile, layout: &Layout, node: usize, is_
             superblock.peers[1 - node].bitmap_index = Some(0);
         }
     }
-    disk.untorn = (layout.format == Format::V09).then_some(layout.superblock / 512);
     disk.prepare(layout.superblock, &Bytes::copy_from_slice(&superblock.encode()));
     for number in 0..layout.striping.ring_blocks() {
         disk.prepare(layout.activity_log_block_offset(number), &Bytes::copy_from_slice(&initialised_block()));

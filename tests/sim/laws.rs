@@ -669,6 +669,8 @@ impl World {
         self.watch.in_sync[volume] = in_sync;
         if self.watch.in_sync.iter().all(|in_sync| *in_sync) {
             self.watch.disturbed = false;
+            // What was given up is gone, unless somebody is still at it.
+            self.operator.gave_up_data &= self.operator.is_forcing() || self.operator.restored.is_some();
         }
     }
 

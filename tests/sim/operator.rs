@@ -9,9 +9,10 @@ use shimai::model::ids::CommandId;
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::{Command, DeviceFacts};
 use shimai::replica::mutant;
+use shimai::replica::settings::Settings;
 
 use crate::machine::Facts;
-use crate::profile::{Fault, MILLISECOND, Profile, SECOND, name};
+use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_pace, name};
 use crate::world::{Happening, World};
 
 /// Bytes by which disks grow at most.
@@ -171,6 +172,10 @@ impl Operator {
 }
 
 fn has_no_good_copy(pair: &[Facts; 2]) -> bool {
+    // Its answer may be on a link that has stalled.
+    if pair.iter().any(|it| it.disk == DiskState::Negotiating) {
+        return false;
+    }
     let together =
         pair.iter().all(|it| it.disk < DiskState::UpToDate && it.peer_disk < DiskState::UpToDate && it.is_connected());
     // A forced promotion that did not get further than its generation: neither disk can be the source of the other.
@@ -219,11 +224,18 @@ impl World {
     pub(crate) fn meddle(&mut self, node: usize) {
         let rng = &mut self.rng.operator;
         let (volume, place) = (rng.below(self.layouts.len() as u64) as usize, *rng.pick(&self.profile.load.hot));
-        let command = match rng.below(5) {
+        let command = match rng.below(6) {
             0 => Command::Secondary,
             1 => Command::Verify { volume, start: Some(place), stop: Some(place + 200) },
             2 => Command::ForgetSnapshot { volume },
             3 => Command::ResumeSync { volume },
+            4 => {
+                let Settings { mut peers, mut volumes, handlers, suspend_without_data, .. } =
+                    self.profile.settings(node, 0);
+                volumes[volume].resync = draw_pace(rng);
+                (peers[0].use_rle, peers[0].epoch_writes_max) = (rng.coin(), *rng.pick(&[2048, 20, 3]));
+                Command::Adjust { peers, volumes, handlers, suspend_without_data }
+            }
             _ => {
                 let length = rng.spread(MILLISECOND, 2 * SECOND);
                 self.after(length, Happening::SuspensionEnds { node });
@@ -600,6 +612,7 @@ impl World {
                 self.operator.attaches[node] = 0;
             }
             if self.operator.attaches[node] > 5 && facts.is_connected() {
+                self.count("disks attached apart");
                 self.operator.attaches[node] = 0;
                 self.operator.disconnected(node, self.now + SECOND);
                 self.command(node, Command::Disconnect { force: true });
@@ -616,6 +629,7 @@ impl World {
                     && facts.peer_disk == DiskState::UpToDate
             });
             if half && self.rng.operator.chance(50) {
+                self.check_advice(&["disconnect"]);
                 self.operator.disconnected(node, self.now + SECOND);
                 self.command(node, Command::Disconnect { force: true });
             }
@@ -632,6 +646,9 @@ impl World {
                 facts.role == Role::Primary && is_bad && !facts.is_connected()
             });
             if useless && self.rng.operator.chance(50) {
+                if is_refused {
+                    self.check_advice(&["secondary", "as Secondary", "create-md --force"]);
+                }
                 self.demote(node);
                 if let Some(process) = self.nodes[node].process.as_mut() {
                     process.refused = false;
@@ -656,6 +673,7 @@ impl World {
         let since = *self.operator.stuck_since.get_or_insert(self.now);
         if self.now > since + 5 * SECOND {
             self.operator.stuck_since = None;
+            self.check_advice(&["primary --force"]);
             self.watch.void = true;
             self.watch.forced = true;
             let used = |node: &usize| facts[*node].current.is_some_and(|current| !current.is_just_created());

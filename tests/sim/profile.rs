@@ -686,7 +686,7 @@ fn draw_volume(large: bool, rng: &mut Rng) -> VolumeSettings {
     }
 }
 
-fn draw_pace(rng: &mut Rng) -> ResyncSettings {
+pub(crate) fn draw_pace(rng: &mut Rng) -> ResyncSettings {
     ResyncSettings {
         rate_kib: rng.spread(10_000, 250_000) as u32,
         plan_ahead: if rng.coin() { 20 } else { 0 },

@@ -80,7 +80,8 @@ pub(crate) fn guarded(work: impl FnOnce()) -> Option<Failure> {
 
 impl Outcome {
     pub(crate) fn of(world: World, panic: Option<Failure>) -> Self {
-        let World { failure, hash, events, now, mut counts, timeline, kinds, .. } = world;
+        let World { failure, hash, events, now, mut counts, timeline, kinds, watch, .. } = world;
+        counts.insert("worlds in which data was forced that was not whole".into(), watch.void.into());
         counts.extend(KINDS.iter().zip(kinds).map(|(kind, count)| (format!("happenings: {kind}"), count)));
         Self { failure: failure.or(panic), hash, events, virtual_time: now, counts, timeline: timeline.into() }
     }

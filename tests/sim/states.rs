@@ -78,6 +78,16 @@ impl World {
         }
     }
 
+    /// Law W1: what the operator has to do to get on is what `why` tells on one of the nodes, in one of these words.
+    pub(crate) fn check_advice(&mut self, words: &[&str]) {
+        self.count("checks: the way out that is taken");
+        let advice = [0, 1].map(|node| self.advice(node)).concat();
+        if !advice.iter().any(|command| words.iter().any(|word| command.contains(word))) {
+            let states = [0, 1].map(|node| self.facts(node, 0).map(|facts| facts.short()));
+            self.fail("W1", format!("the way out of {states:?} is `{}`, and `why` says {advice:?}", words[0]));
+        }
+    }
+
     /// Blocks that differ and that nobody is working on.
     fn differing(&self, volume: usize) -> Vec<u64> {
         let usable = self.layouts[volume].usable_sectors;

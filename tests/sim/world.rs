@@ -519,7 +519,7 @@ impl World {
                 let delay = self.rng.disk.spread(100 * MICROSECOND, 10_000 * MICROSECOND);
                 if self.rng.disk.coin() {
                     // Kept before anybody hears of it; otherwise a process that dies meanwhile has not kept it.
-                    self.keep_sizes(node, volume, sizes);
+                    self.nodes[node].remembered[volume] = Some(sizes);
                 }
                 self.after(delay, Happening::Remembered { node, life, volume, ticket, sizes });
             }

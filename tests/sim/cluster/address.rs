@@ -22,6 +22,9 @@ impl Process {
             "start" if !world.laws.has_served[host] => {
                 world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[host]));
             }
+            "start" if world.hosts[1 - host].address_until > now && world.is_reliable(1 - host) => {
+                world.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
+            }
             "start" => world.hosts[host].address_until = now + LIFETIME,
             "stop" => world.hosts[host].address_until = now,
             _ if world.hosts[host].address_until <= now => answer = Answer::of(code::NOT_RUNNING),

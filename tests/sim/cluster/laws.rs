@@ -26,7 +26,7 @@ pub(crate) struct Laws {
     states: Vec<(Arc<ClusterState>, bool)>,
     /// Which host and start has answered under each grant.
     served: BTreeMap<u64, (HostId, u64)>,
-    /// Whether each replica has ever been Primary.
+    /// Whether each replica has been Primary since it was last granted the volume.
     pub(crate) has_served: [bool; DATA],
 }
 
@@ -126,6 +126,7 @@ impl World {
         if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
             self.pair.count("grants");
             let other = 1 - host_of(&holder.node);
+            self.laws.has_served[1 - other] = self.pair.facts(1 - other, 0).is_some_and(|it| it.role == Role::Primary);
             if after.forced.len() > before.forced.len() {
                 self.history.forced.push(self.order);
                 self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].given_up = before.epoch > 0);

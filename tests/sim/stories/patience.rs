@@ -7,7 +7,7 @@ use shimai::replica::settings::Fencing;
 use shimai::wire::command::Command as Word;
 
 use super::Story;
-use crate::profile::{Fault, Profile, SECOND};
+use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
 
 /// Handlers take a minute.
 fn profile(seed: u64, handlers: &[Handler]) -> Profile {
@@ -143,5 +143,39 @@ fn a_volume_without_data_waits_although_the_other_one_is_well() {
         story.expect(story.acked(under_way) && story.acked(later), "none has failed");
         story.bring_up(0);
         story.end();
+    }
+}
+
+/// Law L2: however the peer falls silent, and for however long, nobody waits beyond what the timeouts say.
+#[test]
+fn nobody_waits_for_a_silent_peer_beyond_the_timeouts() {
+    for seed in 0..300 {
+        let mut story = Story::serving(Profile::calm(seed, 8, true));
+        let peer = &story.world.profile.peer;
+        let (for_an_answer, for_a_ping) = (peer.timeout * peer.ko_count, peer.ping_interval + peer.ping_timeout);
+        story.write(0, 0, 8);
+        story.run_for(seed * 37 * MILLISECOND % SECOND);
+        let patience = match seed % 5 {
+            0 => {
+                story.world.nodes[1].stalled_until = u64::MAX / 4;
+                for_an_answer
+            }
+            1 => {
+                story.world.pause(1);
+                for_an_answer.min(for_a_ping)
+            }
+            manner => {
+                story.world.network.blocked = [manner != 2, manner != 3];
+                for_an_answer.min(for_a_ping)
+            }
+        };
+        story.write(0, 64, 8);
+        story.world.read(0, 0, (0, 8));
+        story.world.flush(0, 0);
+        let since = story.world.now;
+        story.until_answered();
+        // Clocks are wrong by a tenth, and going on alone takes some writes.
+        let (waited, bound) = (story.world.now - since, patience.as_nanos() as u64 * 10 / 9 + SECOND);
+        story.expect(waited <= bound, &format!("L2: seed {seed}: a request has waited {waited} ns, beyond {bound}"));
     }
 }
