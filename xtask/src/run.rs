@@ -2,9 +2,11 @@
 
 use crate::steps::{Step, Work, run as run_command};
 use anyhow::{Context, Result, bail, ensure};
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 /// Goes to the root of the workspace, wherever the command was typed.
@@ -26,9 +28,18 @@ pub(crate) enum AfterFailure {
 /// Runs all steps, or the named ones in the table's order.
 pub(crate) fn run(command: &str, steps: &[Step], names: &[String], after_failure: AfterFailure) -> Result<()> {
     let chosen = choose(steps, names)?;
+    std::thread::scope(|scope| run_chosen(scope, command, &chosen, after_failure))
+}
+
+fn run_chosen<'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    command: &str,
+    chosen: &[&Step],
+    after_failure: AfterFailure,
+) -> Result<()> {
     let mut times: Vec<(&str, Duration)> = Vec::new();
     let mut failed: Vec<&str> = Vec::new();
-    let mut beside = None;
+    let mut beside = BTreeMap::new();
     for (index, step) in chosen.iter().enumerate() {
         let is_last = index + 1 == chosen.len();
         if is_last && !times.is_empty() {
@@ -37,15 +48,16 @@ pub(crate) fn run(command: &str, steps: &[Step], names: &[String], after_failure
         println!("\n== {}: {}", step.name, step.heading);
         std::io::stdout().flush()?;
         let begin = Instant::now();
-        let result = match (beside.take(), chosen.get(index + 1).map(|next| &next.work)) {
-            (Some(ended), _) => tell(ended),
-            (None, Some(Work::Beside(next))) => std::thread::scope(|scope| {
-                let next = scope.spawn(|| run_humbly(&next()?));
-                let result = perform(&step.work);
-                beside = Some(next.join().expect("it does not panic"));
-                result
-            }),
-            (None, _) => perform(&step.work),
+        for later in &chosen[index..] {
+            if let Work::Beside { from, command } = later.work
+                && from == step.name
+            {
+                beside.insert(later.name, scope.spawn(move || run_humbly(&command()?)));
+            }
+        }
+        let result = match beside.remove(step.name) {
+            Some(running) => tell(running.join().expect("it does not panic")),
+            None => perform(&step.work),
         };
         let result = result.with_context(|| format!("step `{}` failed", step.name));
         let elapsed = begin.elapsed();
@@ -93,7 +105,7 @@ fn print_times(times: &[(&str, Duration)]) {
 fn perform(work: &Work) -> Result<()> {
     match work {
         Work::Function(function) => function(),
-        Work::Beside(command) => run_command(&mut command()?),
+        Work::Beside { command, .. } => run_command(&mut command()?),
         Work::Cargo { arguments, environment } => run_command(with_defaults(cargo().args(*arguments), environment)),
         Work::Target { target, release, environment } => {
             let folder = format!("tests/{target}/main.rs");
@@ -178,7 +190,11 @@ mod tests {
     fn a_step_beside_another_fails_by_its_own_name() {
         let steps = [
             Step { name: "first", heading: "passes", work: Work::Function(|| Ok(())) },
-            Step { name: "beside", heading: "fails", work: Work::Beside(|| Ok(Command::new("false"))) },
+            Step {
+                name: "beside",
+                heading: "fails",
+                work: Work::Beside { from: "first", command: || Ok(Command::new("false")) },
+            },
         ];
         let error = run("all", &steps, &[], AfterFailure::Stop).unwrap_err();
         assert_eq!(error.to_string(), "again: cargo xtask all beside");

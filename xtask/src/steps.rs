@@ -22,8 +22,8 @@ pub(crate) enum Work {
     Target { target: &'static str, release: bool, environment: &'static [(&'static str, &'static str)] },
     /// Rust code of this program.
     Function(fn() -> Result<()>),
-    /// A program that begins with the step before it, and takes what that leaves of the processors.
-    Beside(fn() -> Result<Command>),
+    /// A program that begins with an earlier step, and takes what the steps `from` there on leave of the processors.
+    Beside { from: &'static str, command: fn() -> Result<Command> },
 }
 
 const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
@@ -88,12 +88,37 @@ pub(crate) const TEST: &[Step] = &[
     target("golden", "exact bytes and text", false),
     target("scheduler", "the manager's plans beside Pacemaker's (SHIMAI_SCHEDULER_CASES)", false),
     target("fencing", "fence agents, a BMC, a shared disk, a watchdog", false),
-    target("sim", "seeded worlds and their laws, without the manager and with it", true),
-    target("replay", "a kernel's words, changed at random", true),
     target("address", "virtual addresses between hosts made of namespaces", false),
+    Step {
+        name: "build",
+        heading: "what the remaining steps run, optimised",
+        work: Work::Beside {
+            from: "tidy",
+            command: || {
+                Ok(optimised(&[
+                    "--no-run",
+                    "--test=replay",
+                    "--test=interop",
+                    "--test=sim",
+                    "--test=e2e",
+                    "--test=cluster",
+                ]))
+            },
+        },
+    },
+    target("replay", "a kernel's words, changed at random", true),
     INTEROP,
+    Step {
+        name: "sim",
+        heading: "seeded worlds and their laws, without the manager and with it",
+        work: Work::Beside { from: "interop", command: || Ok(optimised(&["--test", "sim"])) },
+    },
     target("e2e", "real daemons, real clients", true),
-    Step { name: "seeds", heading: "eight minutes of worlds that the commit picks", work: Work::Beside(some_seeds) },
+    Step {
+        name: "seeds",
+        heading: "eight minutes of worlds that the commit picks",
+        work: Work::Beside { from: "e2e", command: some_seeds },
+    },
     CLUSTER,
 ];
 
@@ -288,9 +313,14 @@ fn number_of_the_commit() -> Result<u64> {
     number.context("this is no checkout of git")
 }
 
-fn seeds(first: u64, count: u64) -> Command {
+fn optimised(arguments: &[&str]) -> Command {
     let mut command = crate::run::cargo();
-    command.args(["test", "--locked", "--release", "--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
+    command.args(["test", "--locked", "--release"]).args(arguments);
+    command
+}
+
+fn seeds(first: u64, count: u64) -> Command {
+    let mut command = optimised(&["--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
     let [first, count] = [first, count].map(|number| number.to_string());
     crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &first), ("SHIMAI_SIM_SEEDS", &count)]);
     command
@@ -348,6 +378,15 @@ mod tests {
         for steps in [TEST, FULL, BENCH] {
             for (index, step) in steps.iter().enumerate() {
                 assert!(steps[..index].iter().all(|other| other.name != step.name), "{} stands twice", step.name);
+            }
+        }
+    }
+
+    #[test]
+    fn what_runs_beside_begins_with_an_earlier_step() {
+        for (index, step) in TEST.iter().enumerate() {
+            if let Work::Beside { from, .. } = step.work {
+                assert!(TEST[..index].iter().any(|earlier| earlier.name == from), "{} is never early", step.name);
             }
         }
     }
