@@ -35,7 +35,7 @@ pub fn note(
         .services
         .iter()
         .filter(|service| runs_once(configuration, service, date) && !follows_volume(configuration, &service.id))
-        .map(|service| (service, timing.wait() + time_to_stop(service)))
+        .map(|service| (service, timing.unheard() + timing.wait() + time_to_stop(service)))
         .collect();
     let mut next: Option<Instant> = None;
     for (name, node) in status.nodes.iter_mut().filter(|(_, node)| !node.is_member) {
@@ -159,8 +159,8 @@ mod tests {
     #[test]
     fn nothing_starts_twice_before_its_node_must_have_stopped_it() {
         let web = "resource create web systemd:nginx\n";
-        assert_eq!(planned(web, 2.0), (vec![], Some(Duration::from_millis(21_875))));
-        assert_eq!(planned(web, 21.9), (vec!["start web on b".to_owned()], None));
+        assert_eq!(planned(web, 2.0), (vec![], Some(Duration::from_millis(22_625))));
+        assert_eq!(planned(web, 22.7), (vec!["start web on b".to_owned()], None));
     }
 
     /// Another leader begins to count anew, long after its predecessor has done so.
@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn an_address_goes_by_itself() {
         let address = "resource create address vip address=192.0.2.1\n";
-        assert_eq!(planned(address, 2.0), (vec![], Some(Duration::from_millis(2175))));
-        assert_eq!(planned(address, 2.2).0, ["start address on b"]);
+        assert_eq!(planned(address, 2.0), (vec![], Some(Duration::from_millis(2925))));
+        assert_eq!(planned(address, 3.0).0, ["start address on b"]);
     }
 
     #[test]

@@ -143,6 +143,13 @@ impl Controller {
         self.executor.in_flight(now)
     }
 
+    /// Until when addresses may stay on a node that has `heard` a majority then. They never outlast the leases of its volumes, which
+    /// tell whether it is heard in its turn.
+    #[must_use]
+    pub fn addresses_until(&self, now: Instant, heard: Instant) -> Instant {
+        self.timing.lent_until(now, self.holder.answered().map_or(heard, |answered| answered.min(heard)))
+    }
+
     /// Whether a watchdog may be fed: not while something is served here that should have stopped long ago.
     #[must_use]
     pub fn may_feed_watchdog(&self, now: Instant) -> bool {
@@ -182,7 +189,11 @@ impl Controller {
 
     fn on_look(&mut self, sight: Sight) {
         self.holder.set_freezes(sight.freezes);
+        let is_back = sight.has_quorum && !self.sight.has_quorum;
         self.sight = sight;
+        if is_back {
+            self.tell_holder(HolderEvent::Reachable);
+        }
         loop {
             self.tell_holder(HolderEvent::Tick);
             self.tell_executor(node::Event::Tick);

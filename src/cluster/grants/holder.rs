@@ -25,6 +25,8 @@ use crate::model::time::Instant;
 pub enum Event {
     /// The leader has answered a renewal.
     Answer(Answer),
+    /// A majority is heard again. What was asked meanwhile may have gone to nobody.
+    Reachable,
     /// A step is done.
     Done {
         /// Which.
@@ -258,6 +260,13 @@ impl Holder {
         self.seats.get(resource)?.sending()
     }
 
+    /// The sending of the last renewal that was answered: a successor counts from no earlier. `None` if there can be none, since nothing
+    /// is held or this node freezes.
+    #[must_use]
+    pub fn answered(&self) -> Option<Instant> {
+        (self.holds_anything() && !self.settings.freezes).then_some(self.answered.0)
+    }
+
     /// When to come back with `Tick` if nothing else happens.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -280,6 +289,7 @@ impl Holder {
     fn follow(&mut self, now: Instant, event: Event) {
         match event {
             Event::Answer(answer) => self.on_answer(now, &answer),
+            Event::Reachable => self.renewed.iter_mut().for_each(|(asked, _)| asked.clear()),
             Event::Done { ticket } => self.seats.values_mut().for_each(|seat| seat.on_done(ticket)),
             Event::Disk { ticket, carried } => {
                 self.seats.values_mut().for_each(|seat| seat.on_disk(ticket, carried.as_ref()));

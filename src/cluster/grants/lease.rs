@@ -79,6 +79,12 @@ impl Timing {
         self.lease * (100 + MARGIN_PERCENT) / 100
     }
 
+    /// How long a node may go on hearing its leader after that has heard it last, where messages are lost in one direction.
+    #[must_use]
+    pub fn unheard(&self) -> Duration {
+        self.lease / 2
+    }
+
     /// Until when a node may keep addresses and feed its watchdog, having `heard` a majority then: no longer than a lease from that.
     #[must_use]
     pub fn lent_until(&self, now: Instant, heard: Instant) -> Instant {

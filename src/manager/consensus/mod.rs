@@ -575,7 +575,7 @@ impl Part {
         let network = Network {
             transport: Arc::clone(&transport),
             members: directory,
-            heartbeat,
+            timing: settings.timing,
             is_aside: Arc::clone(&is_aside),
             has_majority: ways.has_quorum.subscribe(),
             number: head.number,

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{ballots, lane_for};
+use super::{Timing, ballots, lane_for};
 use crate::cluster::state::Member;
+use crate::io::clock;
 use crate::manager::store::{LogStore, Types};
 use crate::manager::transport::{CallError, Transport};
 
@@ -30,7 +31,7 @@ pub(super) struct Network {
     pub(super) transport: Arc<Transport>,
     /// Members by name, as the transport knows them.
     pub(super) members: watch::Receiver<BTreeMap<String, Member>>,
-    pub(super) heartbeat: Duration,
+    pub(super) timing: Timing,
     /// Whether nothing is sent for now, and no answer counts.
     pub(super) is_aside: Arc<AtomicBool>,
     /// Whether a majority answers this member.
@@ -46,6 +47,9 @@ pub(super) struct Append {
     pub(super) request: AppendEntriesRequest<Types>,
     /// Raft's leader does not step down when it is cut off, and those who are cut off with it could not tell.
     pub(super) has_majority: bool,
+    /// Its answers have not come for [`Timing::silence`]. It is about to be taken for lost, and could not tell either.
+    #[serde(default)]
+    pub(super) is_unheard: bool,
 }
 
 /// The way to one ballot.
@@ -97,7 +101,15 @@ impl Way {
     }
 
     fn encode_append<E: std::error::Error>(&self, request: AppendEntriesRequest<Types>) -> Result<Vec<u8>, Failure<E>> {
-        encode(&Append { request, has_majority: *self.network.has_majority.borrow() })
+        let heard = self.node().and_then(|node| self.network.transport.heard(&node));
+        let is_unheard = heard.is_none_or(|heard| clock::now().since(heard) >= self.network.timing.silence);
+        encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_unheard })
+    }
+
+    /// Whose ballot this is.
+    fn node(&self) -> Option<String> {
+        let members = self.network.members.borrow();
+        members.iter().find(|(_, member)| member.number == ballots::member(self.target)).map(|(name, _)| name.clone())
     }
 
     /// A member gets a state once, by its first ballot. The others have it when the member's log goes on from there.
@@ -125,12 +137,6 @@ impl Way {
     ) -> Result<A, Failure<E>> {
         // Raft repeats at once what has failed, unless it is told that nobody is there.
         let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
-        let name = |members: &BTreeMap<String, Member>| {
-            members
-                .iter()
-                .find(|(_, member)| member.number == ballots::member(self.target))
-                .map(|(name, _)| name.clone())
-        };
         let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
             true => {
                 let why = "this member is about to decide whether it goes on alone".to_owned();
@@ -138,7 +144,7 @@ impl Way {
             }
             false => Ok(()),
         };
-        let node = name(&self.network.members.borrow()).ok_or_else(|| {
+        let node = self.node().ok_or_else(|| {
             let (node, why) = (format!("member {}", self.target), "it is not known here".to_owned());
             unreachable(&CallError::Unreachable { node, why })
         })?;
@@ -226,7 +232,7 @@ impl RaftNetwork<Types> for Way {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.network.heartbeat))
+        Backoff::new(std::iter::repeat(self.network.timing.heartbeat))
     }
 }
 

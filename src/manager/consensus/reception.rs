@@ -36,9 +36,9 @@ impl Inner {
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
-                let network::Append { request, has_majority } = decode(body)?;
+                let network::Append { request, has_majority, is_unheard } = decode(body)?;
                 let answer = self.raft.append_entries(request).await.map_err(words)?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && !is_unheard {
                     self.hear_leader(node, has_majority);
                 }
                 encode(&answer)

@@ -4,18 +4,22 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
+use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::history::Report;
 use crate::cluster::state::Revision;
 use crate::cluster::status::Moment;
+use crate::manager::identity;
 use crate::manager::joining::{self, Invitation, Newcomer};
+use crate::manager::transport::{Frame, Kind};
 
 /// Nothing takes so long unless it never happens.
 const LONG: Duration = Duration::from_secs(120);
@@ -35,6 +39,8 @@ struct Node {
 struct Cable {
     address: SocketAddr,
     is_whole: watch::Sender<bool>,
+    /// Whether answers get through; questions may, all the same.
+    is_whole_back: watch::Sender<bool>,
     _threads: Runtime,
 }
 
@@ -42,30 +48,36 @@ impl Cable {
     fn to(target: SocketAddr) -> Self {
         let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let is_whole = watch::Sender::new(true);
-        let gate = is_whole.subscribe();
+        let is_whole_back = watch::Sender::new(true);
+        let (gate, back) = (is_whole.subscribe(), is_whole_back.subscribe());
         let address = new_address();
         let listener = threads.block_on(TcpListener::bind(address)).unwrap();
         threads.spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                let gate = gate.clone();
+                let (gate, back) = (gate.clone(), back.clone());
                 tokio::spawn(async move {
                     let Ok(far) = TcpStream::connect(target).await else { return };
                     let ((near_reader, near_writer), (far_reader, far_writer)) = (near.into_split(), far.into_split());
                     tokio::select! {
-                        () = carry(near_reader, far_writer, gate.clone()) => {}
-                        () = carry(far_reader, near_writer, gate) => {}
+                        () = carry(near_reader, far_writer, vec![gate.clone()]) => {}
+                        () = carry(far_reader, near_writer, vec![gate, back]) => {}
                     }
                 });
             }
         });
-        Self { address, is_whole, _threads: threads }
+        Self { address, is_whole, is_whole_back, _threads: threads }
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: watch::Receiver<bool>) {
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gates: Vec<watch::Receiver<bool>>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
-        if gate.wait_for(|is_whole| *is_whole).await.is_err() || to.write_all(&buffer[..count]).await.is_err() {
+        for gate in &mut gates {
+            if gate.wait_for(|is_whole| *is_whole).await.is_err() {
+                return;
+            }
+        }
+        if to.write_all(&buffer[..count]).await.is_err() {
             return;
         }
     }
@@ -363,6 +375,37 @@ fn another_cluster_and_an_uninvited_node_are_turned_away() {
 }
 
 #[test]
+fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
+    let nodes = cluster(&PAIR[..1]);
+    let address = nodes[0].address;
+    let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
+    let body = serde_json::to_vec(&forged).unwrap();
+    let question = |topic: &str| Frame { id: 0, kind: Kind::Question, topic: topic.into(), body: body.clone() };
+    let connect = async |client| {
+        TlsConnector::from(client).connect(identity::any_member(), TcpStream::connect(address).await?).await
+    };
+    block_on(async {
+        for topic in ["propose", "append", "vote", "snapshot", "return", "call demand", "call force"] {
+            let mut stream = connect(identity::unjudged().unwrap()).await.unwrap();
+            question(topic).write(&mut stream).await.unwrap();
+            let answer = Frame::read(&mut stream, 1 << 10).await.unwrap();
+            let said = (answer.kind, String::from_utf8(answer.body).unwrap());
+            assert_eq!(said, (Kind::Failure, format!("{topic:?} is not for Newcomer")));
+        }
+
+        let mut plain = TcpStream::connect(address).await.unwrap();
+        question("propose").write(&mut plain).await.unwrap();
+        assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "plain text is answered");
+
+        let older = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let older = older.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
+        let older = older.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let error = connect(Arc::new(older)).await.unwrap_err();
+        assert!(error.to_string().contains("ProtocolVersion"), "{error}");
+    });
+}
+
+#[test]
 fn what_was_answered_is_there_after_all_have_died_at_once() {
     let mut nodes = cluster(&TRIO);
     let words: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();
@@ -481,7 +524,7 @@ fn a_leader_is_missed_before_an_election_is_overdue_and_before_it_gives_others_u
     use crate::cluster::grants;
     for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
         assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
-        assert!(timing.silence <= timing.election.1 * 2 && timing.silence <= lease.lease() / 2);
+        assert!(timing.silence <= timing.election.1 * 2 && timing.silence * 5 / 4 <= lease.unheard());
     }
 }
 
@@ -535,6 +578,28 @@ fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
     cut(1, true);
     other.wait_to_hear("without it");
     assert_eq!(nodes[leader].run().leadership().borrow().reign, reign);
+}
+
+#[test]
+fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
+    let nodes = TRIO.map(|(name, kind)| {
+        let node = Node::new(name, kind);
+        Node { cables: vec![Cable::to(node.address)], ..node }
+    });
+    let nodes = cluster_of(nodes.into());
+    let believes_too_long = || {
+        let leader = leader_of(&nodes);
+        let (leader, other) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+        other.wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+        other.cables[0].is_whole_back.send_replace(false);
+        other.wait("misses a leader that hears it", |consensus| !*consensus.has_quorum().borrow());
+        let heard = leader.run().members()[other.name].heard.expect("it was heard");
+        let believed = other.run().majority_heard();
+        other.cables[0].is_whole_back.send_replace(true);
+        believed.is_none_or(|believed| believed.since(heard) > other.timing.silence * 5 / 4)
+    };
+    // On a busy machine a word is late now and then, and taken for newer than it is.
+    assert!(!(0..10).all(|_| believes_too_long()), "it believes until the connection is given up");
 }
 
 #[test]

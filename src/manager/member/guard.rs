@@ -112,7 +112,7 @@ impl Member {
 
     /// Says for how long this node may live, and tells the others what they can count on.
     pub(super) fn tell_guard(&mut self) {
-        let (now, lent) = (clock::now(), *self.quorate_until.borrow());
+        let (now, lent) = (clock::now(), self.quorate_until);
         let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
         if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.controller.may_feed_watchdog(now)) {
             match self.controller.rest() {

@@ -68,7 +68,7 @@ impl Member {
         self.answer_with(number, async { answer });
     }
 
-    /// An operation of the agent for addresses. They are lent as long as this node hears a majority.
+    /// An operation of the agent for addresses. They are lent as long as this node hears a majority, and is heard.
     pub(super) fn run_address(&mut self, number: i64, call: Call) {
         let Some(addresses) = self.addresses.clone() else {
             let why = "this node's kernel does not let addresses be changed";
@@ -84,7 +84,7 @@ impl Member {
             "stop" => _ = self.held.remove(&service),
             _ => {}
         }
-        let lent = self.quorate_until.subscribe();
+        let lent = self.lent_until.subscribe();
         self.answer_with(number, async move {
             let report = match operation.as_str() {
                 "start" => take(&addresses, &service, &parameters, &lent).await,
@@ -104,12 +104,13 @@ impl Member {
             false => self.consensus.majority_heard().filter(|_| self.has_quorum),
         };
         let Some(heard) = heard else { return };
-        let until = self.timing.lent_until(now, heard).max(*self.quorate_until.borrow());
+        self.quorate_until = self.timing.lent_until(now, heard).max(self.quorate_until);
+        let until = self.controller.addresses_until(now, heard).max(*self.lent_until.borrow());
         if until <= now {
-            // This process stood still, and is about to learn that it has no majority.
+            // This process is not heard; or it stood still, and is about to learn that it has no majority.
             return;
         }
-        if self.quorate_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
+        if self.lent_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
             // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
             self.lapses += 1;
             let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());

@@ -121,8 +121,10 @@ pub(super) struct Member {
     lapses: usize,
     /// The configuration that devices go by.
     revision: Option<u64>,
-    /// Until when what is lent to this node may stay.
-    quorate_until: watch::Sender<Instant>,
+    /// Until when this node may live by what it has heard.
+    quorate_until: Instant,
+    /// Until when its addresses may stay.
+    lent_until: watch::Sender<Instant>,
     /// The same, as addresses were told last.
     extended: Instant,
     /// Holders that wait for the renewal of their leases.
@@ -178,7 +180,8 @@ impl Member {
             held: BTreeMap::new(),
             lapses: 0,
             revision: None,
-            quorate_until: watch::Sender::new(clock::now()),
+            quorate_until: clock::now(),
+            lent_until: watch::Sender::new(clock::now()),
             extended: Instant::default(),
             renewing: BTreeMap::new(),
             timing,

@@ -304,6 +304,11 @@ impl Transport {
         held(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
     }
 
+    /// When a member has answered last, on any path.
+    pub(super) fn heard(&self, node: &str) -> Option<Instant> {
+        held(&self.peers).get(node)?.status().heard
+    }
+
     /// The start of a member's daemon that has spoken last.
     pub(super) fn start_of(&self, number: u64) -> Option<Incarnation> {
         held(&self.shared.seen).get(&number).copied()

@@ -4,7 +4,6 @@
 
 use shimai::cluster::agent::{Answer, Call};
 use shimai::cluster::controller::Event;
-use shimai::cluster::grants::Timing;
 use shimai::cluster::status::code;
 use shimai::model::time::Instant;
 
@@ -23,9 +22,8 @@ impl Process {
                 world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[host]));
             }
             "start" => {
-                // Against C4, and among the known defects: who is not heard but still hears the leader keeps its address a while.
                 if world.hosts[1 - host].address_until > now && world.is_reliable(1 - host) {
-                    world.pair.count("addresses taken that the other one still had");
+                    world.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
                 }
                 world.hosts[host].address_until = now + LIFETIME;
             }
@@ -45,7 +43,7 @@ impl Process {
             }
         };
         let Some(heard) = heard.filter(|_| world.hosts[self.host].address_until > world.now) else { return };
-        let left = Timing::ORDINARY.lent_until(self.clock, heard).since(self.clock);
+        let left = self.controller.addresses_until(self.clock, heard).since(self.clock);
         world.hosts[self.host].address_until = world.now + left.as_nanos() as u64;
     }
 }

@@ -164,6 +164,16 @@ impl World {
         }
     }
 
+    /// C9: generations never make the only copy that counts the target of a resync.
+    pub(crate) fn check_source(&mut self) {
+        let Some(host) = (0..DATA).find(|host| self.laws.counts(*host) && !self.laws.counts(1 - host)) else { return };
+        let is_target =
+            |volume| self.pair.facts(host, volume).is_some_and(|it| it.connection == ConnectionState::SyncTarget);
+        if (0..self.pair.volumes()).any(is_target) {
+            self.fail("C9", format_args!("{} counts, and is synced from a copy that does not", NAMES[host]));
+        }
+    }
+
     /// C7: no copy has an acknowledged write that a counted one lacks.
     fn check_counted(&mut self) {
         let counts = |host: &HostId| self.laws.counts(*host);

@@ -62,7 +62,7 @@ impl Store {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    Append { term: u64, beat: u64, previous: (usize, u64), entries: Vec<Rc<Slot>>, committed: usize },
+    Append { term: u64, beat: u64, previous: (usize, u64), entries: Vec<Rc<Slot>>, committed: usize, is_unheard: bool },
     Appended { term: u64, beat: u64, matched: Result<usize, usize> },
     Vote { term: u64, last: (u64, usize) },
     Voted { term: u64 },
@@ -78,6 +78,8 @@ pub(crate) struct Raft {
     pub(crate) leader: Option<HostId>,
     role: Role,
     heard_at: u64,
+    /// When a leader was heard that hears this one.
+    led_at: Option<u64>,
     patience: u64,
     /// Rounds that a majority has confirmed, each with the index that must be applied before it is answered.
     pub(crate) confirmed: Vec<(u64, usize)>,
@@ -120,6 +122,7 @@ impl Raft {
             leader: None,
             role: Role::Follower,
             heard_at: now,
+            led_at: None,
             patience: rng.within(ELECTION_MIN, ELECTION_MAX),
             confirmed: Vec::new(),
         };
@@ -161,9 +164,9 @@ impl Raft {
                 times.sort_unstable_by(|one, other| other.cmp(one));
                 times.get(times.len() / 2).copied().flatten()
             }
-            _ => self.leader.map(|_| self.heard_at),
+            _ => self.leader.and(self.led_at),
         };
-        heard.filter(|at| u128::from(now.saturating_sub(*at)) < Timing::default().silence.as_nanos())
+        heard.filter(|at| is_recent(*at, now))
     }
 
     /// Writes an entry as leader; its index.
@@ -218,7 +221,10 @@ impl Raft {
             (self.role, self.leader) = (Role::Follower, None);
         }
         match message {
-            Message::Append { beat, previous, entries, committed, .. } => {
+            Message::Append { beat, previous, entries, committed, is_unheard, .. } => {
+                if term == self.store.term && !is_unheard {
+                    self.led_at = Some(now);
+                }
                 let (beat, matched) = match term == self.store.term {
                     true => (beat, self.append(from, previous, entries, committed, now)),
                     // The sender may lead again by now, and must not take this for an answer to something later.
@@ -299,7 +305,7 @@ impl Raft {
         if self.committed > committed {
             self.broadcast(now, out);
         } else if is_behind {
-            self.send(from, out);
+            self.send(from, now, out);
         }
     }
 
@@ -333,18 +339,19 @@ impl Raft {
         if let Role::Leader(lead) = &mut self.role {
             lead.beat += 1;
             lead.sent_at = now;
-            self.others().for_each(|host| self.send(host, out));
+            self.others().for_each(|host| self.send(host, now, out));
         }
     }
 
-    fn send(&self, to: HostId, out: &mut Outbox) {
+    fn send(&self, to: HostId, now: u64, out: &mut Outbox) {
         let Role::Leader(lead) = &self.role else { return };
         let log = &self.store.log;
         let next = lead.peers[&to].next.min(log.len());
         let previous = (next, if next == 0 { 0 } else { log[next - 1].by.term });
         let entries = log[next..].iter().take(ENTRIES_MAX).cloned().collect();
         let (term, beat, committed) = (self.store.term, lead.beat, self.committed);
-        out.push((to, Message::Append { term, beat, previous, entries, committed }));
+        let is_unheard = !lead.peers[&to].heard_at.is_some_and(|at| is_recent(at, now));
+        out.push((to, Message::Append { term, beat, previous, entries, committed, is_unheard }));
     }
 
     /// Commits what a majority has, if this term wrote the last of it.
@@ -374,6 +381,10 @@ impl Raft {
             is_open
         });
     }
+}
+
+fn is_recent(heard: u64, now: u64) -> bool {
+    u128::from(now.saturating_sub(heard)) < Timing::default().silence.as_nanos()
 }
 
 /// The last voter set of a log.

@@ -161,6 +161,7 @@ impl World {
             }
         }
         self.check_seal();
+        self.check_source();
         for host in 0..DATA {
             let Some(process) = &self.pair.nodes[host].process else { continue };
             let facts = process.resource.tenure_facts();

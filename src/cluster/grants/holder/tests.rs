@@ -126,6 +126,19 @@ fn permit(actions: &[Action]) -> Option<&Permit> {
 }
 
 #[test]
+fn who_hears_a_majority_again_asks_at_once_and_counts_only_what_is_answered() {
+    let mut table = Table::serving();
+    assert_eq!(table.handle(200, Event::Tick), []);
+    let actions = table.handle(201, Event::Reachable);
+    let [Action::Renew(Renewal { nonce, grants, .. })] = &actions[..] else { panic!("{actions:?}") };
+    assert_eq!(table.holder.answered(), Some(at(0)));
+    table.handle(300, Event::Answer(Answer { nonce: *nonce, grants: grants.clone() }));
+    assert_eq!(table.holder.answered(), Some(at(201)));
+    table.holder.set_freezes(true);
+    assert_eq!(table.holder.answered(), None);
+}
+
+#[test]
 fn a_new_holder_seals_itself_before_it_serves() {
     let mut table = Table::new();
     let mut actions = table.handle(0, Event::Tick);
