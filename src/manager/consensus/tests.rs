@@ -397,7 +397,7 @@ fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
         question("propose").write(&mut plain).await.unwrap();
         assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "plain text is answered");
 
-        let older = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let older = ClientConfig::builder_with_provider(Arc::clone(identity::unjudged().unwrap().crypto_provider()));
         let older = older.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
         let older = older.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         let error = connect(Arc::new(older)).await.unwrap_err();
