@@ -118,6 +118,8 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
         (_, Some(Descent::History)) => plain(Strategy::SourceFull, Rule::HistorySelf),
         (None, None) if rests_at_unheard_end(own, peer) => plain(Strategy::TargetBitmap, Rule::PeerWentOn),
         (None, None) if rests_at_unheard_end(peer, own) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
+        (None, None) if went_on_as_source(peer, own) => plain(Strategy::TargetFull, Rule::HistoryPeer),
+        (None, None) if went_on_as_source(own, peer) => plain(Strategy::SourceFull, Rule::HistorySelf),
         (None, None) if mutant(20) => {
             plain(if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::NothingInCommon)
         }
@@ -161,6 +163,13 @@ fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
     let is_other_the_source = [source.current].iter().chain(&source.history).any(|id| was_begun_during(*id, resync));
     let may_have_been_source = resync.same_as(orphan_sync_id(target.current)) && !is_other_the_source;
     target.bitmap.is_none() && is_named && is_counted_from && !may_have_been_source
+}
+
+/// Whether `source` has named a resync under the generation that `target` still has, and has begun the next one during it. Its history
+/// should say so; but in v09 that is in other sectors, which a torn write may have left as they were.
+fn went_on_as_source(source: &Tuple, target: &Tuple) -> bool {
+    let resync = orphan_sync_id(target.current);
+    target.bitmap.is_none() && source.bitmap.same_as(resync) && was_begun_during(source.current, resync)
 }
 
 fn lost_start(older: &Tuple, younger: &Tuple, context: &Context) -> bool {

@@ -102,6 +102,19 @@ fn a_target_that_was_done_is_known_by_its_resync_when_the_history_has_lost_it() 
 }
 
 #[test]
+fn a_source_that_went_on_is_known_by_its_resync_when_its_history_was_torn_off() {
+    let resync = rotation::orphan_sync_id(GenerationId(B)).0;
+    let mut source = GenerationSet::default();
+    source.bitmap[0] = GenerationId(resync);
+    let next = to_be_followed(&source, 0, E << 32);
+    case([B, 0, 0, 0], [next, resync, B, 0], Strategy::TargetFull, Rule::HistoryPeer);
+    case([B, 0, 0, 0], [next, resync, 0, 0], Strategy::TargetFull, Rule::HistoryPeer);
+    case([next, resync, 0, 0], [B, 0, 0, 0], Strategy::SourceFull, Rule::HistorySelf);
+    // A target of that resync that was forced has the same bitmap id, and is no source.
+    case([B, 0, 0, 0], [A, resync, 0, 0], Strategy::SplitBrain, Rule::AncestorBoth);
+}
+
+#[test]
 fn a_lost_start_of_a_resync_is_taken_back() {
     let verdict = case([B, 0, C, 0], [A, B + OFFSET, B, D], Strategy::TargetBitmap, Rule::PeerStartedSync);
     assert_eq!(verdict.repair, Some(Repair::PeerStart(GenerationId(B))));

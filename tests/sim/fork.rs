@@ -218,6 +218,14 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
     if stayed(a, b) || stayed(b, a) {
         return Verdict::Bitmap(usize::from(stayed(a, b)));
     }
+    // Not DRBD's either: the history was torn off a source that went on during a resync between equal generations.
+    let went_on = |old: Tuple, new: Tuple| {
+        let shows = shimai::generation::was_begun_during(GenerationId(new.current), GenerationId(new.bitmap));
+        old.bitmap == 0 && new.bitmap == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && shows
+    };
+    if went_on(a, b) || went_on(b, a) {
+        return Verdict::Full(usize::from(went_on(a, b)));
+    }
     // The last is not DRBD's: what both know may be what resyncs were named after.
     let ids = |it: Tuple| [it.current, it.bitmap, it.history[0], it.history[1]].into_iter().filter(|&id| known(id));
     let are_kin = ids(a).any(|one| ids(b).any(|other| (one ^ other) << 16 == 0));
