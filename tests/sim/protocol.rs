@@ -427,8 +427,14 @@ impl Model for Protocol {
             always("C1 no two Primaries are connected", |_, it| {
                 it.link == Link::Apart || !(it.nodes[0].is_primary && it.nodes[1].is_primary)
             }),
+            always("D4 a resync has marked what differs", |_, State { link, nodes: [one, other, _], .. }| {
+                !matches!(link, Link::Syncing(_)) || (one.data ^ other.data) & !(one.dirty | other.dirty) == 0
+            }),
             always("D5 in sync is identical", |_, it| {
                 it.link != Link::Equal || !it.nodes[0].is_consistent || it.nodes[0].data == it.nodes[1].data
+            }),
+            always("D8 only a good disk serves", |_, it| {
+                it.nodes.iter().all(|node| !node.is_primary || node.is_consistent && !node.is_outdated)
             }),
             // A node that returns may have been forgotten: the history is short.
             always("G2 no false split brain", |_, it| {
@@ -438,6 +444,9 @@ impl Model for Protocol {
             }),
             always("G3 both decide alike", |_, it| it.broken != Some("G3")),
             always("G4 nothing acknowledged is dropped unasked", |_, it| it.broken != Some("G4")),
+            always("G5 in sync is of one generation", |_, State { link, nodes: [one, other, _], .. }| {
+                *link != Link::Equal || !one.is_consistent || one.ids[0].same_as(other.ids[0])
+            }),
             always("L1 there is a way out", |_, it| it.has_swapped || it.healed().link == Link::Equal),
             Property::sometimes("a split brain is found", |_, it: &State| it.refusal == Some(Refusal::SplitBrain)),
             Property::sometimes("all writes are on both", |_, it: &State| {
@@ -472,6 +481,7 @@ fn so_do_three_if_the_one_that_returns_is_invalidated() {
 #[test]
 fn a_node_that_returns_as_it_was_breaks_them() {
     let mut found = explore(Some(Step::Swap { invalidates: false })).discoveries().into_iter();
-    let (law, path) = found.find(|(law, _)| ["D5", "G4"].contains(&&law[..2])).expect("data can differ unnoticed");
+    let (law, path) =
+        found.find(|(law, _)| ["D4", "D5", "G4"].contains(&&law[..2])).expect("data can differ unnoticed");
     println!("{law}: {:?}", path.into_actions());
 }
