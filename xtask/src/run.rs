@@ -69,6 +69,9 @@ fn run_chosen<'scope>(
                 }
             }
             Err(error) if after_failure == AfterFailure::Stop => {
+                if !beside.is_empty() {
+                    eprintln!("== {}: {error:#}; waiting for {:?} to end", step.name, beside.keys());
+                }
                 return Err(error.context(format!("again: cargo xtask {command} {}", step.name)));
             }
             Err(error) => {
