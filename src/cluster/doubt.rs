@@ -55,6 +55,13 @@ pub fn note(
     next
 }
 
+/// The services that nobody doubts since they wait for a volume's grant, with all that is in them.
+#[must_use]
+pub fn under_leases(configuration: &Configuration) -> BTreeSet<String> {
+    let following = configuration.services.iter().filter(|service| follows_volume(configuration, &service.id));
+    following.flat_map(|service| effective::primitives(configuration, &service.id)).collect()
+}
+
 /// Whether it is one that must not run twice.
 fn runs_once(configuration: &Configuration, service: &Service, date: Moment) -> bool {
     let meta = configuration.metas(Some(&service.id), &service.meta, date);
@@ -186,10 +193,9 @@ mod tests {
     fn what_may_run_twice_and_what_follows_a_volume_start_at_once() {
         let volume = "resource create data volume promotable\n\
                       resource create web systemd:nginx --group site --with data\n";
-        assert!(follows_volume(
-            &words::load(&Configuration::default(), volume).expect("it can be read").configuration,
-            "site"
-        ));
+        let both = format!("{volume}resource create address vip address=192.0.2.1\n");
+        let configuration = words::load(&Configuration::default(), &both).expect("it can be read").configuration;
+        assert_eq!(Vec::from_iter(under_leases(&configuration)), ["web"]);
         assert_eq!(planned("resource create web systemd:nginx meta requires=quorum\n", 2.0).0, ["start web on b"]);
         assert_eq!(planned("resource create web systemd:nginx clone\n", 2.0).0, ["start web on b"]);
     }

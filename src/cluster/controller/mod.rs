@@ -29,6 +29,7 @@ pub use event::{Action, Contact, Declined, Event, Force, Level, Reign, Sight};
 pub use seat::FORCE_PATIENCE;
 
 use super::agent::{Answer, Call, Class, Native};
+use super::doubt;
 use super::execution::inquiry::InFlight;
 use super::execution::{Executor, cares, node, round};
 use super::grants::{Holder, HolderEvent, HolderSettings, LeaderEvent, Timing};
@@ -53,6 +54,8 @@ pub struct Controller {
     sight: Sight,
     /// The configuration that agents go by.
     revision: Option<u64>,
+    /// Its services that follow a volume.
+    under_leases: BTreeSet<String>,
     executor: Executor,
     /// Calls of agents that have not ended, and do more than look.
     changing: BTreeSet<i64>,
@@ -91,6 +94,7 @@ impl Controller {
             state: Arc::default(),
             sight: Sight::default(),
             revision: None,
+            under_leases: BTreeSet::new(),
             changing: BTreeSet::new(),
             ended: VecDeque::new(),
             is_untouched,
@@ -143,11 +147,12 @@ impl Controller {
         self.executor.in_flight(now)
     }
 
-    /// Until when addresses may stay on a node that has `heard` a majority then. They never outlast the leases of its volumes, which
-    /// tell whether it is heard in its turn.
+    /// Until when the addresses of a service may stay on a node that has `heard` a majority then. Those that follow a volume never
+    /// outlast its lease, for which alone a successor waits.
     #[must_use]
-    pub fn addresses_until(&self, now: Instant, heard: Instant) -> Instant {
-        self.timing.lent_until(now, self.holder.answered().map_or(heard, |answered| answered.min(heard)))
+    pub fn addresses_until(&self, service: &str, now: Instant, heard: Instant) -> Instant {
+        let answered = self.holder.answered().filter(|_| self.under_leases.contains(service));
+        self.timing.lent_until(now, answered.map_or(heard, |answered| answered.min(heard)))
     }
 
     /// Whether a watchdog may be fed: not while something is served here that should have stopped long ago.
@@ -213,6 +218,7 @@ impl Controller {
             return;
         }
         if let Some(configuration) = self.state.configuration() {
+            self.under_leases = doubt::under_leases(configuration);
             let cares = cares(configuration, &self.state.status, &self.node);
             self.tell_executor(node::Event::Cares { revision: self.state.revision(), cares });
         }

@@ -26,8 +26,8 @@ fn noted(last: &Mutex<Option<Instant>>) -> MutexGuard<'_, Option<Instant>> {
 
 impl Inner {
     /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
-    pub(super) fn hear_leader(&self, node: &str, has_majority: bool) {
-        *noted(&self.led) = has_majority.then(clock::now);
+    pub(super) fn hear_leader(&self, node: &str, has_majority: bool, came: Instant) {
+        *noted(&self.led) = has_majority.then_some(came);
         if has_majority {
             self.transport.hear_leader(node);
         }

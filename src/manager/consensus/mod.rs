@@ -464,11 +464,12 @@ impl Consensus {
 
     /// Has an entry written by this member, if it leads, and by nobody else. The entry names the leader that it counts on (grants.md,
     /// rule 9): `Leadership::reign` has its id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// The answer comes when the entry's fate is known or the lead is lost, however long a majority is away.
     ///
     /// # Errors
     /// This member does not lead, or does not know whether it did.
     pub async fn propose_here(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.inner().propose_here(entry).await.map(|(_, answer)| answer)
+        self.inner().write(entry).await.map(|(_, answer)| answer)
     }
 
     /// Makes sure that this member leads: a majority says so in a round that begins now, and all that was agreed on before is
@@ -699,18 +700,22 @@ impl Inner {
 
     /// Returns where the entry stands, too.
     async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
+        let late = |_| ProposeError::Unknown(format!("no majority has written it within {PROPOSAL_MAX:?}"));
+        timeout(PROPOSAL_MAX, self.write(entry)).await.map_err(late)?
+    }
+
+    async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         // Raft gives the same answer to who does not lead and to who has lost the lead after writing. Only the former is harmless.
         let is_leader = self.raft.with_raft_state(|state| state.server_state == openraft::ServerState::Leader);
         if !is_leader.await.unwrap_or(false) {
             return Err(ProposeError::NotLeader);
         }
-        match timeout(PROPOSAL_MAX, self.raft.client_write(entry)).await {
-            Ok(Ok(written)) => Ok((written.log_id.index, written.data)),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+        match self.raft.client_write(entry).await {
+            Ok(written) => Ok((written.log_id.index, written.data)),
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(ProposeError::Unknown("this member has lost the lead".into()))
             }
-            Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
-            Err(_) => Err(ProposeError::Unknown(format!("no majority has written it within {PROPOSAL_MAX:?}"))),
+            Err(error) => Err(ProposeError::Unknown(error.to_string())),
         }
     }
 

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::{Call, Inner, network};
+use crate::io::clock;
 use crate::manager::transport::{Caller, Question};
 
 impl Inner {
@@ -37,9 +38,11 @@ impl Inner {
         match (caller, topic) {
             (Caller::Member(node), "append") => {
                 let network::Append { request, has_majority, is_unheard } = decode(body)?;
+                // A slow disk does not make the leader's word newer.
+                let came = clock::now();
                 let answer = self.raft.append_entries(request).await.map_err(words)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && !is_unheard {
-                    self.hear_leader(node, has_majority);
+                    self.hear_leader(node, has_majority, came);
                 }
                 encode(&answer)
             }

@@ -602,6 +602,18 @@ fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
     assert!(!(0..10).all(|_| believes_too_long()), "it believes until the connection is given up");
 }
 
+/// Until then it answers no renewal of the grant that it has proposed.
+#[test]
+fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() {
+    let mut nodes = cluster(&TRIO);
+    let leader = leader_of(&nodes);
+    nodes.rotate_left(leader);
+    nodes[1..].iter_mut().for_each(Node::kill);
+    let proposal = async { timeout(PROPOSAL_MAX + seconds(1), nodes[0].run().propose_here(attribute("late"))).await };
+    // On a busy machine the lead may have been lost just before.
+    assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "it is given up");
+}
+
 #[test]
 fn impossible_times_are_refused_by_name() {
     let mut node = Node::new("a", MemberKind::Node);

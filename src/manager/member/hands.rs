@@ -80,14 +80,18 @@ impl Member {
         };
         let Call { service, operation, .. } = call;
         match operation.as_str() {
-            "start" => _ = self.held.insert(service.clone(), self.joins()),
+            "start" => {
+                let lent = self.lend(&service);
+                return self.answer_with(number, async move {
+                    let report = take(&addresses, &service, &parameters, &lent).await;
+                    Answer::because(report.code, report.words)
+                });
+            }
             "stop" => _ = self.held.remove(&service),
             _ => {}
         }
-        let lent = self.lent_until.subscribe();
         self.answer_with(number, async move {
             let report = match operation.as_str() {
-                "start" => take(&addresses, &service, &parameters, &lent).await,
                 "stop" => addresses.stop(&service, &parameters).await,
                 "monitor" => addresses.monitor(&service, &parameters).await,
                 other => return unsupervised(other),
@@ -96,36 +100,54 @@ impl Member {
         });
     }
 
+    /// Begins a loan, and tells until when it lasts.
+    fn lend(&mut self, service: &str) -> watch::Receiver<Instant> {
+        let now = clock::now();
+        let until = self.heard(now).map_or(now, |heard| self.controller.addresses_until(service, now, heard));
+        let (until, lent) = watch::channel(until);
+        self.held.insert(service.to_owned(), Loan { joins: self.joins(), until, extended: Instant::default() });
+        lent
+    }
+
+    /// When a majority was heard last; now, if nobody can follow.
+    fn heard(&self, now: Instant) -> Option<Instant> {
+        match self.is_frozen() {
+            true => Some(now),
+            false => self.consensus.majority_heard().filter(|_| self.has_quorum),
+        }
+    }
+
     /// A majority is heard, or nobody can follow: what is lent to this node stays a while longer.
     pub(super) fn prolong(&mut self) {
         let now = clock::now();
-        let heard = match self.is_frozen() {
-            true => Some(now),
-            false => self.consensus.majority_heard().filter(|_| self.has_quorum),
-        };
-        let Some(heard) = heard else { return };
+        let Some(heard) = self.heard(now) else { return };
         self.quorate_until = self.timing.lent_until(now, heard).max(self.quorate_until);
-        let until = self.controller.addresses_until(now, heard).max(*self.lent_until.borrow());
-        if until <= now {
-            // This process is not heard; or it stood still, and is about to learn that it has no majority.
-            return;
+        let mut has_lapsed = false;
+        for (service, loan) in &self.held {
+            let until = self.controller.addresses_until(service, now, heard).max(*loan.until.borrow());
+            // Or else this process is not heard; or it stood still, and is about to learn that it has no majority.
+            has_lapsed |= until > now && loan.until.send_replace(until) <= now;
         }
-        if self.lent_until.send_replace(until) <= now && !self.held.is_empty() && !self.is_frozen() {
+        if has_lapsed && !self.is_frozen() {
             // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
             self.lapses += 1;
             let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
             self.insist(Entry::Start { node, incarnation }, || Some(Event::CaughtUp));
         }
-        let is_due = !self.held.is_empty() && self.lapses == 0 && until >= self.extended + EXTENSION_LEAST;
-        let Some(addresses) = self.addresses.as_ref().filter(|_| is_due) else { return };
-        self.extended = until;
-        self.held.keys().for_each(|service| addresses.extend(service, until));
+        let Some(addresses) = self.addresses.as_ref().filter(|_| self.lapses == 0) else { return };
+        for (service, loan) in &mut self.held {
+            let until = *loan.until.borrow();
+            if until > now && until >= loan.extended + EXTENSION_LEAST {
+                loan.extended = until;
+                addresses.extend(service, until);
+            }
+        }
     }
 
     /// Addresses whose time was over come back, unless this node was given up meanwhile.
     pub(super) fn on_caught_up(&mut self) {
         let joins = self.joins();
-        self.held.retain(|_, then| joins.is_some() && *then == joins);
+        self.held.retain(|_, loan| joins.is_some() && loan.joins == joins);
         self.lapses -= 1;
     }
 
@@ -135,6 +157,15 @@ impl Member {
             tokio::spawn(async move { addresses.announce().await });
         }
     }
+}
+
+/// The time that the addresses of a service have here.
+pub(super) struct Loan {
+    /// How often this node had joined when the service was started.
+    joins: Option<u64>,
+    until: watch::Sender<Instant>,
+    /// The same, as the addresses were told last.
+    extended: Instant,
 }
 
 /// One renewal is several events, and wakes whoever holds the addresses once.

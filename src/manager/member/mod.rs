@@ -115,18 +115,14 @@ pub(super) struct Member {
     /// Fencing devices that are watched from here.
     watched: BTreeSet<String>,
     addresses: Option<Addresses>,
-    /// Services that have addresses here, each with how often this node had joined when it was started.
-    held: BTreeMap<String, Option<u64>>,
+    /// Services that have addresses here.
+    held: BTreeMap<String, hands::Loan>,
     /// How often their time was over, and it is not known yet what the others did meanwhile.
     lapses: usize,
     /// The configuration that devices go by.
     revision: Option<u64>,
     /// Until when this node may live by what it has heard.
     quorate_until: Instant,
-    /// Until when its addresses may stay.
-    lent_until: watch::Sender<Instant>,
-    /// The same, as addresses were told last.
-    extended: Instant,
     /// Holders that wait for the renewal of their leases.
     renewing: BTreeMap<String, Call>,
     timing: Timing,
@@ -181,8 +177,6 @@ impl Member {
             lapses: 0,
             revision: None,
             quorate_until: clock::now(),
-            lent_until: watch::Sender::new(clock::now()),
-            extended: Instant::default(),
             renewing: BTreeMap::new(),
             timing,
             has_quorum: false,

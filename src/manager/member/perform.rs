@@ -80,7 +80,7 @@ impl Member {
             match &outcome {
                 Ok(Ok(())) => tracing::info!(resource, "granted"),
                 Ok(Err(refusal)) => tracing::info!(resource, "not granted: {refusal}"),
-                // It may still be followed: until this reign ends nobody is answered who holds it.
+                // It may still be followed; but this reign is over, or about to be.
                 Err(error) => tracing::warn!(resource, "it is not known whether a grant was written: {error}"),
             }
             outcome.is_ok().then_some(controller::Event::Decided(resource))

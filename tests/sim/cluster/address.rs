@@ -11,8 +11,6 @@ use super::process::{Input, Process};
 use super::world::{NAMES, World};
 use crate::profile::MILLISECOND;
 
-const LIFETIME: u64 = 1125 * MILLISECOND;
-
 impl Process {
     pub(crate) fn run_address(&self, world: &mut World, number: i64, call: &Call) {
         let (host, now) = (self.host, world.now);
@@ -25,7 +23,7 @@ impl Process {
                 if world.hosts[1 - host].address_until > now && world.is_reliable(1 - host) {
                     world.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
                 }
-                world.hosts[host].address_until = now + LIFETIME;
+                world.hosts[host].address_until = self.lent_until(world).unwrap_or(now);
             }
             "stop" => world.hosts[host].address_until = now,
             _ if world.hosts[host].address_until <= now => answer = Answer::of(code::NOT_RUNNING),
@@ -36,14 +34,22 @@ impl Process {
     }
 
     pub(crate) fn prolong_address(&self, world: &mut World) {
+        if world.hosts[self.host].address_until > world.now
+            && let Some(until) = self.lent_until(world)
+        {
+            world.hosts[self.host].address_until = until;
+        }
+    }
+
+    /// By the world's clock; `None` without a majority.
+    fn lent_until(&self, world: &World) -> Option<u64> {
         let heard = match self.freezes(world) {
             true => Some(self.clock),
             false => {
                 self.raft.majority_heard(self.clock.as_nanos()).filter(|_| self.has_quorum).map(Instant::from_nanos)
             }
         };
-        let Some(heard) = heard.filter(|_| world.hosts[self.host].address_until > world.now) else { return };
-        let left = self.controller.addresses_until(self.clock, heard).since(self.clock);
-        world.hosts[self.host].address_until = world.now + left.as_nanos() as u64;
+        let left = self.controller.addresses_until("address", self.clock, heard?).since(self.clock);
+        Some(world.now + left.as_nanos() as u64)
     }
 }
