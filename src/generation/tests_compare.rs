@@ -111,7 +111,7 @@ fn a_source_that_went_on_is_known_by_its_resync_when_its_history_was_torn_off() 
     case([B, 0, 0, 0], [next, resync, 0, 0], Strategy::TargetFull, Rule::HistoryPeer);
     case([next, resync, 0, 0], [B, 0, 0, 0], Strategy::SourceFull, Rule::HistorySelf);
     // A target of that resync that was forced has the same bitmap id, and is no source.
-    case([B, 0, 0, 0], [A, resync, 0, 0], Strategy::SplitBrain, Rule::AncestorBoth);
+    case([B, 0, 0, 0], [A, resync, 0, 0], Strategy::SplitBrain, Rule::HistoryBoth);
 }
 
 #[test]
