@@ -12,7 +12,7 @@ use super::world::{NAMES, World};
 use crate::profile::MILLISECOND;
 
 impl Process {
-    pub(crate) fn run_address(&self, world: &mut World, number: i64, call: &Call) {
+    pub(crate) fn run_address(&mut self, world: &mut World, number: i64, call: &Call) {
         let (host, now) = (self.host, world.now);
         let mut answer = Answer::of(code::OK);
         match call.operation.as_str() {
@@ -24,9 +24,13 @@ impl Process {
                     world.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
                 }
                 world.hosts[host].address_until = self.lent_until(world).unwrap_or(now);
+                self.holds_address = true;
             }
             "stop" => world.hosts[host].address_until = now,
-            _ if world.hosts[host].address_until <= now => answer = Answer::of(code::NOT_RUNNING),
+            _ if world.hosts[host].address_until <= now || !self.holds_address => {
+                world.hosts[host].address_until = now;
+                answer = Answer::of(code::NOT_RUNNING);
+            }
             _ => {}
         }
         let delay = world.rng.spread(MILLISECOND, 100 * MILLISECOND);
@@ -34,7 +38,8 @@ impl Process {
     }
 
     pub(crate) fn prolong_address(&self, world: &mut World) {
-        if world.hosts[self.host].address_until > world.now
+        if self.holds_address
+            && world.hosts[self.host].address_until > world.now
             && let Some(until) = self.lent_until(world)
         {
             world.hosts[self.host].address_until = until;

@@ -76,6 +76,8 @@ pub(crate) struct Process {
     /// The controller has heard something since it has looked around.
     is_stirred: bool,
     pub(crate) has_quorum: bool,
+    /// This process has started the address. One that an earlier process has left is not prolonged.
+    pub(crate) holds_address: bool,
     pub(crate) contacts: BTreeMap<HostId, Contact>,
     pub(crate) reign: Option<LeaderId>,
     reigns: u64,
@@ -121,6 +123,7 @@ impl Process {
             controller: Controller::new(node.clone(), incarnation, Timing::ORDINARY, !world.hosts[host].is_touched),
             is_stirred: true,
             has_quorum: false,
+            holds_address: false,
             contacts: BTreeMap::new(),
             reign: None,
             reigns: 0,
