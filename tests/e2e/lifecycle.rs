@@ -367,7 +367,11 @@ fn a_shutdown_whose_asker_has_gone_ends_in_order() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
     load.wait_for(200);
+    let ledger = load.stop();
     cluster.a.ok(&["suspend-io", RESOURCE]);
+    // Only a request that is held keeps the daemon from ending, and none that came before the order is.
+    let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 5, ledger);
+    cluster.a.wait("a write is held", SHORT, |status| status.volumes[0].upper_pending > 0);
     let given_up = cluster.a.refused(&["--timeout", "1", "shutdown"], 20);
     assert!(given_up.contains("all resources to go down"), "{given_up}");
     assert_eq!(cluster.a.ok(&["role", RESOURCE]), "Primary/Secondary\n");
