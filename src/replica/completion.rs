@@ -101,6 +101,9 @@ impl Resource {
             return;
         }
         let (volume, starved) = (state.volume, state.starved);
+        if self.is_in_the_way(write) {
+            return self.restart_behind(write);
+        }
         if self.door.is_managed() && self.is_saved(write) && !mutant(128) {
             self.notice_lack(write);
         }

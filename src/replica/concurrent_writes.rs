@@ -14,6 +14,8 @@
 //! its own write has been acknowledged, since a kernel counts a write until it has come to an end there. So no end of an
 //! epoch will tell the other node's flush that a superseded write is safe: what covers it is flushed before that is said.
 //!
+//! If the connection ends before the flag's node is heard, the other one does as if its write had been sent back.
+//!
 //! The flag's node must know what the peer had heard when it sent a write. Writes and acknowledgements bear numbers of one
 //! row, on two streams: a write is not looked at before everything with a lower number has come
 //! ([`Resource::take_in_turn`]).
@@ -359,8 +361,30 @@ impl Resource {
         true
     }
 
+    /// Whether a write of a peer that is gone waits for this one, which has ended here. Ours must let it pass and be done anew: the
+    /// peer's may be long over for its sender, and must not land on one that is answered; and ours may be frozen until the peer
+    /// is back, which it cannot be before its own are written.
+    pub(super) fn is_in_the_way(&self, write: usize) -> bool {
+        let state = &self.writes[write];
+        let is_gone = |peer: usize| {
+            self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
+        };
+        (0..self.peers.len()).any(is_gone)
+            && !self.volumes[state.volume].conflicts.holders(state.range, Kind::PeerWrite).is_empty()
+    }
+
+    /// The connection is gone: what is frozen lets pass what was received.
+    pub(super) fn make_way(&mut self) {
+        let frozen = self.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
+        for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
+            if self.is_in_the_way(write) {
+                self.restart_behind(write);
+            }
+        }
+    }
+
     /// The same again, behind everybody who waits. It keeps its extents hot: until it is done anew, the disks differ.
-    fn restart_behind(&mut self, old: usize) {
+    pub(super) fn restart_behind(&mut self, old: usize) {
         let state = &mut self.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
@@ -379,7 +403,7 @@ impl Resource {
         }
     }
 
-    /// The connection is gone before what should pass had come: what was sent back stays as it is on our disk.
+    /// The connection is gone: what was sent back waits no longer for what has not come.
     pub(super) fn give_up_retries(&mut self, peer: usize) {
         let writes = self.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {

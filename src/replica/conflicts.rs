@@ -135,6 +135,11 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         blockers == 0
     }
 
+    /// Another owner holds it from now on, in the same place.
+    pub(super) fn hand_over(&mut self, held: Held, owner: T) {
+        self.entries.get_mut(&held).expect("an interval is handed over while it is held").owner = owner;
+    }
+
     /// Gives an interval up; owners that waited only for it are appended to `ready`, in order of arrival.
     pub(super) fn release(&mut self, held: Held, ready: &mut Vec<T>) {
         let gone = self.entries.remove(&held).expect("an interval is released once");

@@ -459,6 +459,7 @@ impl Resource {
         self.give_up_unconfirmed(peer, start);
         self.give_up_remote_reads(peer);
         self.give_up_peer_writes(peer);
+        self.make_way();
         for volume in 0..self.volumes.len() {
             self.peers[peer].volumes[volume].forget_connection();
             self.give_up_resync(volume, peer);

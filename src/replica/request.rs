@@ -289,11 +289,13 @@ impl Resource {
     pub(super) fn restart_write(&mut self, old: usize) {
         let state = &mut self.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
-        again.held = state.held.take();
+        let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
+        again.held = Some(held);
         state.completed = true;
-        self.volumes[again.volume].writes_running -= 1;
+        self.volumes[volume].writes_running -= 1;
         self.dismiss_contenders(old);
         let write = self.writes.insert(again);
+        self.volumes[volume].conflicts.hand_over(held, Owner::Write(write));
         self.admit_write(write);
     }
 

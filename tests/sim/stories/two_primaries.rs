@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use shimai::model::state::Role;
+use shimai::model::state::{ConnectionState, Role};
 use shimai::replica::event::Command as Order;
 use shimai::wire::command::Command;
 use shimai::wire::packet::ReplicationProtocol;
 
 use super::Story;
-use crate::profile::{MICROSECOND, MILLISECOND, Profile, SECOND};
+use crate::oracle::{Seen, look};
+use crate::profile::{Fault, MICROSECOND, MILLISECOND, Profile, SECOND};
 use crate::rng::Rng;
 use crate::world::World;
 
@@ -156,4 +157,87 @@ fn a_primary_whose_disk_fails_goes_on_with_the_others() {
         story.end();
     }
     assert!(rejoined > 4, "the connection had to end in some: {rejoined}");
+}
+
+/// Neither hears who comes first. What each has answered stays on its own disk, although the other's write was there already.
+#[test]
+fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
+    for seed in 0..8 {
+        let mut story = both(Profile::plain(seed, 16));
+        (0..2).for_each(|node| _ = story.write(node, 64, 8));
+        story.until_answered();
+        withhold_answers(&mut story, &[0, 1]);
+        let writes = [0, 1].map(|node| story.write(node, 0, 8));
+        story.run_for(10 * MILLISECOND);
+        part(&mut story);
+        story.until_answered();
+        story.run_for(SECOND);
+        for node in 0..2 {
+            let seen = look(0, story.world.nodes[node].disks[0].view.sector(0));
+            story.expect(seen == Seen::Write(writes[node]), &format!("seed {seed}: node {node} has its own: {seen:?}"));
+        }
+    }
+}
+
+/// It waits for the source, and the source can only come back when everything that it had sent is written.
+#[test]
+fn a_frozen_write_lets_pass_what_the_other_had_sent() {
+    for seed in (0..24).step_by(3) {
+        let mut story = with_a_target_that_writes(seed);
+        story.write(0, 64, 8);
+        story.run_for(10 * MILLISECOND);
+        part(&mut story);
+        story.until_answered();
+        story.command(0, Order::ResumeSync { volume: 0 });
+        story.end();
+    }
+}
+
+#[test]
+fn a_write_that_is_done_anew_after_a_thaw_meets_one_of_the_other() {
+    for seed in (0..24).step_by(3) {
+        let mut story = with_a_target_that_writes(seed);
+        part(&mut story);
+        withhold_answers(&mut story, &[0]);
+        story.until("it is sent again", |world| world.tap.kept() > 0);
+        story.write(0, 64, 8);
+        story.run_for(10 * MILLISECOND);
+        story.world.let_go();
+        story.until_answered();
+        story.command(0, Order::ResumeSync { volume: 0 });
+        story.end();
+    }
+}
+
+/// The second Primary is the target of a paused resync, and its write to sector 64 is not acknowledged. With a seed that three
+/// divides it freezes without its source.
+fn with_a_target_that_writes(seed: u64) -> Story {
+    let mut profile = Profile::plain(seed, 16);
+    profile.peer.allow_two_primaries = true;
+    let mut story = Story::with_a_laggard(profile, &[1024]);
+    story.command(0, Order::PauseSync { volume: 0 });
+    story.start(1);
+    story.is_state(1, ConnectionState::PausedSyncT);
+    story.run_for(SECOND);
+    story.promote(1, false);
+    story.until_obeyed();
+    withhold_answers(&mut story, &[0]);
+    story.write(1, 64, 8);
+    story.run_for(10 * MILLISECOND);
+    story
+}
+
+fn withhold_answers(story: &mut Story, nodes: &[usize]) {
+    for &node in nodes {
+        let answers = [Command::WriteAck, Command::Superseded, Command::RetryWrite];
+        story.world.tap.held_back.extend(answers.map(|answer| (node, answer)));
+    }
+}
+
+/// The link is cut, with what was withheld on it.
+fn part(story: &mut Story) {
+    let sessions = story.world.watch.sessions;
+    story.world.drop_kept();
+    story.world.cut(Fault::Cut);
+    story.until("both have noticed", |world| world.watch.sessions >= sessions + 2);
 }
