@@ -10,7 +10,7 @@
 //! Each rung either asks something symmetric or is paired with its mirror, so `compare(a, b)` and `compare(b, a)` name
 //! opposite directions for whatever 128 bytes are compared.
 
-use super::rotation::{orphan_sync_id, was_begun_during};
+use super::rotation::{is_derived, orphan_sync_id, was_begun_during};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
@@ -21,8 +21,6 @@ use crate::model::state::Role;
 const LOST_PACKETS_VERSION: u32 = 91;
 /// From this version on DRBD derives the resync's id from the source's bitmap id. We always do.
 const DERIVED_SYNC_ID_VERSION: u32 = 96;
-/// Resyncs named in a row that no superblock of the target has seen: the target writes it at each of them, so there are few.
-const TRIES_MAX: u64 = 256;
 /// What rule 41 needs: the version and the feature bit (WSAME) that tell that the peer has it.
 const PRESENT_PRIMARY_NEEDS: Strategy = Strategy::NeedsFeature { version: 101, features: 4 };
 
@@ -183,8 +181,7 @@ fn lost_start(older: &Tuple, younger: &Tuple, context: &Context) -> bool {
 /// a source that goes on alone remembers what it goes through. Each try derives its id from the one before; a target whose
 /// disk is slow may have heard of several of which its disk, after a power loss, knows nothing.
 fn has_named_resync(source: &Tuple, parent: GenerationId) -> bool {
-    let tries = source.bitmap.masked().wrapping_sub(parent.masked());
-    tries != 0 && tries.is_multiple_of(GenerationId::SYNC_OFFSET) && tries <= GenerationId::SYNC_OFFSET * TRIES_MAX
+    is_derived(source.bitmap, parent)
 }
 
 fn compare_unordered(own: &Tuple, peer: &Tuple) -> Verdict {

@@ -21,6 +21,9 @@ use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::ids::NodeId;
 use crate::model::mutants::mutant;
 
+/// Resyncs named in a row that no superblock of the target has seen: the target writes it at each of them, so there are few.
+const TRIES_MAX: u64 = 256;
+
 /// How a metadata format keeps identifiers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryRules {
@@ -172,6 +175,12 @@ fn derived(parent: GenerationId) -> GenerationId {
     GenerationId(parent.masked().wrapping_add(GenerationId::SYNC_OFFSET))
 }
 
+/// Whether `id` comes of `parent` by one such step or more: each try of a resync derives its id from the one before.
+pub(super) fn is_derived(id: GenerationId, parent: GenerationId) -> bool {
+    let tries = id.masked().wrapping_sub(parent.masked());
+    tries != 0 && tries.is_multiple_of(GenerationId::SYNC_OFFSET) && tries <= GenerationId::SYNC_OFFSET * TRIES_MAX
+}
+
 /// The id of a resync whose bitmap counts from nothing that has a name. DRBD takes a random one. The distance is one that ids
 /// derived from each other do not come to.
 pub(super) fn orphan_sync_id(current: GenerationId) -> GenerationId {
@@ -187,9 +196,12 @@ pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     // In v09 the history is in other sectors than the rest. Of a write that was torn it may be all that has arrived, and then begins with
     // what the rest still holds.
     let is_ahead = set.history[0].same_as(bitmap) || set.history[0].same_as(set.current);
-    let begun = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan_sync_id(set.current)];
+    let orphan = orphan_sync_id(set.current);
+    let begun = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan];
+    // Or all but the history has arrived, of a later try.
+    let is_tried_again = is_derived(bitmap, orphan);
     let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
-    !bitmap.is_none() && (is_followed || begun.into_iter().any(|id| id.same_as(bitmap)))
+    !bitmap.is_none() && (is_followed || is_tried_again || begun.into_iter().any(|id| id.same_as(bitmap)))
 }
 
 /// Bits of a generation that [`to_be_followed`] sets. One in 16 million other generations has them too, and is followed by one too many.

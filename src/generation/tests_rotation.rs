@@ -277,3 +277,14 @@ fn a_resync_may_have_ended_though_the_history_is_of_a_write_that_was_torn() {
     }
     assert!(!resync_may_have_ended(&gone_on, 1));
 }
+
+#[test]
+fn a_second_try_between_equals_may_have_ended_though_its_history_was_torn_off() {
+    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
+    let equal = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
+    let mut begun = equal.clone();
+    for _ in 0..3 {
+        resync_started_source(&mut begun, 1, equal.current, rules);
+        assert!(resync_may_have_ended(&GenerationSet { history: equal.history, ..begun.clone() }, 1));
+    }
+}
