@@ -276,6 +276,10 @@ impl Resource {
 
     /// The peer's disk is gone. That it refuses what is on its way may be heard only after its next disk has got our bitmap.
     pub(super) fn mark_unacknowledged(&mut self, volume: usize, peer: usize) {
+        for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.volume == volume && !write.completed) {
+            // If our disk fails it, what that one had is no reason to answer: it may be back, and not have said yet that it is old.
+            write.starved |= write.net[peer] != Net::NotSent;
+        }
         let writes = self.writes.iter().map(|(_, write)| write);
         let sent =
             writes.filter(|write| write.volume == volume && matches!(write.net[peer], Net::Sent | Net::Accepted));

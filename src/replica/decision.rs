@@ -481,6 +481,10 @@ impl Resource {
                 "the disk that is being attached is old, and the one that it was to be compared with is gone";
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
+            if self.peers[peer].link().is_none() {
+                // It had writes of another Primary; the next handshake begins anew.
+                return;
+            }
             new.disk = self.view(volume, peer).disk;
         }
         // A word that the peer said before it heard of our disk decides nothing about it.

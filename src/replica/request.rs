@@ -107,7 +107,7 @@ pub(super) struct Write {
     pub(super) completed: bool,
     /// Waits in `frozen`.
     pub(super) frozen: bool,
-    /// No copy that counts could take it, or the peer that has it was lost: unless our disk saves it, it is done anew.
+    /// No copy that counts could take it, or the peer or the disk that has it was lost: unless our disk saves it, it is done anew.
     pub(super) starved: bool,
     /// The peer that has it, in a resync that counts it as in sync once it is written here too.
     pub(super) in_sync_with: Option<usize>,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shimai::model::state::{ConnectionState, Role};
+use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::Command as Order;
 use shimai::wire::command::Command;
 use shimai::wire::packet::ReplicationProtocol;
@@ -172,9 +172,9 @@ fn what_is_answered_after_a_parting_is_not_overwritten_by_the_other() {
         part(&mut story);
         story.until_answered();
         story.run_for(SECOND);
-        for node in 0..2 {
+        for (node, write) in writes.into_iter().enumerate() {
             let seen = look(0, story.world.nodes[node].disks[0].view.sector(0));
-            story.expect(seen == Seen::Write(writes[node]), &format!("seed {seed}: node {node} has its own: {seen:?}"));
+            story.expect(seen == Seen::Write(write), &format!("seed {seed}: node {node} has its own: {seen:?}"));
         }
     }
 }
@@ -240,4 +240,43 @@ fn part(story: &mut Story) {
     story.world.drop_kept();
     story.world.cut(Fault::Cut);
     story.until("both have noticed", |world| world.watch.sessions >= sessions + 2);
+}
+
+/// The other's disk got it, went, and came back as an old one; ours fails it only then.
+#[test]
+fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
+    for seed in 0..8 {
+        let mut story = both(Profile::plain(seed, 16));
+        let writes = stall_while_the_other_disk_goes_and_comes(&mut story, true);
+        story.run_for(3 * SECOND);
+        let counts = story.facts(1).disk == DiskState::UpToDate;
+        story.expect(counts || !writes.iter().any(|&id| story.acked(id)), &format!("seed {seed}: none is answered"));
+    }
+}
+
+/// It gives up the disk that it was attaching, and with that the connection. That is no disagreement.
+#[test]
+fn a_primary_that_parts_over_an_old_disk_connects_again() {
+    let mut story = both(Profile::plain(0, 16));
+    stall_while_the_other_disk_goes_and_comes(&mut story, false);
+    story.world.nodes[0].disks[0].dead = true;
+    story.until_parted(1);
+    story.until_connected(1);
+}
+
+/// The first node's disk takes a second for three writes, and fails them if it is told to.
+fn stall_while_the_other_disk_goes_and_comes(story: &mut Story, fails: bool) -> [u64; 3] {
+    story.write(0, 64, 8);
+    story.until_answered();
+    story.run_for(SECOND);
+    story.slow_down(0, SECOND);
+    story.world.nodes[0].disks[0].dead = fails;
+    let writes = [0, 16, 32].map(|place| story.write(0, place, 8));
+    story.world.nodes[0].disks[0].dead = false;
+    story.run_for(10 * MILLISECOND);
+    story.command(1, Order::Detach { volume: 0, force: false });
+    story.until_disk(1, DiskState::Diskless);
+    story.bring_up(1);
+    story.until_disk(1, DiskState::Negotiating);
+    writes
 }
