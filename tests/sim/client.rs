@@ -58,13 +58,22 @@ pub(crate) struct Client {
     pub(crate) open: Vec<Option<(usize, u32)>>,
     /// Nobody may begin anything (the operator wants to demote).
     pub(crate) paused: bool,
+    /// By node: writes of the other one that nobody waits for any more and that may still land here, with their volumes.
+    lingering: [Vec<(usize, u64)>; 2],
     next: u64,
     pub(crate) answered: u64,
 }
 
 impl Client {
     pub(crate) fn new(volumes: usize) -> Self {
-        Self { outstanding: BTreeMap::new(), open: vec![None; volumes], paused: false, next: 1, answered: 0 }
+        Self {
+            outstanding: BTreeMap::new(),
+            open: vec![None; volumes],
+            paused: false,
+            lingering: Default::default(),
+            next: 1,
+            answered: 0,
+        }
     }
 
     pub(crate) fn next_request(&self) -> RequestId {
@@ -107,6 +116,8 @@ impl World {
             if self.client.outstanding.len() >= self.profile.load.in_flight_max {
                 break;
             }
+            let node = if self.profile.promotes_both { *self.rng.client.pick(&primaries) } else { node };
+            self.open(node, volume);
             self.ask_something(node, volume);
         }
     }
@@ -239,7 +250,7 @@ impl World {
             Err(error) => {
                 self.count(&format!("error replies: {error:?}"));
                 if let Asked::Write { id, .. } = outstanding.asked {
-                    self.oracle.end_in_doubt(id);
+                    self.end_in_doubt(node, outstanding.volume, id);
                 }
                 self.check_error_reply(&outstanding, error);
             }
@@ -251,12 +262,36 @@ impl World {
         let lost: Vec<u64> =
             self.client.outstanding.iter().filter(|(_, request)| request.node == node).map(|(&id, _)| id).collect();
         for id in lost {
-            if let Some(Asked::Write { id, .. }) = self.client.outstanding.remove(&id).map(|request| request.asked) {
-                self.oracle.end_in_doubt(id);
+            if let Some(Outstanding { asked: Asked::Write { id, .. }, volume, .. }) =
+                self.client.outstanding.remove(&id)
+            {
+                self.end_in_doubt(node, volume, id);
             }
         }
+        self.end_lingering(node);
         for open in &mut self.client.open {
             *open = open.filter(|(on, _)| *on != node);
+        }
+    }
+
+    /// The write will not be answered well. Where the other node may be Primary too, it cannot know, and goes on writing meanwhile.
+    fn end_in_doubt(&mut self, node: usize, volume: usize, id: u64) {
+        if self.profile.promotes_both && !self.facts(node, volume).is_some_and(|facts| facts.is_connected()) {
+            self.client.lingering[1 - node].push((volume, id));
+            self.end_lingering(1 - node);
+        } else {
+            self.oracle.end_in_doubt(id);
+        }
+    }
+
+    /// Nothing more can land once the node has seen the connection end, and has written what it had received.
+    pub(crate) fn end_lingering(&mut self, node: usize) {
+        for (volume, id) in std::mem::take(&mut self.client.lingering[node]) {
+            if self.facts(node, volume).is_some_and(|facts| facts.is_connected() || facts.peer_writes > 0) {
+                self.client.lingering[node].push((volume, id));
+            } else {
+                self.oracle.end_in_doubt(id);
+            }
         }
     }
 

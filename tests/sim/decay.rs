@@ -7,7 +7,7 @@
 //! is connected, as `docs/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
 
 use bytes::Bytes;
-use shimai::model::state::{ConnectionState, DiskState};
+use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::action::DiskOperation;
 use shimai::replica::event::Command;
 
@@ -76,6 +76,11 @@ impl World {
             self.verify_block(volume, block);
         }
         let Some(primary) = self.primary() else { return };
+        if self.facts(1 - primary, 0).is_some_and(|facts| facts.role == Role::Primary) {
+            // Two Primaries that part do not meet again.
+            self.demote(1 - primary);
+            self.wait("the demotion", |world| world.operator.is_answered());
+        }
         (0..2).for_each(|node| self.operator.disconnected(node, self.now));
         self.command(primary, Command::Disconnect { force: false });
         self.wait("the parting", |world| world.operator.is_answered());

@@ -152,7 +152,11 @@ impl World {
 
     fn check_write(&mut self, outstanding: &Outstanding, facts: Facts, id: u64, fua: bool) {
         let (node, volume, losses) = (outstanding.node, outstanding.volume, outstanding.losses);
-        let views = [0, 1].map(|on| Some(&self.nodes[on].disks[volume].view));
+        // What a Primary on the other side of a split brain has there is no sign of this write.
+        let is_split = self.profile.promotes_both
+            && self.watch.last[volume][node].is_some_and(|last| !last.is_connected())
+            && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
+        let views = [0, 1].map(|on| (on == node || !is_split).then_some(&self.nodes[on].disks[volume].view));
         // This reply may have let the next write begin, and that one the node go Ahead.
         let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
         // It may also have been sent to a disk that has gone since: the refusal is still to come.
@@ -253,7 +257,11 @@ impl World {
             .collect();
         let peer_is_good = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
         // With its last reply a node may step down and let disk and peer go.
-        let then = self.watch.last[volume][node].filter(|_| facts.role != Role::Primary).unwrap_or(facts);
+        // So does one whose disk fails with another Primary's writes on it.
+        let has_let_go = |last: &Facts| {
+            facts.role != Role::Primary || (last.peer_role == Role::Primary && facts.disk <= DiskState::Failed)
+        };
+        let then = self.watch.last[volume][node].filter(has_let_go).unwrap_or(facts);
         let was_good = then.is_connected() && then.peer_disk == DiskState::UpToDate;
         self.check_somewhere([(node, then.disk == DiskState::UpToDate), (1 - node, was_good)], volume, &due);
         if self.watch.losses > outstanding.losses {
@@ -364,7 +372,7 @@ impl World {
 
     /// Called for every operation on data that a machine begins.
     pub(crate) fn before_data_operation(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
-        let Some(((_, end), true)) = span_of(operation) else { return };
+        let Some(((start, end), true)) = span_of(operation) else { return };
         if end > self.room(node, volume) {
             self.fail("D7", format!("{} writes data behind the device: {operation:?}", name(node)));
         }
@@ -373,7 +381,16 @@ impl World {
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;
         // A target that waits for the name of a resync may have missed nothing: what is mirrored to it keeps its order.
         let lacks_nothing = self.watch.grows[volume] || self.watch.is_invalidated_whole[volume][node];
-        let is_in_order = lacks_nothing && facts.connection == ConnectionState::WfSyncUuid;
+        // So does what was asked for while both were in sync, however long it has waited for its sectors or a snapshot.
+        let is_from_before = || {
+            self.client.outstanding.values().any(|request| match request.asked {
+                Asked::Write { id, .. } if (request.volume, request.session) == (volume, Some(self.watch.sessions)) => {
+                    self.oracle.record(id).is_some_and(|record| record.span == (start, end))
+                }
+                _ => false,
+            })
+        };
+        let is_in_order = lacks_nothing && (facts.connection == ConnectionState::WfSyncUuid || is_from_before());
         if takes_blocks && !is_in_order && self.is_stably_consistent(node, volume) {
             self.fail("D8", format!("{} takes foreign data before Inconsistent is stable", name(node)));
         }
@@ -454,6 +471,7 @@ impl World {
             self.observe_connection(node, facts);
         }
         self.watch.forced &= self.operator.is_forcing();
+        self.end_lingering(node);
     }
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
@@ -551,8 +569,11 @@ impl World {
             self.fail("D8", format!("{} is Primary without good data: {}", name(node), facts.short()));
         }
         let both = self.facts(1 - node, volume).is_some_and(|peer| peer.role == Role::Primary && peer.is_connected());
-        if both && facts.is_connected() && !self.profile.peer.allow_two_primaries {
-            self.fail("C1", "two Primaries are connected");
+        if both && facts.is_connected() {
+            self.count("promotions beside a Primary");
+            if !self.profile.peer.allow_two_primaries {
+                self.fail("C1", "two Primaries are connected");
+            }
         }
     }
 
@@ -562,6 +583,11 @@ impl World {
         self.watch.resynced[volume] = true;
         self.watch.unflushed[volume][node].clear();
         self.count("resyncs");
+        if self.profile.promotes_both {
+            // It may be promoted, and read what it has been sent, before the resync ends.
+            let source = self.oracle.copies[volume][1 - node].clone();
+            self.oracle.copies[volume][node].allow(source);
+        }
         let given_up = self.oracle.copies[volume][node].given_up;
         let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let lost = self.oracle.exclusive(volume, node, views);

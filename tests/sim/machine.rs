@@ -17,6 +17,8 @@ pub(crate) struct Facts {
     pub(crate) device_sectors: u64,
     /// Writes and disk operations that are under way or not confirmed.
     pub(crate) requests: usize,
+    /// Of those, the writes of the peer.
+    pub(crate) peer_writes: usize,
     pub(crate) pinned: usize,
     /// Dirty blocks.
     pub(crate) dirty: Option<u64>,
@@ -70,6 +72,7 @@ pub(crate) fn facts(resource: &Resource, volume: usize) -> Facts {
         current: facts.generations.map(|ids| ids.current),
         device_sectors: facts.device_sectors,
         requests: facts.writes_running + facts.writes_kept + facts.peer_writes + facts.disk_operations,
+        peer_writes: facts.peer_writes,
         pinned: facts.pinned,
         dirty: facts.bitmap.map(|bitmap| bitmap.count(facts.slot)),
     }

@@ -65,6 +65,8 @@ pub(crate) struct Operator {
     /// When a node is brought down next, and which ones are going.
     down_at: u64,
     going_down: [bool; 2],
+    /// `resume-io` was answered with "try again".
+    to_resume: [bool; 2],
     /// The side whose data goes, while a split brain is being cleaned up.
     loser: Option<usize>,
     /// Attaches since the node was last in sync: many mean that the peer's data contradicts.
@@ -96,6 +98,7 @@ impl Operator {
             growing: None,
             down_at: 0,
             going_down: [false; 2],
+            to_resume: [false; 2],
             loser: None,
             attaches: [0; 2],
             waiting: BTreeMap::new(),
@@ -119,6 +122,7 @@ impl Operator {
             self.waiting.remove(&id).ok_or_else(|| format!("command {} is answered and nobody waits", id.0))?;
         self.attaches[node] += u32::from(text.starts_with("Attach"));
         self.going_down[node] &= well || text != "Down";
+        self.to_resume[node] |= !well && text == "ResumeIo";
         if let Some((_, volume)) = self.growing.take_if(|(command, _)| *command == id)
             && well
         {
@@ -203,6 +207,7 @@ impl World {
         self.clean_up();
         self.follow_plan();
         self.keep_a_primary();
+        self.promote_the_second();
         self.verify_now_and_then();
         self.grow_now_and_then();
         self.bring_down_now_and_then();
@@ -472,7 +477,7 @@ impl World {
         }
     }
 
-    fn demote(&mut self, node: usize) {
+    pub(crate) fn demote(&mut self, node: usize) {
         self.step_down(node, Command::Secondary);
     }
 
@@ -566,6 +571,16 @@ impl World {
                 self.command(node, Command::Primary { force: false });
                 return;
             }
+        }
+    }
+
+    /// Beside a Primary that it is connected to. Each parting of the two is a split brain in the making.
+    fn promote_the_second(&mut self) {
+        let is_wanted = self.profile.promotes_both && !self.healing && self.operator.loser.is_none();
+        let Some(second) = self.primary().map(|first| 1 - first).filter(|_| is_wanted) else { return };
+        let is_beside = self.facts(second, 0).is_some_and(|it| it.role == Role::Secondary && it.is_connected());
+        if is_beside && !self.operator.waits_for(second) && self.may_promote(second) {
+            self.command(second, Command::Primary { force: false });
         }
     }
 
@@ -665,6 +680,12 @@ impl World {
         }
         self.give_up_diskless_primary();
         self.attach_apart();
+        for node in 0..2 {
+            let waits = self.client.outstanding.values().any(|request| request.node == node);
+            if self.profile.promotes_both && waits && std::mem::take(&mut self.operator.to_resume[node]) {
+                self.command(node, Command::ResumeIo);
+            }
+        }
         let mut pairs = (0..self.volumes()).filter_map(|volume| Some([self.facts(0, volume)?, self.facts(1, volume)?]));
         let Some(facts) = pairs.find(has_no_good_copy) else {
             self.operator.stuck_since = None;

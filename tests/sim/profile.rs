@@ -22,8 +22,10 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// Larger volumes are not given up as a whole.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
-/// All seeds from this one on are storms: see [`Profile::make_storm`].
+/// All seeds from this one to the next kind are storms: see [`Profile::make_storm`].
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
+/// In all from this one on both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
+pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -199,6 +201,8 @@ pub(crate) struct Profile {
     pub(crate) downs: Option<u64>,
     /// Applications' requests pass the NBD machines.
     pub(crate) speaks_nbd: bool,
+    /// The operator wants two Primaries.
+    pub(crate) promotes_both: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -208,7 +212,24 @@ pub(crate) struct Profile {
 impl Profile {
     /// The world of a seed: every second one is a storm.
     pub(crate) fn of(seed: u64) -> Self {
-        Self::of_kind(seed, seed.is_multiple_of(2) || seed >= FIRST_STORM)
+        let has_two_primaries = seed >= FIRST_WITH_TWO_PRIMARIES;
+        let mut profile = Self::of_kind(seed, seed.is_multiple_of(2) || (seed >= FIRST_STORM && !has_two_primaries));
+        if has_two_primaries {
+            profile.allow_two_primaries();
+        }
+        profile
+    }
+
+    /// The operator promotes the second node whenever both are connected, and applications write the same few places on both.
+    fn allow_two_primaries(&mut self) {
+        self.protocol = ReplicationProtocol::C;
+        self.peer.allow_two_primaries = true;
+        self.peer.version_max = self.peer.version_max.max(100);
+        self.peer.congestion = Congestion::DEFAULT;
+        self.promotes_both = true;
+        if self.load.sweep == 0 {
+            self.load.hot.truncate(3);
+        }
     }
 
     /// One that is no storm.
@@ -261,6 +282,7 @@ impl Profile {
             grows: None,
             downs: None,
             speaks_nbd: false,
+            promotes_both: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),

@@ -14,7 +14,7 @@ use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
-use crate::profile::{MILLISECOND, Profile, SECOND, name};
+use crate::profile::{FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name};
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
 
@@ -328,6 +328,18 @@ fn seeds_hold_every_law() {
         explain(Profile::of(*seed), false);
         panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
     }
+}
+
+#[test]
+fn worlds_with_two_primaries_hold_every_law() {
+    let seeds = if cfg!(debug_assertions) { 30 } else { 400 };
+    let totals = run_many(FIRST_WITH_TWO_PRIMARIES, seeds, Profile::of, 1);
+    if let Some((seed, failure)) = totals.failures.first() {
+        explain(Profile::of(*seed), false);
+        panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
+    }
+    let both = totals.count("promotions beside a Primary");
+    assert!(both > seeds, "they had two Primaries {both} times");
 }
 
 #[test]

@@ -41,6 +41,9 @@ const SEEDS_HELD: u64 = 1_000_000;
 const SEEDS_OF_A_COMMIT: u64 = 100_000;
 /// From this seed on it draws only storms.
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
+/// And from this one on pairs with two Primaries, of which so many are known to hold.
+const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
+const TWO_PRIMARIES_HELD: u64 = 50_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -156,6 +159,11 @@ pub(crate) const FULL: &[Step] = &[
         name: "storms",
         heading: "a million new ones, small and with many faults, that depend on the commit",
         work: Work::Function(|| run(&mut seeds(FIRST_STORM + number_of_the_commit()?, SEEDS))),
+    },
+    Step {
+        name: "primaries",
+        heading: "worlds in which both nodes are Primary whenever they can be (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
+        work: Work::Function(|| run(&mut seeds(FIRST_WITH_TWO_PRIMARIES, TWO_PRIMARIES_HELD))),
     },
     Step {
         name: "replay",
