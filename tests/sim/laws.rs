@@ -259,7 +259,11 @@ impl World {
         // With its last reply a node may step down and let disk and peer go.
         // So does one whose disk fails with another Primary's writes on it.
         let has_let_go = |last: &Facts| {
-            facts.role != Role::Primary || (last.peer_role == Role::Primary && facts.disk <= DiskState::Failed)
+            facts.role != Role::Primary
+                || (last.peer_role == Role::Primary
+                    && facts.disk <= DiskState::Failed
+                    && last.is_connected()
+                    && !facts.is_connected())
         };
         let then = self.watch.last[volume][node].filter(has_let_go).unwrap_or(facts);
         let was_good = then.is_connected() && then.peer_disk == DiskState::UpToDate;
