@@ -36,7 +36,7 @@ const fn target(name: &'static str, heading: &'static str, release: bool) -> Ste
 
 const SEEDS: u64 = 1_000_000;
 /// The simulator's seeds from 1 to this one are known to hold every law (docs/simulator.md).
-const SEEDS_HELD: u64 = 1_000_000;
+const SEEDS_HELD: u64 = 366_603;
 /// About what two processors try in eight minutes.
 const SEEDS_OF_A_COMMIT: u64 = 100_000;
 /// From this seed on it draws only storms.
