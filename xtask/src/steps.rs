@@ -34,9 +34,8 @@ const fn target(name: &'static str, heading: &'static str, release: bool) -> Ste
     Step { name, heading, work: Work::Target { target: name, release, environment: &[] } }
 }
 
-const SEEDS: u64 = 1_000_000;
 /// The simulator's seeds from 1 to this one are known to hold every law (docs/simulator.md).
-const SEEDS_HELD: u64 = 366_603;
+const SEEDS: u64 = 1_000_000;
 /// About what two processors try in eight minutes.
 const SEEDS_OF_A_COMMIT: u64 = 100_000;
 /// From this seed on it draws only storms.
@@ -336,7 +335,7 @@ fn seeds(first: u64, count: u64) -> Command {
 
 /// A stretch of those that hold. A change of the machines or of the world makes other histories of them.
 fn some_seeds() -> Result<Command> {
-    let mut command = seeds(1 + number_of_the_commit()? % (SEEDS_HELD - SEEDS_OF_A_COMMIT), SEEDS_OF_A_COMMIT);
+    let mut command = seeds(1 + number_of_the_commit()? % (SEEDS - SEEDS_OF_A_COMMIT), SEEDS_OF_A_COMMIT);
     crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_SECONDS", "480")]);
     Ok(command)
 }
