@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::descriptor::{Descriptor, DescriptorKind, checked};
 use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
+use super::holes;
 
 /// How often a lock is asked for while waiting. (`flock` can only block without a limit.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
@@ -344,7 +345,7 @@ impl BlockFile {
     /// # Errors
     /// The file system's.
     pub fn next_data(&self, offset: u64) -> Result<Option<Range<u64>>, BlockFileError> {
-        use nix::unistd::{Whence, lseek};
+        use nix::unistd::Whence;
         let size = self.size();
         if offset >= size {
             return Ok(None);
@@ -352,11 +353,9 @@ impl BlockFile {
         if self.is_block_device() {
             return Ok(Some(offset..size));
         }
-        // Transfers name their offsets, so nobody minds where the descriptor points.
-        let seek = |offset: u64, whence| match lseek(&self.descriptor, offset.cast_signed(), whence) {
-            Ok(at) => Ok(Some(at.cast_unsigned().min(size))),
-            Err(nix::errno::Errno::ENXIO) => Ok(None),
-            Err(errno) => Err(self.fail("look for data", errno.into())),
+        let seek = |offset: u64, whence| match holes::seek(&self.descriptor, offset, whence) {
+            Ok(at) => Ok(at.map(|at| at.min(size))),
+            Err(error) => Err(self.fail("look for data", error)),
         };
         let Some(start) = seek(offset, Whence::SeekData)?.filter(|start| *start < size) else { return Ok(None) };
         Ok(Some(start..seek(start, Whence::SeekHole)?.unwrap_or(size)))

@@ -23,6 +23,7 @@ pub mod descriptor_limit;
 mod exclusive;
 pub mod files;
 mod geometry;
+mod holes;
 pub mod interfaces;
 pub mod mapped;
 pub mod namespace;

@@ -65,6 +65,8 @@ impl Flight {
             }),
             Operation::Fallocate { file, offset, len, mode } => fallocate(files.target(file), *offset, *len, *mode),
             Operation::Discard { file, offset, len } => discard(files, file, *offset, *len),
+            // A ring cannot seek: this only takes its turn, and the helper thread does the work.
+            Operation::FindHoles { .. } => opcode::Nop::new().build(),
             Operation::Recv { socket, chunk, len } => {
                 let (start, len) = (chunk.tail(), chunk.remaining().min(*len).min(TRANSFER_BYTES_MAX));
                 on(files.target(socket), |fd| opcode::Recv::new(fd, start, size(len)).build())

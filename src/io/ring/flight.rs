@@ -4,7 +4,7 @@
 //!            ┌───────────── Again: short, interrupted, next means ────────────┐
 //!            v                                                                │
 //! push ─> prepare ─> 1 or 2 entries in flight ─> on_result ... last one ─> judge ─> Finished
-//!                                                                             └───> Help: an ioctl on the helper thread
+//!                                                                             └───> Help: a call on the helper thread
 //! ```
 //!
 //! A durable write is a write with a linked data sync; a connect with a time limit has a linked timeout. The second
@@ -160,9 +160,9 @@ impl Flight {
     }
 
     /// Takes in what the helper thread says.
-    pub(super) fn on_helped(&mut self, result: io::Result<()>) -> Step {
+    pub(super) fn on_helped(&mut self, result: io::Result<Outcome>) -> Step {
         match result {
-            Ok(()) => Step::Finished(Ok(Outcome::Done)),
+            Ok(outcome) => Step::Finished(Ok(outcome)),
             Err(source) => Step::Finished(Err(RingError::System { operation: self.operation.name(), source })),
         }
     }
@@ -176,6 +176,7 @@ impl Flight {
             | Operation::WriteBack { file }
             | Operation::Fallocate { file, .. }
             | Operation::WriteZeroes { file, .. }
+            | Operation::FindHoles { file, .. }
             | Operation::Discard { file, .. } => file,
             Operation::Recv { socket, .. }
             | Operation::RecvMsg { socket, .. }

@@ -1,14 +1,16 @@
-//! A thread for the few requests that only exist as a blocking ioctl.
+//! A thread for the few requests that only exist as a blocking system call.
 //!
-//! It is started by the first such request, so on a current kernel it never runs.
+//! It is started by the first such request.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use super::operation::OpKey;
+use super::operation::{OpKey, Outcome};
 use crate::io::descriptor::{Descriptor, checked};
+use crate::io::holes;
 use crate::io::wake::{Mailbox, Waker};
 
 /// `_IO(0x12, 119)` of linux/fs.h.
@@ -17,12 +19,13 @@ const BLKDISCARD: libc::Ioctl = 0x1277;
 /// What the thread can do.
 pub(super) enum Job {
     Discard { file: Descriptor, offset: u64, len: u64 },
+    FindHoles { file: Descriptor, range: Range<u64>, holes_max: usize },
 }
 
 pub(super) struct Helper {
     /// Taken when the helper is dropped, which ends the thread.
     jobs: Option<mpsc::Sender<(OpKey, Job)>>,
-    answers: Mailbox<(OpKey, io::Result<()>)>,
+    answers: Mailbox<(OpKey, io::Result<Outcome>)>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -46,7 +49,7 @@ impl Helper {
         jobs.send((key, job)).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 
-    pub(super) fn drain(&self, into: &mut Vec<(OpKey, io::Result<()>)>) {
+    pub(super) fn drain(&self, into: &mut Vec<(OpKey, io::Result<Outcome>)>) {
         self.answers.drain(into);
     }
 }
@@ -61,10 +64,12 @@ impl Drop for Helper {
     }
 }
 
-fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, answers: &Mailbox<(OpKey, io::Result<()>)>) {
+fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, answers: &Mailbox<(OpKey, io::Result<Outcome>)>) {
     while let Ok((key, job)) = queue.recv() {
-        let Job::Discard { file, offset, len } = &job;
-        let result = discard(file, *offset, *len);
+        let result = match job {
+            Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
+            Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
+        };
         let posted = answers.post((key, result));
         assert!(posted.is_ok(), "the mailbox holds as many answers as the ring holds operations");
     }

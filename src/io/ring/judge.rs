@@ -69,6 +69,9 @@ impl Flight {
                 Ok(connection) => Ok(Outcome::Accepted(connection)),
                 Err(source) => Err(RingError::System { operation: "accept", source }),
             }),
+            Operation::FindHoles { file, range, holes_max } => {
+                Step::Help(Job::FindHoles { file: file.clone(), range: range.clone(), holes_max: *holes_max })
+            }
             Operation::PollAdd { .. } => Step::Finished(Ok(Outcome::Ready(result.cast_unsigned()))),
             Operation::Timeout { .. } => Step::Finished(Ok(Outcome::Expired)),
             Operation::Fsync { .. }

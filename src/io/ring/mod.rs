@@ -385,7 +385,7 @@ impl Ring {
         self.poll_helper();
     }
 
-    fn on_helped(&mut self, key: OpKey, result: io::Result<()>) {
+    fn on_helped(&mut self, key: OpKey, result: io::Result<Outcome>) {
         if let Some(flight) = self.flight(key) {
             let step = flight.on_helped(result);
             self.take(key, step);

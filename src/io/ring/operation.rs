@@ -6,6 +6,7 @@
 use std::fmt;
 use std::io;
 use std::net::{Shutdown, SocketAddr};
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -163,6 +164,15 @@ pub enum Operation {
         /// How many bytes.
         len: u64,
     },
+    /// Finds where a regular file has no blocks: [`Outcome::Holes`].
+    FindHoles {
+        /// Of what.
+        file: Descriptor,
+        /// Within which bytes.
+        range: Range<u64>,
+        /// At most so many.
+        holes_max: usize,
+    },
     /// Receives at least one byte (0: the peer has closed) to the chunk's tail, whose `filled` advances.
     Recv {
         /// A stream socket in blocking mode (the ring waits, not the thread).
@@ -248,6 +258,7 @@ impl Operation {
             Self::Fallocate { .. } => "fallocate",
             Self::WriteZeroes { .. } => "write zeroes",
             Self::Discard { .. } => "discard",
+            Self::FindHoles { .. } => "find holes",
             Self::Recv { .. } | Self::RecvMsg { .. } => "receive",
             Self::SendMsg { .. } => "send",
             Self::Accept { .. } => "accept",
@@ -268,6 +279,8 @@ pub enum Outcome {
     Done,
     /// How many bytes were moved.
     Transferred(usize),
+    /// Ranges of bytes that read as zeroes, in order.
+    Holes(Vec<Range<u64>>),
     /// A connection.
     Accepted(OwnedFd),
     /// The events that hold.

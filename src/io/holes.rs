@@ -1,0 +1,59 @@
+//! Where a file has no blocks, and so reads as zeroes. A file system that does not know says that all is data.
+
+use std::io;
+use std::ops::Range;
+
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
+
+use super::descriptor::Descriptor;
+
+/// The first holes within a range of bytes, at most so many, in order. What lies beyond the end of the file is no hole. It may take as long as
+/// a read does.
+pub(super) fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
+    let end = range.end.min(seek(file, 0, Whence::SeekEnd)?.unwrap_or(0));
+    let (mut holes, mut at) = (Vec::new(), range.start);
+    for _ in 0..holes_max {
+        let Some(start) = seek(file, at, Whence::SeekHole)?.filter(|start| *start < end) else { break };
+        at = seek(file, start, Whence::SeekData)?.map_or(end, |data| data.min(end));
+        // It may have been filled in between.
+        holes.extend((start < at).then_some(start..at));
+        if at == end {
+            break;
+        }
+    }
+    Ok(holes)
+}
+
+/// `None`: there is no such place. Transfers name their offsets, so nobody minds where the descriptor points.
+pub(super) fn seek(file: &Descriptor, offset: u64, whence: Whence) -> io::Result<Option<u64>> {
+    match lseek(file, offset.cast_signed(), whence) {
+        Ok(at) => Ok(Some(at.cast_unsigned())),
+        Err(Errno::ENXIO) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+
+    #[test]
+    fn holes_end_with_the_range_and_with_the_file() {
+        const UNIT: u64 = 2 << 20;
+        let file = tempfile::tempfile().unwrap();
+        file.set_len(6 * UNIT).unwrap();
+        file.write_all_at(&vec![1; UNIT as usize], 2 * UNIT).unwrap();
+        let file = Descriptor::from(file);
+        let holes = |start: u64, end: u64, most| {
+            let found = find(&file, start * UNIT..end * UNIT, most).unwrap();
+            found.iter().map(|hole| (hole.start / UNIT, hole.end / UNIT)).collect::<Vec<_>>()
+        };
+        assert_eq!(holes(0, 9, 9), [(0, 2), (3, 6)]);
+        assert_eq!(holes(1, 4, 9), [(1, 2), (3, 4)]);
+        assert_eq!(holes(0, 9, 1), [(0, 2)]);
+        assert_eq!((holes(2, 3, 9), holes(7, 9, 9)), (vec![], vec![]));
+    }
+}
