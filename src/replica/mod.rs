@@ -20,6 +20,7 @@
 //! (`generation`), sockets and files (`engine`).
 
 pub mod action;
+pub mod block_status;
 pub mod divergence;
 pub mod event;
 pub mod handler;

@@ -599,3 +599,24 @@ fn a_disk_that_does_not_count_comes_back_outdated_though_nothing_is_compared() {
     scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::Negotiating);
     assert_eq!(scene.state().disk, DiskState::Outdated);
 }
+
+#[test]
+fn a_hole_is_told_of_only_where_a_read_would_be_answered() {
+    let mut scene = primary();
+    let stamp = scene.machine.disk_stamp(scene.now, 0).expect("the disk is good");
+    let shows = |scene: &Scene, block| {
+        let hole = SectorRange { start: BlockIndex(block).sector(), sectors: BLOCK_SECTORS };
+        scene.machine.may_show_hole(scene.now, 0, stamp, hole)
+    };
+    scene.write(3, 1);
+    assert!(!shows(&scene, 3) && shows(&scene, 4), "a successor may not have what is unanswered");
+    scene.acknowledge();
+    scene.confirm(1);
+    assert!(shows(&scene, 3));
+    scene.now = scene.now + LEASE;
+    assert!(!shows(&scene, 3), "a successor may have filled it");
+    permit(&mut scene, true, true);
+    assert!(shows(&scene, 3));
+    scene.order(Command::Detach { volume: 0, force: true });
+    assert!(!shows(&scene, 3), "writes go to the peer alone");
+}
