@@ -2,6 +2,7 @@
 //!
 //! The session's commands are carried out on a disk. The same bytes, in one piece, are read a second time by a model that knows
 //! nothing of the session, and has a disk of its own. Both must have given the same answers, and end with the same contents.
+//! The first step says whether headers have 64 bits.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -9,7 +10,6 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
-use shimai::nbd::client::Client;
 use shimai::nbd::session::{CommandKind, Limits, Output, Reply, Session};
 use shimai::nbd::wire::NbdErrno;
 use shimai_fuzz::script::steps;
@@ -20,8 +20,12 @@ const BAD_BYTE: u64 = 7 * 512;
 /// A longer read is answered with an error: each costs as much as hundreds of other inputs.
 const READ_BYTES_MAX: u64 = 64 << 10;
 
+const CHOOSE: &[u8] = b"IHAVEOPT\0\0\0\x0a\0\0\0\x2b\0\0\0\0\0\0\0\x02\0\0\0\x0fbase:allocation\0\0\0\x0cshimai:dirty";
+const GO: &[u8] = b"IHAVEOPT\0\0\0\x07\0\0\0\x06\0\0\0\0\0\0";
+
 fuzz_target!(|input: &[u8]| {
-    let mut server = Server::open();
+    let is_extended = input.first().is_some_and(|which| which & 4 != 0);
+    let mut server = Server::open(is_extended);
     let mut stream = Vec::new();
     for step in steps(input) {
         if step.which & 1 == 1 {
@@ -35,7 +39,7 @@ fuzz_target!(|input: &[u8]| {
         server.reply(false);
         server.serve();
     }
-    let (mut told, (mut due, disk)) = (answers(&server.sent), model(&stream));
+    let (mut told, (mut due, disk)) = (answers(&server.sent, is_extended), model(&stream, is_extended));
     told.sort();
     due.sort();
     assert_eq!(told, due, "each request has its answer, and there is no other");
@@ -69,6 +73,7 @@ impl Disk {
 enum Answer {
     Done,
     Data { offset: u64, data: Vec<u8> },
+    Status { context: u32, bytes: u64, is_last: bool },
     Error(u32),
 }
 
@@ -81,9 +86,10 @@ struct Server {
 }
 
 impl Server {
-    fn open() -> Self {
+    fn open(is_extended: bool) -> Self {
         let mut session = Session::new(Limits::default());
-        session.push(Client::connect_bytes("data").1);
+        let headers = [if is_extended { 11 } else { 8 }, 0, 0, 0, 0];
+        session.push([&b"\0\0\0\x03IHAVEOPT\0\0\0"[..], &headers, CHOOSE, GO].concat().into());
         session.handle(&Shelf, &mut Vec::new());
         assert!(session.export().is_some());
         Self { session, disk: Disk::default(), waiting: Vec::new(), sent: BytesMut::new() }
@@ -117,6 +123,11 @@ impl Server {
             CommandKind::Trim { offset, bytes, .. } | CommandKind::WriteZeroes { offset, bytes, .. } => {
                 self.disk.zero(offset..offset + bytes);
             }
+            CommandKind::BlockStatus(query) => {
+                return Some(Reply::Status(
+                    query.contexts.iter().map(|it| query.answer(*it, std::iter::empty())).collect(),
+                ));
+            }
             CommandKind::Flush | CommandKind::Cache { .. } => {}
         }
         Some(Reply::Done)
@@ -135,31 +146,52 @@ impl Server {
 }
 
 /// What was sent, by cookie. Here and in the model the numbers are copied from the protocol's text, not taken from the product.
-fn answers(mut sent: &[u8]) -> Vec<(u64, Answer)> {
+fn answers(mut sent: &[u8], is_extended: bool) -> Vec<(u64, Answer)> {
     let mut answers = Vec::new();
     while !sent.is_empty() {
-        answers.push(match sent.get_u32() {
-            0x6744_6698 => {
+        answers.push(match (sent.get_u32(), is_extended) {
+            (0x6744_6698, false) => {
                 let errno = sent.get_u32();
                 (sent.get_u64(), if errno == 0 { Answer::Done } else { Answer::Error(errno) })
             }
-            0x668e_33ef => {
-                let (flags, kind, cookie, bytes) = (sent.get_u16(), sent.get_u16(), sent.get_u64(), sent.get_u32());
+            (0x668e_33ef, false) | (0x6e8a_278c, true) => {
+                let (flags, kind, cookie) = (sent.get_u16(), sent.get_u16(), sent.get_u64());
+                sent.advance(if is_extended { 8 } else { 0 });
+                let bytes = sent.get_uint(length_bytes(is_extended));
                 let mut body = sent.split_off(..bytes as usize).expect("a chunk is as long as it says");
                 match (flags, kind) {
+                    (1, 0) => (cookie, Answer::Done),
+                    (0 | 1, _) if kind == 5 + u16::from(is_extended) => {
+                        let context = body.get_u32();
+                        assert!(!is_extended || body.get_u32() == 1, "there is one extent");
+                        let bytes = body.get_uint(length_bytes(is_extended));
+                        (cookie, Answer::Status { context, bytes, is_last: flags == 1 })
+                    }
                     (1, 1) => (cookie, Answer::Data { offset: body.get_u64(), data: body.to_vec() }),
                     (1, 0x8001) => (cookie, Answer::Error(body.get_u32())),
                     _ => panic!("a chunk of kind {kind} with flags {flags}"),
                 }
             }
-            magic => panic!("a reply begins with {magic:#x}"),
+            (magic, _) => panic!("a reply begins with {magic:#x}"),
         });
     }
     answers
 }
 
+fn length_bytes(is_extended: bool) -> usize {
+    if is_extended { 8 } else { 4 }
+}
+
+/// The length and the contexts in the payload of a block status; the length is 0 if it makes no sense.
+fn filter(payload: &[u8]) -> (u64, Vec<u32>) {
+    let Some((bytes, contexts)) = payload.split_first_chunk() else { return (0, Vec::new()) };
+    let is_meant = |ids: &Vec<u32>| ids.iter().flat_map(|id| id.to_be_bytes()).eq(contexts.iter().copied());
+    let meant = [vec![1], vec![2], vec![1, 2], vec![2, 1]].into_iter().find(is_meant);
+    meant.map_or((0, Vec::new()), |ids| (u64::from_be_bytes(*bytes), ids))
+}
+
 /// What a server owes for a stream, and what its disk holds then.
-fn model(mut stream: &[u8]) -> (Vec<(u64, Answer)>, Disk) {
+fn model(mut stream: &[u8], is_extended: bool) -> (Vec<(u64, Answer)>, Disk) {
     const READ: u16 = 0;
     const WRITE: u16 = 1;
     const DISC: u16 = 2;
@@ -167,21 +199,27 @@ fn model(mut stream: &[u8]) -> (Vec<(u64, Answer)>, Disk) {
     const TRIM: u16 = 4;
     const CACHE: u16 = 5;
     const ZEROES: u16 = 6;
+    const STATUS: u16 = 7;
+    let (magic, payload_flag) = if is_extended { (0x21e4_1c71, 0b10_0000) } else { (0x2560_9513, 0) };
     let (eio, einval, enospc) = (5, 22, 28);
     let (mut due, mut disk) = (Vec::new(), Disk::default());
-    while stream.len() >= 28 && stream.get_u32() == 0x2560_9513 {
+    while stream.len() >= 24 + length_bytes(is_extended) && stream.get_u32() == magic {
         let (flags, command, cookie) = (stream.get_u16(), stream.get_u16(), stream.get_u64());
-        let (offset, bytes) = (stream.get_u64(), u64::from(stream.get_u32()));
-        let Some(payload) = stream.split_off(..if command == WRITE { bytes as usize } else { 0 }) else { break };
+        let (offset, bytes) = (stream.get_u64(), stream.get_uint(length_bytes(is_extended)));
+        let has_payload = command == WRITE || flags & payload_flag != 0;
+        let Some(payload) = stream.split_off(..if has_payload { bytes as usize } else { 0 }) else { break };
+        let (bytes, contexts) = if command == STATUS && has_payload { filter(payload) } else { (bytes, vec![1, 2]) };
         let range = offset..offset.saturating_add(bytes);
         let allowed = match command {
             READ => 0b101,
+            WRITE => 1 | payload_flag,
+            STATUS => 0b1001 | payload_flag,
             ZEROES => 0b10011,
             _ => 1,
         };
         let answer = match command {
             DISC => break,
-            _ if command > ZEROES || flags & !allowed != 0 => Answer::Error(einval),
+            _ if command > STATUS || flags & !allowed != 0 => Answer::Error(einval),
             FLUSH if (offset, bytes) == (0, 0) => Answer::Done,
             _ if command == FLUSH || bytes == 0 => Answer::Error(einval),
             WRITE | ZEROES if range.end > EXPORT_BYTES => Answer::Error(enospc),
@@ -196,6 +234,11 @@ fn model(mut stream: &[u8]) -> (Vec<(u64, Answer)>, Disk) {
                 Answer::Done
             }
             CACHE => Answer::Done,
+            STATUS => {
+                let status = |&context| Answer::Status { context, bytes, is_last: contexts.last() == Some(&context) };
+                due.extend(contexts.iter().map(|context| (cookie, status(context))));
+                continue;
+            }
             _ => unreachable!("the others have been answered"),
         };
         due.push((cookie, answer));

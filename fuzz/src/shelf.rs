@@ -1,6 +1,6 @@
 //! The exports of the NBD targets: one that opens, read-only siblings, and one that is refused.
 
-use shimai::nbd::export::{Catalogue, Export};
+use shimai::nbd::{Catalogue, Context, Export};
 
 /// Size of every export.
 pub const EXPORT_BYTES: u64 = 1 << 20;
@@ -30,6 +30,7 @@ fn export(name: &str) -> Export {
         may_trim: true,
         may_write_zeroes: true,
         multi_conn: true,
+        contexts: Context::ALL.into(),
         refusal: None,
     }
 }

@@ -9,7 +9,7 @@ use crate::control::status::ResourceStatus;
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
-use crate::nbd::export::{Catalogue, Export};
+use crate::nbd::{Catalogue, Context, Export};
 use crate::replica::Resource;
 use crate::replica::settings::Settings;
 
@@ -60,6 +60,7 @@ impl Exports<'_> {
             may_trim: self.disks.zeroes_fast(volume),
             may_write_zeroes: true,
             multi_conn: true,
+            contexts: Context::ALL.into(),
         }
     }
 
@@ -83,6 +84,7 @@ impl Exports<'_> {
             may_trim: false,
             may_write_zeroes: false,
             multi_conn: true,
+            contexts: Vec::new(),
             refusal: None,
         }
     }

@@ -4,13 +4,12 @@
 //! that is not understood only costs a copy. So it looks at magic, kind and length, and checks nothing else.
 
 use crate::model::units::SECTOR_BYTES;
+use crate::nbd::terms::Headers;
+use crate::nbd::validate::has_payload;
+use crate::nbd::wire::{DecodeError, RequestHeader};
 
 /// The longest payload that is worth an aligned place: what an NBD client may send at once.
 const PAYLOAD_BYTES_MAX: usize = 32 << 20;
-
-const NBD_REQUEST_MAGIC: u32 = 0x2560_9513;
-const NBD_REQUEST_BYTES: usize = 28;
-const NBD_WRITE: u16 = 1;
 
 const LINK_MAGIC_80: u32 = 0x8374_0267;
 const LINK_MAGIC_95: u16 = 0x835a;
@@ -26,6 +25,8 @@ pub(super) enum Framing {
     Opaque,
     /// Requests of an NBD client.
     Nbd,
+    /// The same with 64-bit headers.
+    NbdExtended,
     /// Packets of a peer.
     Link,
 }
@@ -57,7 +58,8 @@ impl Framing {
     pub(super) const fn head_bytes_min(self) -> usize {
         match self {
             Self::Opaque => 0,
-            Self::Nbd => NBD_REQUEST_BYTES,
+            Self::Nbd => RequestHeader::BYTES,
+            Self::NbdExtended => RequestHeader::EXTENDED_BYTES,
             Self::Link => 8,
         }
     }
@@ -65,29 +67,31 @@ impl Framing {
     /// Bytes of a head that has a payload behind it, where they are the same in every version.
     pub(super) const fn payload_head_bytes(self) -> Option<usize> {
         match self {
-            Self::Nbd => Some(NBD_REQUEST_BYTES),
+            Self::Nbd | Self::NbdExtended => Some(self.head_bytes_min()),
             Self::Opaque | Self::Link => None,
         }
     }
 
     /// Looks at the first bytes of a frame.
-    pub(super) fn judge(self, head: &[u8]) -> Frame {
+    pub(super) fn judge(self, mut head: &[u8]) -> Frame {
         if head.len() < self.head_bytes_min() {
             return Frame::Head(self.head_bytes_min());
         }
         match self {
             Self::Opaque => Frame::Lost,
-            Self::Nbd => judge_nbd(head),
+            Self::Nbd => judge_nbd(RequestHeader::decode(&mut head), Headers::Simple),
+            Self::NbdExtended => judge_nbd(RequestHeader::decode_extended(&mut head), Headers::Extended),
             Self::Link => judge_link(head),
         }
     }
 }
 
-fn judge_nbd(head: &[u8]) -> Frame {
-    if u32_at(head, 0) != NBD_REQUEST_MAGIC {
-        return Frame::Lost;
+fn judge_nbd(request: Result<RequestHeader, DecodeError>, headers: Headers) -> Frame {
+    match request {
+        Ok(request) if has_payload(&request, headers) => usize::try_from(request.bytes).map_or(Frame::Lost, payload),
+        Ok(_) => Frame::Plain(0),
+        Err(_) => Frame::Lost,
     }
-    if u16_at(head, 6) == NBD_WRITE { payload(u32_at(head, 24) as usize) } else { Frame::Plain(0) }
 }
 
 fn judge_link(head: &[u8]) -> Frame {
@@ -145,6 +149,16 @@ mod tests {
         check(Framing::Nbd, &nbd(0, 4096), Frame::Plain(0));
         check(Framing::Nbd, &nbd(1, u32::MAX), Frame::Plain(u32::MAX as usize));
         check(Framing::Nbd, &[0; 28], Frame::Lost);
+    }
+
+    #[test]
+    fn with_64_bit_headers_a_flag_announces_a_payload_too() {
+        let head = |flags, kind, length: u64| {
+            [&[0x21, 0xe4, 0x1c, 0x71, 0, flags, 0, kind][..], &[7; 16], &length.to_be_bytes()].concat()
+        };
+        check(Framing::NbdExtended, &head(0, 1, 4096), Frame::Payload(Payload { bytes: 4096, lead: 0 }));
+        check(Framing::NbdExtended, &head(32, 7, 12), Frame::Plain(12));
+        check(Framing::NbdExtended, &head(0, 7, 1 << 40), Frame::Plain(0));
     }
 
     #[test]

@@ -138,7 +138,9 @@ impl Inbox {
         self.head.clear();
         self.expect = match self.framing {
             Framing::Opaque => Expect::Anything,
-            Framing::Nbd | Framing::Link => Expect::Head { wanted: self.framing.head_bytes_min() },
+            Framing::Nbd | Framing::NbdExtended | Framing::Link => {
+                Expect::Head { wanted: self.framing.head_bytes_min() }
+            }
         };
     }
 

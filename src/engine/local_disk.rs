@@ -118,6 +118,12 @@ impl LocalDisks {
         self.disks.get(volume).and_then(Option::as_ref).is_some_and(|disk| disk.data.supports_discard())
     }
 
+    /// What has a volume's data, unless that is a block device.
+    pub(super) fn regular_file(&self, volume: usize) -> Option<Descriptor> {
+        let data = &self.disks.get(volume)?.as_ref()?.data;
+        (!data.is_block_device()).then(|| data.descriptor().clone())
+    }
+
     pub(super) fn is_rotational(&self, volume: usize) -> bool {
         self.disks.get(volume).and_then(Option::as_ref).and_then(|disk| disk.data.is_rotational()).unwrap_or(false)
     }

@@ -21,6 +21,7 @@
 
 mod alarm;
 mod backing;
+mod block_status;
 mod disk_reasons;
 mod exports;
 mod framing;

@@ -22,7 +22,7 @@ use crate::model::ids::RequestId;
 use crate::model::time::Instant;
 use crate::nbd::export::Catalogue;
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session};
-use crate::nbd::wire::RequestHeader;
+use crate::nbd::terms::Headers;
 use crate::replica::action::Closing;
 
 /// Bytes of replies that a client has not taken, above which its requests wait: several times what a socket holds.
@@ -115,10 +115,10 @@ impl NbdClient {
         self.is_stalled = self.session.wants_pause();
         // A new request begins with the next byte: from here on its payload can be foreseen.
         if self.stream.inbox.framing() == Framing::Opaque
-            && self.session.export().is_some()
-            && self.session.wants().header_bytes_missing == RequestHeader::BYTES
+            && let Some(headers) = self.session.headers()
+            && self.session.wants().header_bytes_missing == headers.request_bytes()
         {
-            self.stream.inbox.track(Framing::Nbd);
+            self.stream.inbox.track(if headers == Headers::Extended { Framing::NbdExtended } else { Framing::Nbd });
         }
     }
 
@@ -147,6 +147,10 @@ impl NbdClient {
             false => tracing::debug!(client = self.id, %reason, "a client is closed"),
         }
         self.is_closing = true;
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.is_closing
     }
 
     /// Whether it has opened nothing yet.

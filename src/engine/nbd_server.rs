@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::block_status::{BlockStatus, Question};
 use super::exports::{Exports, volume_named};
 use super::nbd_client::{NbdClient, parts, request_id};
 use super::specification::NbdListen;
@@ -47,6 +48,10 @@ const PAYLOAD_BYTES_MAX: u64 = 512 << 20;
 /// What each client may hold of that whatever the others do, so that a few that do not take their replies do not hold up the
 /// rest: a queue of small requests.
 const PART_BYTES: u64 = 2 << 20;
+
+/// Of a longer trim or write of zeroes the machine is given so much at a time: it keeps books on every few MiB, and with 64-bit headers
+/// one command may be the whole volume. 4 GiB, what can be asked without them.
+const STRIDE_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 
 /// From so many percent of the process's descriptors on no client is taken: the rest is for the admin socket, peers, disks and
 /// handlers.
@@ -88,13 +93,23 @@ pub(super) struct NbdServer {
     is_accepting: bool,
     next_client: u64,
     clients: BTreeMap<u64, NbdClient>,
+    /// What is left of requests that are longer than [`STRIDE_SECTORS`].
+    rests: BTreeMap<RequestId, Request>,
+    pub(super) status: BlockStatus,
 }
 
 impl NbdServer {
     /// Opens the listeners.
     pub(super) fn new(places: &[NbdListen], pool: BufferPool) -> Result<Self, SocketError> {
-        let mut server =
-            Self { pool, listeners: Vec::new(), is_accepting: true, next_client: 0, clients: BTreeMap::new() };
+        let mut server = Self {
+            pool,
+            listeners: Vec::new(),
+            is_accepting: true,
+            next_client: 0,
+            clients: BTreeMap::new(),
+            rests: BTreeMap::new(),
+            status: BlockStatus::default(),
+        };
         for place in places {
             let socket = match place {
                 NbdListen::Unix(path) => unix::listener(path)?,
@@ -249,7 +264,8 @@ impl NbdServer {
                 }
                 let Some(volume) = client.volume else { return };
                 match translate(id, volume, command, exports) {
-                    Translated::Request(request) => events.push_back(Event::Request(request)),
+                    Translated::Request(request) => events.push_back(self.first_stride(request)),
+                    Translated::Question(question) => self.status.ask(question),
                     Translated::Answer(slot, reply) => client.reply(slot, reply),
                     Translated::Nothing => {}
                 }
@@ -257,16 +273,39 @@ impl NbdServer {
         }
     }
 
-    /// The machine has answered a request.
-    pub(super) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
+    fn first_stride(&mut self, mut request: Request) -> Event {
+        if let Some(kind) = split_off_rest(&mut request.kind) {
+            self.rests.insert(request.id, Request { kind, ..request });
+        }
+        Event::Request(request)
+    }
+
+    /// Whether a client has got a reply.
+    pub(super) fn answer_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
+        let Some((id, reply)) = self.status.advance(exports, ring) else { return false };
+        let (client, slot, _) = parts(id);
+        self.clients.get_mut(&client).expect("a client lives until it is answered").reply(slot, reply);
+        true
+    }
+
+    /// The machine has answered a request; the next stride of it, if there is one.
+    pub(super) fn reply(&mut self, id: RequestId, mut result: Result<Vec<Bytes>, RequestError>) -> Option<Event> {
         let (client, slot, is_read) = parts(id);
-        let Some(client) = self.clients.get_mut(&client) else { return };
+        let client = self.clients.get_mut(&client)?;
+        if let Some(rest) = self.rests.remove(&id).filter(|_| result.is_ok()) {
+            if !client.is_closing() {
+                return Some(self.first_stride(rest));
+            }
+            // Its client may be back by another connection, and write where zeroes were still to come.
+            result = Err(RequestError::GoingDown);
+        }
         let reply = match result {
             Ok(pieces) if is_read => Reply::Data(pieces),
             Ok(_) => Reply::Done,
             Err(error) => Reply::Error(errno(error), error.to_string()),
         };
         client.reply(slot, reply);
+        None
     }
 
     /// Lets go of everyone who has an export open.
@@ -329,7 +368,7 @@ impl NbdServer {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.clients.values().filter_map(NbdClient::deadline).min()
+        self.clients.values().filter_map(NbdClient::deadline).chain(self.status.next_deadline()).min()
     }
 }
 
@@ -373,6 +412,8 @@ impl Room {
 enum Translated {
     /// The machine decides.
     Request(Request),
+    /// It asks for block status.
+    Question(Question),
     /// It is answered at once.
     Answer(u32, Reply),
     /// It wants no answer.
@@ -389,6 +430,7 @@ fn translate(client: u64, volume: usize, command: Command, exports: &Exports<'_>
             let words = "zeroes would be written as data".to_owned();
             return Translated::Answer(slot, Reply::Error(NbdErrno::ENOTSUP, words));
         }
+        CommandKind::BlockStatus(query) => return Translated::Question(Question { id, volume, query }),
         CommandKind::Disconnect => return Translated::Nothing,
         kind => request_kind(kind),
     };
@@ -399,6 +441,22 @@ fn translate(client: u64, volume: usize, command: Command, exports: &Exports<'_>
             Translated::Answer(slot, Reply::Error(NbdErrno::EINVAL, words))
         }
         Some(kind) => Translated::Request(Request { id, volume, kind }),
+    }
+}
+
+/// Cuts a request down to one stride; what is left of it, if anything.
+fn split_off_rest(kind: &mut RequestKind) -> Option<RequestKind> {
+    let cut = |range: &mut SectorRange| {
+        let sectors = range.sectors.checked_sub(STRIDE_SECTORS).filter(|sectors| *sectors > 0)?;
+        range.sectors = STRIDE_SECTORS;
+        Some(SectorRange { start: range.end(), sectors })
+    };
+    match kind {
+        RequestKind::Trim { range, fua } => Some(RequestKind::Trim { range: cut(range)?, fua: *fua }),
+        RequestKind::WriteZeroes { range, may_unmap, fua } => {
+            Some(RequestKind::WriteZeroes { range: cut(range)?, may_unmap: *may_unmap, fua: *fua })
+        }
+        RequestKind::Read(_) | RequestKind::Write { .. } | RequestKind::Flush => None,
     }
 }
 
@@ -415,7 +473,7 @@ pub fn request_kind(command: CommandKind) -> Option<RequestKind> {
         CommandKind::WriteZeroes { offset, bytes, fua, may_unmap, .. } => {
             RequestKind::WriteZeroes { range: range(offset, bytes), may_unmap, fua }
         }
-        CommandKind::Cache { .. } | CommandKind::Disconnect => return None,
+        CommandKind::Cache { .. } | CommandKind::BlockStatus(_) | CommandKind::Disconnect => return None,
     })
 }
 
@@ -428,6 +486,9 @@ fn translate_undo(client: u64, volume: usize, command: &Command) -> Result<Event
             Ok(Event::UndoRead { id: request_id(client, command), volume, range })
         }
         CommandKind::Flush | CommandKind::Cache { .. } => Err(Some(Reply::Done)),
+        CommandKind::BlockStatus(_) => {
+            Err(Some(Reply::Error(NbdErrno::EINVAL, "the image has no contexts".to_owned())))
+        }
         CommandKind::Disconnect => Err(None),
         CommandKind::Write { .. } | CommandKind::Trim { .. } | CommandKind::WriteZeroes { .. } => {
             Err(Some(Reply::Error(NbdErrno::EPERM, "the image is read-only".to_owned())))

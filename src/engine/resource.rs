@@ -170,6 +170,7 @@ impl ResourceLoop {
                 self.tend_snapshots();
             }
             self.handle_events();
+            self.answer_block_status();
             self.tell_resync_order();
             self.tell_manager();
             if self.trim_at <= self.now {
@@ -204,6 +205,7 @@ impl ResourceLoop {
                     self.links.on_ended(ended, *now, ring, events);
                 }
             }
+            Tag::Holes => self.nbd.status.on_found(completion),
             Tag::NbdAccept(listener) => self.nbd.on_accepted(listener, completion, *now, ring),
             Tag::NbdReceive(client) => self.nbd.on_received(client, completion, *now, ring),
             Tag::NbdSend(client) => self.nbd.on_sent(client, &completion, *now, ring),
@@ -235,6 +237,20 @@ impl ResourceLoop {
     }
 
     fn step_clients(&mut self) {
+        self.with_exports(|nbd, exports, events, _| nbd.step(exports, events));
+    }
+
+    fn answer_block_status(&mut self) {
+        if self.with_exports(|nbd, exports, _, ring| nbd.answer_block_status(exports, ring)) {
+            // Its client may have had more to say than it could take.
+            self.handle_events();
+        }
+    }
+
+    fn with_exports<T>(
+        &mut self,
+        act: impl FnOnce(&mut NbdServer, &Exports<'_>, &mut VecDeque<Event>, &mut Ring) -> T,
+    ) -> T {
         let exports = Exports {
             settings: &self.spec.settings,
             resource: &self.resource,
@@ -242,7 +258,7 @@ impl ResourceLoop {
             undo_shown: &self.undo_shown,
             now: self.now,
         };
-        self.nbd.step(&exports, &mut self.events);
+        act(&mut self.nbd, &exports, &mut self.events, &mut self.ring)
     }
 
     fn handle(&mut self, event: Event) {
@@ -283,7 +299,7 @@ impl ResourceLoop {
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
             Action::Close { socket, how } => self.links.close(socket, how, self.now, &mut self.ring),
-            Action::Reply { id, result } => self.nbd.reply(id, result),
+            Action::Reply { id, result } => self.events.extend(self.nbd.reply(id, result)),
             Action::Answer { id, result } => self.on_answer(id, result),
             Action::RunHandler { id, handler, volume, peer } => {
                 let status = self.resource.status(self.now);

@@ -25,6 +25,8 @@ pub(super) enum Tag {
     NbdSend(u64),
     /// A timer of the loop.
     Alarm(u64),
+    /// Looking for holes in a backing file.
+    Holes,
 }
 
 const NUMBER_BITS: u32 = 56;
@@ -43,6 +45,7 @@ impl Tag {
             Self::NbdReceive(number) => (8, number),
             Self::NbdSend(number) => (9, number),
             Self::Alarm(number) => (10, number),
+            Self::Holes => (11, 0),
         };
         assert!(number >> NUMBER_BITS == 0, "numbers are counted up from 0");
         kind << NUMBER_BITS | number
@@ -61,6 +64,7 @@ impl Tag {
             8 => Self::NbdReceive(number),
             9 => Self::NbdSend(number),
             10 => Self::Alarm(number),
+            11 => Self::Holes,
             _ => Self::Ignored,
         }
     }
@@ -83,6 +87,7 @@ mod tests {
                 Tag::NbdReceive(number),
                 Tag::NbdSend(number),
                 Tag::Alarm(number),
+                Tag::Holes,
                 Tag::Mailbox,
                 Tag::Ignored,
             ];

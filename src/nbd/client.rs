@@ -221,7 +221,7 @@ impl Client {
         let pending = Pending { offset, bytes: read_bytes, ..Pending::default() };
         let before = self.pending.insert(cookie, pending);
         assert!(before.is_none(), "the caller chooses cookies that are not in use");
-        RequestHeader { flags, command, cookie, offset, bytes }.encode(out);
+        RequestHeader { flags, command, cookie, offset, bytes: bytes.into() }.encode(out);
     }
 
     /// Takes one step; false when more bytes are needed.

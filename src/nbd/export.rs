@@ -3,6 +3,7 @@
 //! An [`Export`] is a snapshot taken when the client asks. What changes later (a demotion, a lost quorum) reaches the
 //! client as errors of its commands, not through here.
 
+use super::status::Context;
 use super::wire::TransmissionFlags;
 
 /// Every offset and length is a multiple of this, in bytes.
@@ -30,12 +31,14 @@ pub struct Export {
     pub may_write_zeroes: bool,
     /// A flush on one connection covers the completed writes of all connections of this export.
     pub multi_conn: bool,
+    /// What `BLOCK_STATUS` can tell of it.
+    pub contexts: Vec<Context>,
     /// Why the export cannot be opened now, in words for the client; it is listed and described all the same.
     pub refusal: Option<String>,
 }
 
 impl Export {
-    /// The flags the client is told on opening, except `SEND_DF`, which depends on the session.
+    /// The flags the client is told on opening, except those that depend on the session.
     #[must_use]
     pub fn transmission_flags(&self) -> u16 {
         use TransmissionFlags as F;
@@ -77,6 +80,7 @@ mod tests {
             may_trim: false,
             may_write_zeroes: false,
             multi_conn: false,
+            contexts: Vec::new(),
             refusal: None,
         };
         let check = |export: Export, expected: &str| {

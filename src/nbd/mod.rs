@@ -14,17 +14,19 @@
 //! reaches the caller is inside the export, whole sectors and allowed by the export's flags; every such command holds
 //! one slot until it is replied to, so equal cookies are never confused.
 //!
-//! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS, metadata contexts,
-//! 64-bit headers.
+//! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS.
 
 pub mod client;
+mod envelope;
 pub mod export;
 pub mod negotiation;
 mod numbers;
 mod rope;
 pub mod session;
+pub mod status;
 #[cfg(test)]
 mod stories;
+pub mod terms;
 pub mod transmission;
 pub mod uri;
 pub mod validate;
@@ -33,4 +35,5 @@ pub mod wire;
 pub use client::{Client, ClientError, ClientEvent};
 pub use export::{Catalogue, Export};
 pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Wants};
+pub use status::Context;
 pub use wire::NbdErrno;

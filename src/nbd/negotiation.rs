@@ -9,16 +9,18 @@
 //! A client that breaks the framing is closed on; one that asks for something we do not have is told so and may go on.
 //! Options are limited in length and in number, so that a client that never opens anything costs little.
 //!
-//! Not here: TLS, metadata contexts and 64-bit headers; all three are answered `ERR_UNSUP`, which clients accept.
+//! Not here: TLS, which is answered `ERR_UNSUP`, which clients accept.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::export::{BLOCK_BYTES_MIN, BLOCK_BYTES_PREFERRED, Catalogue, Export};
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output};
+use super::status::Context;
+use super::terms::{Headers, Terms};
 use super::wire::{
     ClientFlags, DecodeError, EXPORT_NAME_PADDING_BYTES, InfoKind, OptionHeader, OptionKind, OptionReplyHeader,
-    OptionReplyKind, STRING_BYTES_MAX, TransmissionFlags, clip,
+    OptionReplyKind, STRING_BYTES_MAX, clip,
 };
 
 const CLIENT_FLAGS_BYTES: usize = 4;
@@ -37,9 +39,9 @@ pub enum NameError {
     NotUtf8,
 }
 
-/// Why the data of `INFO` or `GO` make no sense.
+/// Why the data of an option make no sense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-enum InfoRequestError {
+enum OptionError {
     #[error("the lengths inside the option do not add up to its own")]
     Lengths,
     #[error(transparent)]
@@ -57,8 +59,8 @@ pub(super) enum Step {
     Opened {
         /// What was opened.
         export: Export,
-        /// Whether replies are structured.
-        structured: bool,
+        /// How.
+        terms: Terms,
     },
     /// Nothing more will be read.
     Closed(CloseReason),
@@ -77,14 +79,22 @@ enum Expect {
 pub(super) struct Negotiation {
     expect: Expect,
     client: ClientFlags,
-    structured: bool,
+    headers: Headers,
+    /// The last `SET_META_CONTEXT`: for which export, and what it has chosen.
+    chosen: Option<(String, Vec<Context>)>,
     options: u32,
 }
 
 impl Negotiation {
     /// Waits for the answer to the greeting.
     pub(super) fn new() -> Self {
-        Self { expect: Expect::ClientFlags, client: ClientFlags::NONE, structured: false, options: 0 }
+        Self {
+            expect: Expect::ClientFlags,
+            client: ClientFlags::NONE,
+            headers: Headers::Simple,
+            chosen: None,
+            options: 0,
+        }
     }
 
     /// How many bytes the rope must hold for the next step.
@@ -144,6 +154,10 @@ impl Negotiation {
         };
         let OptionHeader { kind, bytes } = header;
         self.options += 1;
+        if kind == OptionKind::SET_META_CONTEXT {
+            // Also one that fails takes back what was chosen before.
+            self.chosen = None;
+        }
         if self.options > limits.options_max {
             return Step::Closed(CloseReason::TooManyOptions { limit: limits.options_max });
         }
@@ -183,7 +197,11 @@ impl Negotiation {
             OptionKind::ABORT => on_abort(out),
             OptionKind::LIST => on_list(&data, catalogue, out),
             OptionKind::INFO | OptionKind::GO => self.on_info_or_go(limits, kind, data, catalogue, out),
-            OptionKind::STRUCTURED_REPLY => self.on_structured_reply(&data, out),
+            OptionKind::STRUCTURED_REPLY => self.on_headers(kind, Headers::Structured, &data, out),
+            OptionKind::EXTENDED_HEADERS => self.on_headers(kind, Headers::Extended, &data, out),
+            OptionKind::LIST_META_CONTEXT | OptionKind::SET_META_CONTEXT => {
+                self.on_contexts(kind, data, catalogue, out)
+            }
             _ => refuse(kind, OptionReplyKind::ERR_UNSUP, "this server does not know the option", out),
         }
     }
@@ -201,7 +219,7 @@ impl Negotiation {
         }
         let mut answer = BytesMut::new();
         answer.put_u64(export.bytes);
-        answer.put_u16(self.flags_of(&export).0);
+        answer.put_u16(self.terms(&export).flags(&export).0);
         if !self.client.contains(ClientFlags::NO_ZEROES) {
             answer.put_bytes(0, EXPORT_NAME_PADDING_BYTES);
         }
@@ -221,12 +239,7 @@ impl Negotiation {
             Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
         };
         let Some(export) = catalogue.find(&name) else {
-            let message = if name.is_empty() {
-                "there is no default export here; ask for one by name".to_owned()
-            } else {
-                format!("there is no export \"{name}\" here")
-            };
-            return refuse(kind, OptionReplyKind::ERR_UNKNOWN, &message, out);
+            return refuse_unknown(kind, &name, out);
         };
         let is_go = kind == OptionKind::GO;
         if let Some(refusal) = export.refusal.as_deref().filter(|_| is_go) {
@@ -254,7 +267,12 @@ impl Negotiation {
         let mut put = |info: InfoKind, fact: &[u8]| {
             put_reply(kind, OptionReplyKind::INFO, &[&info.0.to_be_bytes(), fact], answer);
         };
-        let flags = self.flags_of(export);
+        let mut terms = self.terms(export);
+        if kind == OptionKind::INFO {
+            // Who only looks has chosen nothing yet, and learns what it could have.
+            terms.contexts.clone_from(&export.contexts);
+        }
+        let flags = terms.flags(export);
         put(InfoKind::EXPORT, &[&export.bytes.to_be_bytes()[..], &flags.0.to_be_bytes()].concat());
         if wanted.contains(&InfoKind::NAME) {
             put(InfoKind::NAME, export.name.as_bytes());
@@ -266,34 +284,73 @@ impl Negotiation {
         put(InfoKind::BLOCK_SIZE, &sizes.map(u32::to_be_bytes).concat());
     }
 
-    fn on_structured_reply(&mut self, data: &[u8], out: &mut Vec<Output>) -> Step {
-        let kind = OptionKind::STRUCTURED_REPLY;
+    fn on_headers(&mut self, kind: OptionKind, headers: Headers, data: &[u8], out: &mut Vec<Output>) -> Step {
         if !data.is_empty() {
             return refuse(kind, OptionReplyKind::ERR_INVALID, "the option has no data", out);
         }
-        self.structured = true;
-        let mut answer = BytesMut::new();
-        put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
-        out.push(Output::Send(answer.freeze()));
-        Step::Progress
+        if headers < self.headers {
+            return refuse(kind, OptionReplyKind::ERR_EXT_HEADER_REQD, "64-bit headers were agreed on", out);
+        }
+        self.headers = headers;
+        acknowledge(kind, BytesMut::new(), out)
     }
 
-    fn flags_of(&self, export: &Export) -> TransmissionFlags {
-        TransmissionFlags(export.transmission_flags()) | TransmissionFlags::SEND_DF.when(self.structured)
+    /// A context is chosen by its whole name. It is listed also by its namespace, and for who names none.
+    fn on_contexts(
+        &mut self,
+        kind: OptionKind,
+        mut data: Bytes,
+        catalogue: &dyn Catalogue,
+        out: &mut Vec<Output>,
+    ) -> Step {
+        let chooses = kind == OptionKind::SET_META_CONTEXT;
+        if chooses && self.headers == Headers::Simple {
+            return refuse(kind, OptionReplyKind::ERR_INVALID, "ask for structured replies first", out);
+        }
+        let (name, queries) = match parse_context_request(&mut data) {
+            Ok(request) => request,
+            Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
+        };
+        let Some(Export { name, mut contexts, .. }) = catalogue.find(&name) else {
+            return refuse_unknown(kind, &name, out);
+        };
+        contexts.retain(|context| {
+            let is_namespace = |query: &String| query.ends_with(':') && context.name().starts_with(query);
+            let is_listed = queries.is_empty() || queries.iter().any(is_namespace);
+            queries.iter().any(|query| query == context.name()) || (is_listed && !chooses)
+        });
+        let mut answer = BytesMut::new();
+        for context in &contexts {
+            let id = if chooses { context.id() } else { 0 };
+            put_reply(
+                kind,
+                OptionReplyKind::META_CONTEXT,
+                &[&id.to_be_bytes(), context.name().as_bytes()],
+                &mut answer,
+            );
+        }
+        if chooses {
+            self.chosen = Some((name, contexts));
+        }
+        acknowledge(kind, answer, out)
+    }
+
+    /// Contexts count for the export for which they were chosen.
+    fn terms(&self, export: &Export) -> Terms {
+        let chosen = self.chosen.as_ref().filter(|(name, _)| *name == export.name);
+        Terms { headers: self.headers, contexts: chosen.map(|(_, contexts)| contexts.clone()).unwrap_or_default() }
     }
 
     /// `Opened` comes before the bytes that tell the client, so that the owner knows first.
     fn open(&self, export: Export, answer: BytesMut, out: &mut Vec<Output>) -> Step {
         out.push(Output::Opened(export.clone()));
         out.push(Output::Send(answer.freeze()));
-        Step::Opened { export, structured: self.structured }
+        Step::Opened { terms: self.terms(&export), export }
     }
 }
 
 fn on_abort(out: &mut Vec<Output>) -> Step {
-    let mut answer = BytesMut::new();
-    put_reply(OptionKind::ABORT, OptionReplyKind::ACK, &[], &mut answer);
-    out.push(Output::Send(answer.freeze()));
+    acknowledge(OptionKind::ABORT, BytesMut::new(), out);
     Step::Closed(CloseReason::Aborted)
 }
 
@@ -309,9 +366,23 @@ fn on_list(data: &[u8], catalogue: &dyn Catalogue, out: &mut Vec<Output>) -> Ste
         let description = clip(&export.description).as_bytes();
         put_reply(kind, OptionReplyKind::SERVER, &[&name_bytes, name, description], &mut answer);
     }
+    acknowledge(kind, answer, out)
+}
+
+/// Sends an answer, with the word that ends it.
+fn acknowledge(kind: OptionKind, mut answer: BytesMut, out: &mut Vec<Output>) -> Step {
     put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
     out.push(Output::Send(answer.freeze()));
     Step::Progress
+}
+
+fn refuse_unknown(kind: OptionKind, name: &str, out: &mut Vec<Output>) -> Step {
+    let message = if name.is_empty() {
+        "there is no default export here; ask for one by name".to_owned()
+    } else {
+        format!("there is no export \"{name}\" here")
+    };
+    refuse(kind, OptionReplyKind::ERR_UNKNOWN, &message, out)
 }
 
 fn refuse(kind: OptionKind, reply: OptionReplyKind, message: &str, out: &mut Vec<Output>) -> Step {
@@ -341,16 +412,29 @@ fn parse_name(bytes: &[u8]) -> Result<&str, NameError> {
 }
 
 /// The name, and which facts are asked for; the data must be exactly as long as the lengths inside say.
-fn parse_info_request(data: &mut Bytes) -> Result<(String, Vec<InfoKind>), InfoRequestError> {
-    let name_bytes = data.try_get_u32().map_err(|_| InfoRequestError::Lengths)? as usize;
-    if name_bytes > data.len() {
-        return Err(InfoRequestError::Lengths);
-    }
-    let name = parse_name(&data.split_to(name_bytes))?.to_owned();
-    let count = data.try_get_u16().map_err(|_| InfoRequestError::Lengths)? as usize;
+fn parse_info_request(data: &mut Bytes) -> Result<(String, Vec<InfoKind>), OptionError> {
+    let name = take_name(data)?;
+    let count = data.try_get_u16().map_err(|_| OptionError::Lengths)? as usize;
     if data.len() != count * 2 {
-        return Err(InfoRequestError::Lengths);
+        return Err(OptionError::Lengths);
     }
     let wanted = (0..count).map(|_| InfoKind(data.get_u16())).collect();
     Ok((name, wanted))
+}
+
+/// The export's name, and the queries for contexts.
+fn parse_context_request(data: &mut Bytes) -> Result<(String, Vec<String>), OptionError> {
+    let name = take_name(data)?;
+    let count = data.try_get_u32().map_err(|_| OptionError::Lengths)?;
+    let queries = (0..count).map(|_| take_name(data)).collect::<Result<_, _>>()?;
+    if data.is_empty() { Ok((name, queries)) } else { Err(OptionError::Lengths) }
+}
+
+/// A name behind its length.
+fn take_name(data: &mut Bytes) -> Result<String, OptionError> {
+    let bytes = data.try_get_u32().map_err(|_| OptionError::Lengths)? as usize;
+    if bytes > data.len() {
+        return Err(OptionError::Lengths);
+    }
+    Ok(parse_name(&data.split_to(bytes))?.to_owned())
 }

@@ -123,6 +123,7 @@ bits! {
         SEND_RESIZE = 9, "`RESIZE` is understood.";
         SEND_CACHE = 10, "`CACHE` is understood.";
         SEND_FAST_ZERO = 11, "The flag `FAST_ZERO` is understood.";
+        BLOCK_STATUS_PAYLOAD = 12, "`BLOCK_STATUS` may name its contexts in a payload (64-bit headers only).";
     }
 }
 
@@ -178,6 +179,7 @@ numbers! {
         ERR_SHUTDOWN = 0x8000_0007, "The server is going away.";
         ERR_BLOCK_SIZE_REQD = 0x8000_0008, "Only for clients that honour block sizes.";
         ERR_TOO_BIG = 0x8000_0009, "The option is longer than this server reads.";
+        ERR_EXT_HEADER_REQD = 0x8000_000a, "Not without 64-bit headers, which were agreed on.";
     }
 }
 
@@ -221,6 +223,7 @@ numbers! {
         OFFSET_DATA = 1, "An offset and the data read there.";
         OFFSET_HOLE = 2, "An offset and a count of zeroes.";
         BLOCK_STATUS = 5, "Extents of a metadata context.";
+        BLOCK_STATUS_EXT = 6, "The same with 64 bits for each length.";
         ERROR = 0x8001, "An error number and a message.";
         ERROR_OFFSET = 0x8002, "The same, and where.";
     }

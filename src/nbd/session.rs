@@ -19,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use super::export::{Catalogue, Export};
 use super::negotiation::{NameError, Negotiation, Step};
 use super::rope::Rope;
+use super::terms::Headers;
 use super::transmission::Transmission;
 pub use super::transmission::{Command, CommandKind, Reply};
 use super::wire::{ClientFlags, DecodeError, Greeting, HandshakeFlags, OptionKind};
@@ -117,11 +118,11 @@ pub enum CloseReason {
         /// Why.
         refusal: String,
     },
-    /// A write longer than we are ready to throw away.
-    #[error("the client sent a write of {bytes} bytes")]
+    /// A payload longer than we are ready to throw away.
+    #[error("the client sent a payload of {bytes} bytes")]
     PayloadTooLong {
         /// Its claimed length.
-        bytes: u32,
+        bytes: u64,
     },
 }
 
@@ -198,8 +199,8 @@ impl Session {
             match step {
                 Step::Progress => {}
                 Step::Starved => return,
-                Step::Opened { export, structured } => {
-                    self.phase = Phase::Transmitting(Transmission::new(export, structured));
+                Step::Opened { export, terms } => {
+                    self.phase = Phase::Transmitting(Transmission::new(export, terms));
                 }
                 Step::Closed(reason) => return self.close(reason, out),
             }
@@ -210,8 +211,8 @@ impl Session {
     /// returned pieces in order, nothing in between; the pieces are the read data, not copied.
     ///
     /// # Panics
-    /// When the slot holds no command or the reply does not fit it: `Data` of another length than was read, `Data` for
-    /// anything but a read, `Done` for a read. Those are faults of ours, not of the client.
+    /// When the slot holds no command or the reply does not fit it: `Data` of another length than was read, or the
+    /// reply of another kind of command. Those are faults of ours, not of the client.
     pub fn reply(&mut self, slot: u32, reply: Reply, header_out: &mut BytesMut) -> Vec<Bytes> {
         match &mut self.phase {
             Phase::Transmitting(transmission) => transmission.reply(slot, reply, header_out),
@@ -280,6 +281,15 @@ impl Session {
     pub fn export(&self) -> Option<&Export> {
         match &self.phase {
             Phase::Transmitting(transmission) => Some(transmission.export()),
+            Phase::Negotiating(_) | Phase::Closed => None,
+        }
+    }
+
+    /// How requests are framed, once an export is open.
+    #[must_use]
+    pub fn headers(&self) -> Option<Headers> {
+        match &self.phase {
+            Phase::Transmitting(transmission) => Some(transmission.headers()),
             Phase::Negotiating(_) | Phase::Closed => None,
         }
     }

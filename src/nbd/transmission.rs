@@ -3,30 +3,28 @@
 //! ```text
 //!   Header ──► (validate) ──► Command                        ──► Header
 //!      │            ├──► Payload ──► Command                 ──► Header
-//!      │            └──► Discard (payload of a refused write) ──► (error) ──► Header
+//!      │            └──► Discard (payload of a refused one) ──► (error) ──► Header
 //!      └──► Ended
 //! ```
 //!
 //! A refused request is answered here, after its payload was read, so that the stream stays in step. An admitted one
 //! takes a slot; the slot remembers what the reply needs, so the client's cookie may be anything, even one in use.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
+use super::envelope::Envelope;
 use super::export::Export;
 use super::negotiation::Step;
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output};
-use super::validate::{Admitted, Refused, validate};
-use super::wire::{ChunkFlags, ChunkHeader, ChunkKind, CommandNumber, NbdErrno, RequestHeader, SimpleReply, clip};
+use super::status::{Query, Status};
+use super::terms::{Headers, Terms};
+use super::validate::{Admitted, Refused, complete, has_payload, validate};
+use super::wire::{CommandNumber, DecodeError, NbdErrno, RequestHeader};
 
 /// The slot of a command that gets no reply. Replying to it encodes nothing.
 pub const NO_SLOT: u32 = u32::MAX;
-
-/// Bytes of the offset that opens a chunk of read data.
-const OFFSET_BYTES: u32 = 8;
-/// Bytes before the message of an error chunk.
-const ERROR_BYTES: u32 = 6;
 
 /// A validated request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,17 +87,20 @@ pub enum CommandKind {
         /// How many.
         bytes: u64,
     },
+    /// Describe a range; answered by [`Reply::Status`].
+    BlockStatus(Query),
     /// Finish what is in flight, then close. Gets no reply, and [`Output::Close`] follows it.
     Disconnect,
 }
 
 impl CommandKind {
-    /// Bytes of data that the command or its reply carries.
+    /// Bytes of data that the command or its reply carries, at most.
     #[must_use]
     pub fn payload_bytes(&self) -> u64 {
         match self {
             Self::Read { bytes, .. } => u64::from(*bytes),
             Self::Write { payload, .. } => payload.len() as u64,
+            Self::BlockStatus(query) => query.reply_bytes_max(),
             Self::Flush | Self::Trim { .. } | Self::WriteZeroes { .. } | Self::Cache { .. } | Self::Disconnect => 0,
         }
     }
@@ -108,10 +109,12 @@ impl CommandKind {
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Done; for everything but reads.
+    /// Done; for everything but reads and block status.
     Done,
     /// What was read, in pieces that together have the length asked for.
     Data(Vec<Bytes>),
+    /// The answer of each context that was asked.
+    Status(Vec<Status>),
     /// It failed; the words reach clients that speak structured replies.
     Error(NbdErrno, String),
 }
@@ -119,17 +122,16 @@ pub enum Reply {
 /// What a reply needs to know of its command.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
-    cookie: u64,
+    envelope: Envelope,
+    command: CommandNumber,
     payload_bytes: u64,
-    /// Where a read began.
-    read_offset: Option<u64>,
 }
 
 #[derive(Debug)]
 enum Expect {
     Header,
-    Payload { cookie: u64, offset: u64, bytes: u32, fua: bool },
-    Discard { cookie: u64, left: u64, refused: Refused },
+    Payload(RequestHeader),
+    Discard { request: RequestHeader, left: u64, refused: Refused },
     Ended,
 }
 
@@ -137,7 +139,7 @@ enum Expect {
 #[derive(Debug)]
 pub(super) struct Transmission {
     export: Export,
-    structured: bool,
+    terms: Terms,
     expect: Expect,
     in_flight: Slab<InFlight>,
     payload_bytes_in_flight: u64,
@@ -147,10 +149,10 @@ pub(super) struct Transmission {
 
 impl Transmission {
     /// Waits for the first request.
-    pub(super) fn new(export: Export, structured: bool) -> Self {
+    pub(super) fn new(export: Export, terms: Terms) -> Self {
         Self {
             export,
-            structured,
+            terms,
             expect: Expect::Header,
             in_flight: Slab::new(),
             payload_bytes_in_flight: 0,
@@ -168,6 +170,10 @@ impl Transmission {
 
     pub(super) fn export(&self) -> &Export {
         &self.export
+    }
+
+    pub(super) fn headers(&self) -> Headers {
+        self.terms.headers
     }
 
     pub(super) fn in_flight(&self) -> usize {
@@ -193,7 +199,7 @@ impl Transmission {
     /// Length of the payload being received.
     pub(super) fn payload_bytes(&self) -> Option<usize> {
         match self.expect {
-            Expect::Payload { bytes, .. } => Some(bytes as usize),
+            Expect::Payload(request) => Some(request.bytes as usize),
             Expect::Header | Expect::Discard { .. } | Expect::Ended => None,
         }
     }
@@ -201,9 +207,9 @@ impl Transmission {
     /// How many bytes the rope must hold for the next step, payloads apart.
     pub(super) fn bytes_wanted(&self) -> usize {
         match self.expect {
-            Expect::Header => RequestHeader::BYTES,
+            Expect::Header => self.terms.headers.request_bytes(),
             Expect::Discard { left, .. } => usize::try_from(left).unwrap_or(usize::MAX),
-            Expect::Payload { .. } | Expect::Ended => 0,
+            Expect::Payload(_) | Expect::Ended => 0,
         }
     }
 
@@ -211,7 +217,7 @@ impl Transmission {
     pub(super) fn step(&mut self, limits: &Limits, input: &mut Rope, out: &mut Vec<Output>) -> Step {
         match &mut self.expect {
             Expect::Header => self.on_header(limits, input, out),
-            Expect::Payload { bytes, .. } => match input.take(*bytes as usize) {
+            Expect::Payload(request) => match input.take(request.bytes as usize) {
                 Some(payload) => self.on_payload(payload, out),
                 None => Step::Starved,
             },
@@ -227,77 +233,59 @@ impl Transmission {
         if self.is_full(limits) {
             return Step::Starved;
         }
-        let Some(bytes) = input.take_array::<{ RequestHeader::BYTES }>() else {
-            return Step::Starved;
-        };
-        let request = match RequestHeader::decode(&mut &bytes[..]) {
-            Ok(request) => request,
-            Err(error) => return Step::Closed(CloseReason::Malformed(error)),
+        let request = match take_header(self.terms.headers, input) {
+            None => return Step::Starved,
+            Some(Ok(request)) => request,
+            Some(Err(error)) => return Step::Closed(CloseReason::Malformed(error)),
         };
         if request.command == CommandNumber::DISC {
             let command = Command { cookie: request.cookie, slot: NO_SLOT, kind: CommandKind::Disconnect };
             out.push(Output::Command(command));
             return Step::Closed(CloseReason::Disconnected);
         }
-        match validate(&request, &self.export, self.structured, limits) {
-            Ok(admitted) => self.on_admitted(request.cookie, admitted, out),
-            Err(refused) => self.on_refused(limits, &request, refused, out),
-        }
-    }
-
-    fn on_admitted(&mut self, cookie: u64, admitted: Admitted, out: &mut Vec<Output>) -> Step {
-        match admitted {
-            Admitted::Command(kind) => self.begin(cookie, kind, out),
-            Admitted::Write { offset, bytes, fua } => self.expect = Expect::Payload { cookie, offset, bytes, fua },
+        match validate(&request, &self.export, &self.terms, limits) {
+            Ok(Admitted::Command(kind)) => self.begin(&request, kind, out),
+            Ok(Admitted::Payload) => self.expect = Expect::Payload(request),
+            Err(refused) => return self.on_refused(limits, request, refused),
         }
         Step::Progress
     }
 
-    fn on_refused(
-        &mut self,
-        limits: &Limits,
-        request: &RequestHeader,
-        refused: Refused,
-        out: &mut Vec<Output>,
-    ) -> Step {
-        let left = if request.has_payload() { request.bytes } else { 0 };
-        if left > limits.discard_bytes_max {
+    fn on_refused(&mut self, limits: &Limits, request: RequestHeader, refused: Refused) -> Step {
+        let left = if has_payload(&request, self.terms.headers) { request.bytes } else { 0 };
+        if left > u64::from(limits.discard_bytes_max) {
             return Step::Closed(CloseReason::PayloadTooLong { bytes: left });
         }
-        if left == 0 {
-            self.send_error(request.cookie, refused, out);
-        } else {
-            self.expect = Expect::Discard { cookie: request.cookie, left: left.into(), refused };
-        }
+        self.expect = Expect::Discard { request, left, refused };
         Step::Progress
     }
 
     fn on_payload(&mut self, payload: Bytes, out: &mut Vec<Output>) -> Step {
-        let Expect::Payload { cookie, offset, fua, .. } = std::mem::replace(&mut self.expect, Expect::Header) else {
+        let Expect::Payload(request) = std::mem::replace(&mut self.expect, Expect::Header) else {
             unreachable!("a payload arrives where one is expected");
         };
-        self.begin(cookie, CommandKind::Write { offset, payload, fua }, out);
+        match complete(&request, payload, &self.export, &self.terms) {
+            Ok(kind) => self.begin(&request, kind, out),
+            Err(refused) => self.send_error(&request, &refused, out),
+        }
         Step::Progress
     }
 
     fn on_discarded(&mut self, out: &mut Vec<Output>) -> Step {
-        let Expect::Discard { cookie, refused, .. } = std::mem::replace(&mut self.expect, Expect::Header) else {
+        let Expect::Discard { request, refused, .. } = std::mem::replace(&mut self.expect, Expect::Header) else {
             unreachable!("bytes are discarded where some are to be");
         };
-        self.send_error(cookie, refused, out);
+        self.send_error(&request, &refused, out);
         Step::Progress
     }
 
-    fn begin(&mut self, cookie: u64, kind: CommandKind, out: &mut Vec<Output>) {
+    fn begin(&mut self, request: &RequestHeader, kind: CommandKind, out: &mut Vec<Output>) {
         let payload_bytes = kind.payload_bytes();
-        let read_offset = match kind {
-            CommandKind::Read { offset, .. } => Some(offset),
-            _ => None,
-        };
         self.payload_bytes_in_flight += payload_bytes;
-        let slot = self.in_flight.insert(InFlight { cookie, payload_bytes, read_offset });
+        let envelope = Envelope::of(request, self.terms.headers);
+        let slot = self.in_flight.insert(InFlight { envelope, command: request.command, payload_bytes });
         let slot = u32::try_from(slot).expect("slots are as few as commands in flight");
-        out.push(Output::Command(Command { cookie, slot, kind }));
+        out.push(Output::Command(Command { cookie: request.cookie, slot, kind }));
     }
 
     /// Encodes a reply; see [`super::session::Session::reply`].
@@ -305,40 +293,30 @@ impl Transmission {
         if slot == NO_SLOT {
             return Vec::new();
         }
-        let command = self.in_flight.try_remove(slot as usize).expect("a reply is for a command in flight");
-        self.payload_bytes_in_flight -= command.payload_bytes;
-        match (reply, command.read_offset) {
-            (Reply::Done, None) => {
-                SimpleReply { errno: 0, cookie: command.cookie }.encode(header_out);
-                Vec::new()
+        let InFlight { envelope, command, payload_bytes } =
+            self.in_flight.try_remove(slot as usize).expect("a reply is for a command in flight");
+        self.payload_bytes_in_flight -= payload_bytes;
+        match (reply, command) {
+            (Reply::Error(errno, message), _) => envelope.put_error(errno, &message, header_out),
+            (Reply::Data(pieces), CommandNumber::READ) => {
+                let bytes: usize = pieces.iter().map(Bytes::len).sum();
+                assert_eq!(bytes as u64, payload_bytes, "a read returns what was asked for");
+                envelope.put_data_header(bytes, header_out);
+                return pieces;
             }
-            (Reply::Data(pieces), Some(offset)) => {
-                let bytes: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-                assert_eq!(bytes, command.payload_bytes, "a read returns what was asked for");
-                self.put_data_header(command.cookie, offset, bytes, header_out);
-                pieces
+            (Reply::Status(statuses), CommandNumber::BLOCK_STATUS) => envelope.put_statuses(&statuses, header_out),
+            (Reply::Done, CommandNumber::READ | CommandNumber::BLOCK_STATUS)
+            | (Reply::Data(_) | Reply::Status(_), _) => {
+                panic!("{command} was given the reply of another command")
             }
-            (Reply::Error(errno, message), _) => {
-                put_error(self.structured, command.cookie, errno, &message, header_out);
-                Vec::new()
-            }
-            (Reply::Done, Some(_)) => panic!("a read was replied to without data"),
-            (Reply::Data(_), None) => panic!("data was the reply to something other than a read"),
+            (Reply::Done, _) => envelope.put_done(header_out),
         }
+        Vec::new()
     }
 
-    fn put_data_header(&self, cookie: u64, offset: u64, bytes: u64, out: &mut BytesMut) {
-        if !self.structured {
-            return SimpleReply { errno: 0, cookie }.encode(out);
-        }
-        let bytes = u32::try_from(bytes).expect("reads are limited") + OFFSET_BYTES;
-        ChunkHeader { flags: ChunkFlags::DONE, kind: ChunkKind::OFFSET_DATA, cookie, bytes }.encode(out);
-        out.put_u64(offset);
-    }
-
-    fn send_error(&self, cookie: u64, refused: Refused, out: &mut Vec<Output>) {
+    fn send_error(&self, request: &RequestHeader, refused: &Refused, out: &mut Vec<Output>) {
         let mut answer = BytesMut::new();
-        put_error(self.structured, cookie, refused.errno, &refused.message, &mut answer);
+        Envelope::of(request, self.terms.headers).put_error(refused.errno, &refused.message, &mut answer);
         out.push(Output::Send(answer.freeze()));
     }
 
@@ -352,15 +330,13 @@ impl Transmission {
     }
 }
 
-fn put_error(structured: bool, cookie: u64, errno: NbdErrno, message: &str, out: &mut BytesMut) {
-    if !structured {
-        return SimpleReply { errno: errno.0, cookie }.encode(out);
-    }
-    let message = clip(message);
-    let length = u16::try_from(message.len()).expect("a clipped message is short");
-    let bytes = ERROR_BYTES + u32::from(length);
-    ChunkHeader { flags: ChunkFlags::DONE, kind: ChunkKind::ERROR, cookie, bytes }.encode(out);
-    out.put_u32(errno.0);
-    out.put_u16(length);
-    out.put_slice(message.as_bytes());
+fn take_header(headers: Headers, input: &mut Rope) -> Option<Result<RequestHeader, DecodeError>> {
+    Some(match headers {
+        Headers::Simple | Headers::Structured => {
+            RequestHeader::decode(&mut &input.take_array::<{ RequestHeader::BYTES }>()?[..])
+        }
+        Headers::Extended => {
+            RequestHeader::decode_extended(&mut &input.take_array::<{ RequestHeader::EXTENDED_BYTES }>()?[..])
+        }
+    })
 }

@@ -4,8 +4,12 @@
 //! export's flags, and carries only flags that were offered. The rules are tried in the order they stand in
 //! [`validate`]; the first that fires decides the error.
 
+use bytes::{Buf, Bytes};
+
 use super::export::{BLOCK_BYTES_MIN, Export};
 use super::session::{CommandKind, Limits};
+use super::status::{Context, EXTENTS_MAX, Query};
+use super::terms::{Headers, Terms};
 use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, TransmissionFlags};
 
 /// A request that passed.
@@ -13,15 +17,8 @@ use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, Transmis
 pub enum Admitted {
     /// A command, complete.
     Command(CommandKind),
-    /// A write whose payload is still to come.
-    Write {
-        /// First byte.
-        offset: u64,
-        /// How many bytes.
-        bytes: u32,
-        /// Reply only when they are stable.
-        fua: bool,
-    },
+    /// Its payload is still to come, and is not too long to be kept; [`complete`] makes the command.
+    Payload,
 }
 
 /// A request that did not.
@@ -34,17 +31,12 @@ pub struct Refused {
     pub message: String,
 }
 
-/// Judges one request against the export it is for. `structured` says whether structured replies were agreed on.
+/// Judges one request against the export it is for.
 ///
 /// # Errors
 /// The answer to send when the request must not reach the replica.
-pub fn validate(
-    request: &RequestHeader,
-    export: &Export,
-    structured: bool,
-    limits: &Limits,
-) -> Result<Admitted, Refused> {
-    let offered = TransmissionFlags(export.transmission_flags()) | TransmissionFlags::SEND_DF.when(structured);
+pub fn validate(request: &RequestHeader, export: &Export, terms: &Terms, limits: &Limits) -> Result<Admitted, Refused> {
+    let offered = terms.flags(export);
     let rule = Rule::of(request.command).ok_or_else(|| unknown_command(request))?;
     if rule.writes && export.read_only {
         return refuse(NbdErrno::EPERM, format!("\"{}\" is read-only", export.name));
@@ -52,13 +44,50 @@ pub fn validate(
     if !offered.contains(rule.needs) {
         return refuse(NbdErrno::EINVAL, format!("\"{}\" does not offer {}", export.name, request.command));
     }
-    check_flags(request, offered, &rule)?;
+    check_flags(request, terms.headers, &rule)?;
     match rule.extent {
         Extent::None => check_no_extent(request)?,
-        Extent::Payload => check_extent(request, export, &rule, limits.payload_bytes_max)?,
-        Extent::Range => check_extent(request, export, &rule, u32::MAX)?,
+        Extent::Payload => check_extent(request, export, limits.payload_bytes_max.into())?,
+        Extent::Status if terms.contexts.is_empty() => {
+            return refuse(NbdErrno::EINVAL, "no context was chosen by SET_META_CONTEXT for this export".to_owned());
+        }
+        Extent::Status if has_payload(request, terms.headers) => check_filter_length(request, terms)?,
+        Extent::Range | Extent::Status => check_extent(request, export, u64::MAX)?,
     }
-    Ok(admit(request))
+    Ok(if has_payload(request, terms.headers) { Admitted::Payload } else { Admitted::Command(admit(request, terms)) })
+}
+
+/// Whether as many bytes as its length says follow a request on the wire, be it a good one or not.
+#[must_use]
+pub fn has_payload(request: &RequestHeader, headers: Headers) -> bool {
+    request.command == CommandNumber::WRITE
+        || (headers == Headers::Extended && request.flags.contains(CommandFlags::PAYLOAD_LEN))
+}
+
+/// The command of a request that was [`Admitted::Payload`], now that all of that is here.
+///
+/// # Errors
+/// The payload of a `BLOCK_STATUS` has a bad length in it, or a context that was not chosen, or one twice.
+pub fn complete(
+    request: &RequestHeader,
+    mut payload: Bytes,
+    export: &Export,
+    terms: &Terms,
+) -> Result<CommandKind, Refused> {
+    if request.command == CommandNumber::WRITE {
+        let fua = request.flags.contains(CommandFlags::FUA);
+        return Ok(CommandKind::Write { offset: request.offset, payload, fua });
+    }
+    let request = RequestHeader { bytes: payload.try_get_u64().unwrap_or(0), ..*request };
+    check_extent(&request, export, u64::MAX)?;
+    let mut contexts = Vec::new();
+    while let Ok(id) = payload.try_get_u32() {
+        match terms.contexts.iter().find(|context| context.id() == id && !contexts.contains(*context)) {
+            Some(context) => contexts.push(*context),
+            None => return refuse(NbdErrno::EINVAL, format!("context {id} was not chosen, or is named twice")),
+        }
+    }
+    Ok(block_status(&request, contexts))
 }
 
 enum Extent {
@@ -68,6 +97,8 @@ enum Extent {
     Payload,
     /// Any part of the export.
     Range,
+    /// The same, but its length may stand in a payload.
+    Status,
 }
 
 /// What the protocol says of one command.
@@ -84,25 +115,34 @@ impl Rule {
         let rule = |needs, flags, writes, extent| Some(Self { needs, flags, writes, extent });
         match command {
             CommandNumber::READ => rule(T::NONE, C::DF, false, Extent::Payload),
-            CommandNumber::WRITE => rule(T::NONE, C::NONE, true, Extent::Payload),
+            CommandNumber::WRITE => rule(T::NONE, C::PAYLOAD_LEN, true, Extent::Payload),
             CommandNumber::FLUSH => rule(T::SEND_FLUSH, C::NONE, false, Extent::None),
             CommandNumber::TRIM => rule(T::SEND_TRIM, C::NONE, true, Extent::Range),
             CommandNumber::WRITE_ZEROES => rule(T::SEND_WRITE_ZEROES, C::NO_HOLE | C::FAST_ZERO, true, Extent::Range),
             CommandNumber::CACHE => rule(T::SEND_CACHE, C::NONE, false, Extent::Range),
+            CommandNumber::BLOCK_STATUS => rule(T::NONE, C::REQ_ONE | C::PAYLOAD_LEN, false, Extent::Status),
             _ => None,
         }
     }
 }
 
-/// `FUA` is legal on every command once offered; where nothing is written it changes nothing.
-fn check_flags(request: &RequestHeader, offered: TransmissionFlags, rule: &Rule) -> Result<(), Refused> {
-    let allowed = CommandFlags::FUA.when(offered.contains(TransmissionFlags::SEND_FUA))
-        | CommandFlags::DF.when(rule.flags.contains(CommandFlags::DF) && offered.contains(TransmissionFlags::SEND_DF))
-        | rule.flags.without(CommandFlags::DF);
+/// `FUA` is legal on every command; where nothing is written it changes nothing.
+fn check_flags(request: &RequestHeader, headers: Headers, rule: &Rule) -> Result<(), Refused> {
+    let not_agreed = CommandFlags::DF.when(headers < Headers::Structured)
+        | CommandFlags::PAYLOAD_LEN.when(headers < Headers::Extended);
+    let allowed = CommandFlags::FUA | rule.flags.without(not_agreed);
     match request.flags.without(allowed) {
         CommandFlags::NONE => Ok(()),
         extra => refuse(NbdErrno::EINVAL, format!("flags {extra} are not offered for {}", request.command)),
     }
+}
+
+fn check_filter_length(request: &RequestHeader, terms: &Terms) -> Result<(), Refused> {
+    let chosen = terms.contexts.len();
+    if (1..=chosen).any(|count| request.bytes == (size_of::<u64>() + count * size_of::<u32>()) as u64) {
+        return Ok(());
+    }
+    refuse(NbdErrno::EINVAL, format!("{} bytes are not a length and 1 to {chosen} contexts", request.bytes))
 }
 
 fn check_no_extent(request: &RequestHeader) -> Result<(), Refused> {
@@ -112,7 +152,7 @@ fn check_no_extent(request: &RequestHeader) -> Result<(), Refused> {
     refuse(NbdErrno::EINVAL, format!("{} has neither offset nor length", request.command))
 }
 
-fn check_extent(request: &RequestHeader, export: &Export, rule: &Rule, bytes_max: u32) -> Result<(), Refused> {
+fn check_extent(request: &RequestHeader, export: &Export, bytes_max: u64) -> Result<(), Refused> {
     let RequestHeader { command, offset, bytes, .. } = *request;
     if bytes == 0 {
         return refuse(NbdErrno::EINVAL, format!("{command} of nothing"));
@@ -120,36 +160,41 @@ fn check_extent(request: &RequestHeader, export: &Export, rule: &Rule, bytes_max
     if bytes > bytes_max {
         return refuse(NbdErrno::EINVAL, format!("{command} of {bytes} bytes; {bytes_max} is the most"));
     }
-    if offset.checked_add(bytes.into()).is_none_or(|end| end > export.bytes) {
-        let grows = matches!(command, CommandNumber::WRITE | CommandNumber::WRITE_ZEROES) && rule.writes;
+    if offset.checked_add(bytes).is_none_or(|end| end > export.bytes) {
+        let grows = matches!(command, CommandNumber::WRITE | CommandNumber::WRITE_ZEROES);
         let errno = if grows { NbdErrno::ENOSPC } else { NbdErrno::EINVAL };
         return refuse(errno, format!("{command} of {bytes} bytes at {offset}; the export ends at {}", export.bytes));
     }
     let block = u64::from(BLOCK_BYTES_MIN);
-    if !offset.is_multiple_of(block) || !u64::from(bytes).is_multiple_of(block) {
+    if !offset.is_multiple_of(block) || !bytes.is_multiple_of(block) {
         return refuse(NbdErrno::EINVAL, format!("{command} of {bytes} bytes at {offset}; blocks have {block} bytes"));
     }
     Ok(())
 }
 
-fn admit(request: &RequestHeader) -> Admitted {
+fn admit(request: &RequestHeader, terms: &Terms) -> CommandKind {
     let RequestHeader { flags, command, offset, bytes, .. } = *request;
     let fua = flags.contains(CommandFlags::FUA);
-    Admitted::Command(match command {
-        CommandNumber::WRITE => return Admitted::Write { offset, bytes, fua },
-        CommandNumber::READ => CommandKind::Read { offset, bytes },
+    match command {
+        CommandNumber::READ => CommandKind::Read { offset, bytes: u32::try_from(bytes).expect("reads are limited") },
+        CommandNumber::BLOCK_STATUS => block_status(request, terms.contexts.clone()),
         CommandNumber::FLUSH => CommandKind::Flush,
-        CommandNumber::TRIM => CommandKind::Trim { offset, bytes: bytes.into(), fua },
-        CommandNumber::CACHE => CommandKind::Cache { offset, bytes: bytes.into() },
+        CommandNumber::TRIM => CommandKind::Trim { offset, bytes, fua },
+        CommandNumber::CACHE => CommandKind::Cache { offset, bytes },
         CommandNumber::WRITE_ZEROES => CommandKind::WriteZeroes {
             offset,
-            bytes: bytes.into(),
+            bytes,
             fua,
             may_unmap: !flags.contains(CommandFlags::NO_HOLE),
             fast: flags.contains(CommandFlags::FAST_ZERO),
         },
-        other => unreachable!("{other} has no rule, so it was refused"),
-    })
+        other => unreachable!("{other} has a payload, or no rule"),
+    }
+}
+
+fn block_status(request: &RequestHeader, contexts: Vec<Context>) -> CommandKind {
+    let extents_max = if request.flags.contains(CommandFlags::REQ_ONE) { 1 } else { EXTENTS_MAX };
+    CommandKind::BlockStatus(Query { range: request.offset..request.offset + request.bytes, contexts, extents_max })
 }
 
 fn unknown_command(request: &RequestHeader) -> Refused {
@@ -176,15 +221,17 @@ mod tests {
             may_trim: true,
             may_write_zeroes: true,
             multi_conn: true,
+            contexts: Vec::new(),
             refusal: None,
         }
     }
 
     fn judge(export: &Export, structured: bool, command: u16, flags: u16, offset: u64, bytes: u64) -> Option<NbdErrno> {
-        let bytes = u32::try_from(bytes).expect("test lengths fit");
+        let headers = if structured { Headers::Structured } else { Headers::Simple };
+        let terms = Terms { headers, ..Terms::default() };
         let (command, flags) = (CommandNumber(command), CommandFlags(flags));
         let request = RequestHeader { flags, command, cookie: 1, offset, bytes };
-        validate(&request, export, structured, &Limits::default()).err().map(|refused| refused.errno)
+        validate(&request, export, &terms, &Limits::default()).err().map(|refused| refused.errno)
     }
 
     #[test]
@@ -244,8 +291,9 @@ mod tests {
             // A flush has no place.
             (FLUSH, 0, 512, 0, invalid),
             (FLUSH, 0, 0, 512, invalid),
-            // Commands we do not have.
+            // Block status without a context.
             (7, 0, 0, 512, invalid),
+            // Commands we do not have.
             (8, 0, 0, 512, invalid),
             (0xffff, 0xffff, u64::MAX, 512, invalid),
         ];
@@ -283,7 +331,8 @@ mod tests {
     fn zeroes_may_unmap_unless_told_otherwise() {
         let request =
             |flags| RequestHeader { flags, command: CommandNumber::WRITE_ZEROES, cookie: 0, offset: 512, bytes: 1024 };
-        let admitted = |flags| validate(&request(flags), &disk(), false, &Limits::default()).expect("it is in range");
+        let admitted =
+            |flags| validate(&request(flags), &disk(), &Terms::default(), &Limits::default()).expect("it is in range");
         let zeroes = |may_unmap, fua, fast| {
             Admitted::Command(CommandKind::WriteZeroes { offset: 512, bytes: 1024, fua, may_unmap, fast })
         };

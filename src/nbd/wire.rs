@@ -25,6 +25,10 @@ pub const REQUEST_MAGIC: u32 = 0x2560_9513;
 pub const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 /// Opens a chunk of a structured reply.
 pub const CHUNK_MAGIC: u32 = 0x668e_33ef;
+/// Opens every request once 64-bit headers are agreed on.
+pub const EXTENDED_REQUEST_MAGIC: u32 = 0x21e4_1c71;
+/// And every chunk.
+pub const EXTENDED_CHUNK_MAGIC: u32 = 0x6e8a_278c;
 
 /// The longest string (name, description, error message) the protocol allows, in bytes.
 pub const STRING_BYTES_MAX: usize = 4096;
@@ -170,22 +174,27 @@ pub struct RequestHeader {
     pub cookie: u64,
     /// First byte concerned.
     pub offset: u64,
-    /// How many bytes.
-    pub bytes: u32,
+    /// How many bytes; with `PAYLOAD_LEN`, of the payload.
+    pub bytes: u64,
 }
 
 impl RequestHeader {
     /// Bytes on the wire.
     pub const BYTES: usize = 28;
+    /// Bytes of the form whose length has 64 bits.
+    pub const EXTENDED_BYTES: usize = 32;
 
     /// Appends the header.
+    ///
+    /// # Panics
+    /// When the length needs more than 32 bits.
     pub fn encode(&self, out: &mut impl BufMut) {
         out.put_u32(REQUEST_MAGIC);
         out.put_u16(self.flags.0);
         out.put_u16(self.command.0);
         out.put_u64(self.cookie);
         out.put_u64(self.offset);
-        out.put_u32(self.bytes);
+        out.put_u32(u32::try_from(self.bytes).expect("the caller asks for less than 4 GiB"));
     }
 
     /// Reads the header.
@@ -195,17 +204,25 @@ impl RequestHeader {
     pub fn decode(buffer: &mut impl Buf) -> Result<Self, DecodeError> {
         check_length(buffer, Self::BYTES)?;
         check_magic(REQUEST_MAGIC.into(), buffer.get_u32().into())?;
+        Ok(Self::fields(buffer, size_of::<u32>()))
+    }
+
+    /// Reads the form whose length has 64 bits.
+    ///
+    /// # Errors
+    /// When the bytes are too few or the magic is wrong.
+    pub fn decode_extended(buffer: &mut impl Buf) -> Result<Self, DecodeError> {
+        check_length(buffer, Self::EXTENDED_BYTES)?;
+        check_magic(EXTENDED_REQUEST_MAGIC.into(), buffer.get_u32().into())?;
+        Ok(Self::fields(buffer, size_of::<u64>()))
+    }
+
+    fn fields(buffer: &mut impl Buf, length_bytes: usize) -> Self {
         let flags = CommandFlags(buffer.get_u16());
         let command = CommandNumber(buffer.get_u16());
         let cookie = buffer.get_u64();
         let offset = buffer.get_u64();
-        Ok(Self { flags, command, cookie, offset, bytes: buffer.get_u32() })
-    }
-
-    /// Whether `bytes` of payload follow this header on the wire.
-    #[must_use]
-    pub fn has_payload(&self) -> bool {
-        self.command == CommandNumber::WRITE
+        Self { flags, command, cookie, offset, bytes: buffer.get_uint(length_bytes) }
     }
 }
 
@@ -264,6 +281,16 @@ impl ChunkHeader {
         out.put_u16(self.kind.0);
         out.put_u64(self.cookie);
         out.put_u32(self.bytes);
+    }
+
+    /// Appends the form whose length has 64 bits, and which repeats the offset of the request.
+    pub fn encode_extended(&self, offset: u64, out: &mut impl BufMut) {
+        out.put_u32(EXTENDED_CHUNK_MAGIC);
+        out.put_u16(self.flags.0);
+        out.put_u16(self.kind.0);
+        out.put_u64(self.cookie);
+        out.put_u64(offset);
+        out.put_u64(self.bytes.into());
     }
 
     /// Reads the header.

@@ -5,6 +5,7 @@
 mod administration;
 mod agent;
 mod bad_input;
+mod block_status;
 mod bring_up;
 mod cluster_agents;
 mod crashes;

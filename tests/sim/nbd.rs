@@ -36,6 +36,7 @@ impl Catalogue for Volume {
             may_trim: true,
             may_write_zeroes: true,
             multi_conn: true,
+            contexts: Vec::new(),
             refusal: None,
         }]
     }

@@ -3,6 +3,7 @@
 mod client;
 mod negotiation;
 mod properties;
+mod status;
 mod transmission;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -35,6 +36,7 @@ fn export(name: &str) -> Export {
         may_trim: true,
         may_write_zeroes: true,
         multi_conn: true,
+        contexts: Context::ALL.into(),
         refusal: None,
     }
 }
@@ -98,8 +100,15 @@ fn option(kind: OptionKind, data: &[u8]) -> Bytes {
 
 fn request(command: CommandNumber, flags: CommandFlags, cookie: u64, offset: u64, bytes: u32) -> Bytes {
     let mut out = BytesMut::new();
-    RequestHeader { flags, command, cookie, offset, bytes }.encode(&mut out);
+    RequestHeader { flags, command, cookie, offset, bytes: bytes.into() }.encode(&mut out);
     out.freeze()
+}
+
+fn command(out: &[Output]) -> Command {
+    match out {
+        [Output::Command(command)] => command.clone(),
+        other => panic!("one command was expected: {other:?}"),
+    }
 }
 
 fn closed(out: &[Output]) -> &CloseReason {

@@ -36,9 +36,9 @@ fn transcripts_of_negotiation() {
             "0003e889045565a9 00000005 80000001 00000024 'this server does not know the option'",
         ),
         (
-            "nor metadata contexts",
-            "'IHAVEOPT' 0000000a 00000002 0102",
-            "0003e889045565a9 0000000a 80000001 00000024 'this server does not know the option'",
+            "nor an option of the future",
+            "'IHAVEOPT' 00000063 00000002 0102",
+            "0003e889045565a9 00000063 80000001 00000024 'this server does not know the option'",
         ),
         (
             "all facts, when all are asked for",

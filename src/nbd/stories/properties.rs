@@ -54,6 +54,7 @@ impl Model {
             CommandKind::Trim { offset, bytes, .. } | CommandKind::WriteZeroes { offset, bytes, .. } => {
                 disk[range(offset, bytes)].fill(0);
             }
+            CommandKind::BlockStatus(_) => unreachable!("no context was chosen"),
             CommandKind::Flush | CommandKind::Cache { .. } | CommandKind::Disconnect => {}
         }
         Reply::Done

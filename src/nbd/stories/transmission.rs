@@ -17,13 +17,6 @@ fn opened_with(structured: bool, limits: Limits) -> Session {
     session
 }
 
-fn command(out: &[Output]) -> Command {
-    match out {
-        [Output::Command(command)] => command.clone(),
-        other => panic!("one command was expected: {other:?}"),
-    }
-}
-
 #[test]
 fn a_read_is_answered_in_one_chunk_or_simply() {
     let data = Bytes::from(vec![7; 512]);
@@ -86,7 +79,7 @@ fn a_write_that_is_too_large_is_thrown_away_or_ends_the_session() {
     for bytes in [(64 << 20) + 1, u32::MAX] {
         let mut session = opened(false);
         let out = feed(&mut session, request(CommandNumber::WRITE, CommandFlags::NONE, 9, 0, bytes));
-        assert_eq!(closed(&out), &CloseReason::PayloadTooLong { bytes });
+        assert_eq!(closed(&out), &CloseReason::PayloadTooLong { bytes: bytes.into() });
     }
 }
 

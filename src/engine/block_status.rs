@@ -1,0 +1,140 @@
+//! Answers `BLOCK_STATUS`: holes from the backing file, what the peer lacks from the bitmap.
+//!
+//! ```text
+//!   Idle ──a query wants holes──► Seeking ──found──► Idle
+//!                                    └──patience──► Abandoned ──found──► Idle
+//! ```
+//!
+//! Invariants: queries take turns, one in a pass of the loop, so that reads and writes get theirs; at most one is with the disk; where
+//! the disk cannot say, fails or hangs, the answer is "data", which is always true.
+//!
+//! Not here: when a hole may be believed (`replica::block_status`).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::exports::Exports;
+use super::tag::Tag;
+use crate::io::ring::{Completion, Operation, Outcome, Ring};
+use crate::model::ids::RequestId;
+use crate::model::time::Instant;
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::nbd::status::{Context, Query};
+use crate::nbd::{NbdErrno, Reply};
+use crate::replica::block_status::DiskStamp;
+
+/// How long a file system may look for holes: a third of the time after which Linux's NBD client gives a request up.
+const SEEK_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A client's query of a volume.
+#[derive(Debug)]
+pub(super) struct Question {
+    pub(super) id: RequestId,
+    pub(super) volume: usize,
+    pub(super) query: Query,
+}
+
+#[derive(Debug, Default)]
+enum Seek {
+    #[default]
+    Idle,
+    Seeking {
+        question: Question,
+        stamp: DiskStamp,
+        until: Instant,
+        found: Option<Vec<Range<u64>>>,
+    },
+    Abandoned,
+}
+
+/// The queries of all clients; as many as these may have in flight.
+#[derive(Debug, Default)]
+pub(super) struct BlockStatus {
+    waiting: VecDeque<Question>,
+    seek: Seek,
+}
+
+impl BlockStatus {
+    pub(super) fn ask(&mut self, question: Question) {
+        self.waiting.push_back(question);
+    }
+
+    pub(super) fn on_found(&mut self, completion: Completion) {
+        match (&mut self.seek, completion.result) {
+            (Seek::Seeking { found, .. }, Ok(Outcome::Holes(holes))) => *found = Some(holes),
+            (Seek::Seeking { found, .. }, _) => *found = Some(Vec::new()),
+            (Seek::Idle | Seek::Abandoned, _) => self.seek = Seek::Idle,
+        }
+    }
+
+    /// Takes one step, when the machine has heard of all that has happened.
+    pub(super) fn advance(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
+        if self.next_deadline()? > exports.now {
+            return None;
+        }
+        match std::mem::replace(&mut self.seek, Seek::Abandoned) {
+            Seek::Idle => self.begin(exports, ring),
+            Seek::Seeking { question, stamp, found: Some(found), .. } => {
+                self.seek = Seek::Idle;
+                let may_show = |hole: &_| exports.resource.may_show_hole(exports.now, question.volume, stamp, *hole);
+                let holes: Vec<_> = found.into_iter().filter_map(whole_sectors).filter(may_show).collect();
+                Some(question.answer(&holes, exports))
+            }
+            Seek::Seeking { question, found: None, .. } => Some(question.answer(&[], exports)),
+            Seek::Abandoned => Some(self.waiting.pop_front()?.answer(&[], exports)),
+        }
+    }
+
+    fn begin(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
+        self.seek = Seek::Idle;
+        let question = self.waiting.pop_front()?;
+        let Question { volume, query, .. } = &question;
+        let find = |file| Operation::FindHoles { file, range: query.range.clone(), holes_max: query.extents_max };
+        if query.contexts.contains(&Context::Allocation)
+            && let Some(stamp) = exports.resource.disk_stamp(exports.now, *volume)
+            && let Some(file) = exports.disks.regular_file(*volume)
+            && ring.push_tagged(find(file), Tag::Holes.encode()).is_ok()
+        {
+            self.seek = Seek::Seeking { question, stamp, until: exports.now + SEEK_PATIENCE, found: None };
+            return None;
+        }
+        Some(question.answer(&[], exports))
+    }
+
+    /// When `advance` has something to do.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let at_once = Instant::default();
+        match &self.seek {
+            Seek::Seeking { found: None, until, .. } => Some(*until),
+            Seek::Seeking { found: Some(_), .. } => Some(at_once),
+            Seek::Idle | Seek::Abandoned => (!self.waiting.is_empty()).then_some(at_once),
+        }
+    }
+}
+
+impl Question {
+    fn answer(self, holes: &[SectorRange], exports: &Exports<'_>) -> (RequestId, Reply) {
+        let Self { id, volume, query } = self;
+        let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
+        if query.range.end > device_bytes {
+            return (id, Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));
+        }
+        let bytes = |range: SectorRange| range.start.byte()..range.end().byte();
+        let status = |&context: &Context| match context {
+            Context::Allocation => Some(query.answer(context, holes.iter().copied().map(bytes))),
+            Context::Dirty => {
+                let runs = exports.resource.out_of_sync_from(volume, Sector(query.range.start / SECTOR_BYTES))?;
+                Some(query.answer(context, runs.map(bytes)))
+            }
+        };
+        let no_bitmap =
+            || Reply::Error(NbdErrno::EIO, "there is no disk here, and so no bitmap; attach one".to_owned());
+        (id, query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(no_bitmap, Reply::Status))
+    }
+}
+
+fn whole_sectors(bytes: Range<u64>) -> Option<SectorRange> {
+    let (start, end) = (bytes.start.div_ceil(SECTOR_BYTES), bytes.end / SECTOR_BYTES);
+    (start < end).then(|| SectorRange { start: Sector(start), sectors: end - start })
+}
