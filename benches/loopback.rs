@@ -52,6 +52,7 @@ impl Server {
             peers: vec![PeerAddresses { mine: nowhere, peer: nowhere, stream: StreamOptions::default() }],
             backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
             nbd: vec![NbdListen::Unix(folder.path().join("nbd"))],
+            nbd_tls: None,
             configuration: PathBuf::new(),
             tool_environment: Vec::new(),
             state_dir: None,

@@ -1,13 +1,14 @@
-//! Arbitrary bytes as a client that negotiates: no panic, bounded answers, silence after the end.
+//! Arbitrary bytes as a client that negotiates: no panic, bounded answers, silence after the end, no way around TLS.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shimai::nbd::session::{Limits, Output, Session};
+use shimai::nbd::session::{Limits, Output, Session, Tls};
 use shimai_fuzz::script::steps;
 use shimai_fuzz::shelf::Shelf;
 
 fuzz_target!(|input: &[u8]| {
-    let (mut session, mut outputs) = (Session::new(Limits::default()), Vec::new());
+    let mut tls = [Tls::Off, Tls::Optional, Tls::Required][input.first().map_or(0, |which| usize::from(which % 3))];
+    let (mut session, mut outputs) = (Session::with_tls(Limits::default(), tls), Vec::new());
     session.greeting(&mut outputs);
     for step in steps(input) {
         outputs.clear();
@@ -16,6 +17,11 @@ fuzz_target!(|input: &[u8]| {
         session.handle(&Shelf, &mut outputs);
         session.check();
         assert!(!was_closed || outputs.is_empty(), "a session that is over says nothing");
+        assert!(tls != Tls::Required || session.export().is_none(), "plain text opens nothing");
+        if outputs.contains(&Output::StartTls) {
+            assert_eq!(outputs.last(), Some(&Output::StartTls), "plain text is not answered inside TLS");
+            tls = Tls::Started;
+        }
         let ends = outputs.iter().filter(|output| matches!(output, Output::Close(_))).count();
         assert!(ends <= 1, "a session ends once");
     }

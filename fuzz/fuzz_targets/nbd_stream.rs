@@ -106,7 +106,7 @@ impl Server {
                     let reply = self.perform(command.kind);
                     self.waiting.extend(reply.map(|reply| (command.slot, reply)));
                 }
-                Output::Opened(_) | Output::Close(_) => {}
+                Output::StartTls | Output::Opened(_) | Output::Close(_) => {}
             }
         }
     }

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+
+use crate::engine::AllowedClient;
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -25,6 +27,15 @@ pub struct Arguments {
     /// Serve NBD over TCP as well: the first resource of the configuration on this port, the next on the next port
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_LISTEN")]
     pub nbd_listen: Option<SocketAddr>,
+    /// Serve those ports with TLS: a folder with server-cert.pem, server-key.pem and ca-cert.pem; read again at SIGHUP
+    #[arg(long, value_name = "DIR", env = "SHIMAI_NBD_TLS_CERTIFICATES", requires = "nbd_listen")]
+    pub nbd_tls_certificates: Option<PathBuf>,
+    /// What is asked of clients there; verify-peer if not given
+    #[arg(long, value_name = "MODE", requires = "nbd_tls_certificates")]
+    pub nbd_tls: Option<TlsMode>,
+    /// Let a client whose certificate has this name open this; may be given several times, and all else is refused then
+    #[arg(long, value_name = "RESOURCE[/VOLUME]=NAME", requires = "nbd_tls_certificates")]
+    pub nbd_allow: Vec<AllowedClient>,
     /// The watchdog that ends this node when it has lost its lease; opened only if a fencing device says so (`stonith create ID
     /// watchdog`)
     #[arg(long, value_name = "DEVICE", env = "SHIMAI_WATCHDOG", default_value = "/dev/watchdog")]
@@ -44,6 +55,17 @@ pub struct Arguments {
     /// Bring all resources up at the start
     #[arg(long)]
     pub up: bool,
+}
+
+/// What is asked of NBD clients over TCP, in nbdkit's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum TlsMode {
+    /// Nothing: they may use TLS
+    On,
+    /// TLS
+    Require,
+    /// TLS, and a certificate that ca-cert.pem vouches for
+    VerifyPeer,
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 mod adjust;
 mod alone;
 mod arguments;
+mod certificates;
 mod cluster;
 mod events;
 mod files;
@@ -43,5 +44,5 @@ mod trial;
 mod verbs;
 
 pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};
-pub use arguments::Arguments;
+pub use arguments::{Arguments, TlsMode};
 pub use start::run;

@@ -15,6 +15,7 @@ use crate::io::random::fill_random;
 use crate::manager::Manager;
 
 use super::arguments::Arguments;
+use super::certificates::Certificates;
 use super::files;
 use super::life::Lives;
 use super::problem::Problem;
@@ -31,6 +32,8 @@ const HANDLER_CALLS_MAX: usize = 1024;
 pub(super) struct Node {
     arguments: Arguments,
     name: String,
+    /// Of the NBD ports, if these have TLS.
+    pub(super) certificates: Option<Certificates>,
     running: Mutex<BTreeMap<String, Arc<Running>>>,
     /// What the last `up` of a resource died of. It leaves nothing else behind that `why` could look at.
     up_failures: Mutex<BTreeMap<String, String>>,
@@ -63,10 +66,11 @@ pub(super) enum Ending {
 
 impl Node {
     /// A daemon that runs nothing yet.
-    pub(super) fn new(arguments: Arguments, name: String) -> Self {
+    pub(super) fn new(arguments: Arguments, name: String, certificates: Option<Certificates>) -> Self {
         Self {
             arguments,
             name,
+            certificates,
             running: Mutex::default(),
             up_failures: Mutex::default(),
             resync_order: ResyncOrder::default(),
@@ -284,6 +288,7 @@ impl Node {
             &resource,
             Surroundings {
                 nbd,
+                nbd_tls: self.certificates.as_ref().map(Certificates::offer),
                 configuration,
                 run_dir,
                 node,

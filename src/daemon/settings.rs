@@ -18,7 +18,7 @@ use crate::config::{
 };
 use crate::control::status::events::HandlerCall;
 use crate::engine::specification::LOCK_PATIENCE;
-use crate::engine::{BackingPaths, NbdListen, PeerAddresses, ResourceSpec, ResyncOrder, TenureWord, UndoSpec};
+use crate::engine::{BackingPaths, NbdListen, NbdTls, PeerAddresses, ResourceSpec, ResyncOrder, TenureWord, UndoSpec};
 use crate::io::interfaces;
 use crate::io::tcp::StreamOptions;
 use crate::metadata::layout::Placement;
@@ -145,6 +145,8 @@ pub enum SettingsError {
 pub struct Surroundings {
     /// Where NBD clients are expected.
     pub nbd: Vec<NbdListen>,
+    /// For those that come over TCP.
+    pub nbd_tls: Option<NbdTls>,
     /// The configuration's file, for handlers.
     pub configuration: PathBuf,
     /// The daemon's run directory, for the tools that handlers call.
@@ -207,6 +209,7 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
         peers: connections(resource)?,
         backing: resource.volumes.iter().map(backing_paths).collect(),
         nbd: surroundings.nbd,
+        nbd_tls: surroundings.nbd_tls,
         configuration: surroundings.configuration,
         tool_environment: tool_environment.map(|(name, value)| (name.to_owned(), value)).into(),
         direct: surroundings.direct,
@@ -589,6 +592,7 @@ mod tests {
     fn surroundings() -> Surroundings {
         Surroundings {
             nbd: Vec::new(),
+            nbd_tls: None,
             configuration: "/etc/t.res".into(),
             run_dir: "/run/shimai".into(),
             node: "alpha".into(),

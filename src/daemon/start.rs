@@ -18,6 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use super::arguments::Arguments;
+use super::certificates::Certificates;
 use super::member;
 use super::node::{Ending, Node};
 use super::operate;
@@ -111,6 +112,7 @@ fn serve(arguments: Arguments) -> anyhow::Result<()> {
         Some(name) => name.clone(),
         None => nix::unistd::gethostname().context("no host name")?.to_string_lossy().into_owned(),
     };
+    let certificates = Certificates::of(&arguments)?;
     let (_seat, listener) = take_seat(&arguments.run_dir)?;
     prepare_state_dir(&arguments.state_dir)?;
     let is_up_wanted = arguments.up;
@@ -121,7 +123,7 @@ fn serve(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
-    let node = Arc::new(Node::new(arguments, name));
+    let node = Arc::new(Node::new(arguments, name, certificates));
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
     {
@@ -150,9 +152,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
             _ = terminate.recv() => break tracing::info!("ending: terminated"),
             _ = interrupt.recv() => break tracing::info!("ending: interrupted"),
             _ = ending.wait_for(|ending| *ending != Ending::No) => break tracing::info!("ending: asked to"),
-            // The terminal has closed, and those who use the data are not at it.
-            _ = hang_up.recv() => tracing::warn!("SIGHUP: serving on; SIGTERM or `shimai shutdown` ends, `shimai adjust` reads \
-                                                  the configuration again"),
+            _ = hang_up.recv() => on_hang_up(&node),
         }
     }
     node.ending.send_replace(Ending::Begun);
@@ -166,6 +166,16 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     tokio::time::sleep(LAST_ANSWER).await;
     server.abort();
     Ok(())
+}
+
+/// Certificates were renewed; or the terminal has closed, and those who use the data are not at it.
+fn on_hang_up(node: &Node) {
+    tracing::warn!(
+        "SIGHUP: serving on; SIGTERM or `shimai shutdown` ends, `shimai adjust` reads the configuration again"
+    );
+    if let Some(certificates) = &node.certificates {
+        certificates.read_again();
+    }
 }
 
 async fn up_all(node: Arc<Node>) {

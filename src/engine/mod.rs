@@ -19,6 +19,7 @@
 //! Not here: what packets, requests and states mean (`replica`, `nbd`), system calls (`io`), configuration files and the
 //! admin socket (`daemon`).
 
+mod access;
 mod alarm;
 mod backing;
 mod block_status;
@@ -45,8 +46,10 @@ mod stories;
 mod stream;
 mod tag;
 mod tenure;
+mod tunnel;
 
 pub use crate::replica::settings::PEERS_MAX;
+pub use access::{AllowedClient, AllowedClientError, NbdTls};
 pub use handle::{Answer, EngineError, ResourceHandle};
 pub use nbd_server::{NBD_CLIENTS_MAX, NBD_HOST_CLIENTS_MAX, errno, request_kind};
 pub use resync_order::ResyncOrder;

@@ -11,17 +11,19 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
+use super::access::{Guarded, NbdTls};
+use super::exports::Exports;
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::stream::Stream;
 use super::tag::Tag;
+use super::tunnel::Tunnel;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Outcome, Ring};
 use crate::model::ids::RequestId;
 use crate::model::time::Instant;
-use crate::nbd::export::Catalogue;
-use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session};
+use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
 use crate::nbd::terms::Headers;
 use crate::replica::action::Closing;
 
@@ -35,6 +37,10 @@ pub(super) struct NbdClient {
     pub(super) host: Option<IpAddr>,
     pub(super) stream: Stream,
     session: Session,
+    /// What its listener offers.
+    tls: Option<NbdTls>,
+    /// From `STARTTLS` on.
+    tunnel: Option<Box<Tunnel>>,
     /// The open volume.
     pub(super) volume: Option<usize>,
     /// The volume of whose snapshot the image is open.
@@ -55,14 +61,18 @@ impl NbdClient {
         id: u64,
         socket: Descriptor,
         host: Option<IpAddr>,
+        tls: Option<NbdTls>,
         pool: &BufferPool,
         negotiate_by: Instant,
     ) -> Self {
+        let offer = tls.as_ref().map_or(Tls::Off, |tls| if tls.is_required { Tls::Required } else { Tls::Optional });
         let mut client = Self {
             id,
             host,
             stream: Stream::new(socket, Inbox::new(pool, Framing::Opaque)),
-            session: Session::new(Limits::default()),
+            session: Session::with_tls(Limits::default(), offer),
+            tls,
+            tunnel: None,
             volume: None,
             undo: None,
             negotiate_by,
@@ -82,7 +92,7 @@ impl NbdClient {
 
     /// Bytes of payload that it holds: of its commands, and of replies that it has not taken.
     pub(super) fn payload_bytes_held(&self) -> u64 {
-        self.session.payload_bytes_held() + self.stream.outbox.waiting_bytes() as u64
+        self.session.payload_bytes_held() + self.reply_bytes() as u64
     }
 
     /// Bounds the payload of its commands.
@@ -97,7 +107,10 @@ impl NbdClient {
         let result = self.stream.on_received(completion, &mut pieces);
         if !self.is_closing {
             for piece in pieces {
-                self.session.push(piece);
+                match self.tunnel.as_mut().map(|tunnel| tunnel.decrypt(&piece)).unwrap_or(Ok(piece)) {
+                    Ok(plain) => self.session.push(plain),
+                    Err(error) => self.close_for(&format!("TLS: {error}")),
+                }
             }
             self.is_stalled = true;
         }
@@ -107,14 +120,16 @@ impl NbdClient {
     }
 
     /// Parses what is there, if it may.
-    pub(super) fn step(&mut self, catalogue: &dyn Catalogue, outputs: &mut Vec<Output>) {
+    pub(super) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
         if !self.may_take() || !self.is_stalled {
             return;
         }
-        self.session.handle(catalogue, outputs);
+        let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
+        self.session.handle(&Guarded { exports, allowed, tunnel: self.tunnel.as_deref() }, outputs);
         self.is_stalled = self.session.wants_pause();
         // A new request begins with the next byte: from here on its payload can be foreseen.
         if self.stream.inbox.framing() == Framing::Opaque
+            && self.tunnel.is_none()
             && let Some(headers) = self.session.headers()
             && self.session.wants().header_bytes_missing == headers.request_bytes()
         {
@@ -129,15 +144,24 @@ impl NbdClient {
 
     /// Answers a command.
     pub(super) fn reply(&mut self, slot: u32, reply: Reply) {
-        let pieces = self.session.reply(slot, reply, self.stream.outbox.tail());
-        for piece in pieces {
-            self.stream.outbox.push(piece);
+        let outbox = self.tunnel.as_mut().map_or(&mut self.stream.outbox, |tunnel| &mut tunnel.outbox);
+        for piece in self.session.reply(slot, reply, outbox.tail()) {
+            outbox.push(piece);
         }
     }
 
     /// Sends bytes of the session's own.
     pub(super) fn send(&mut self, bytes: Bytes) {
-        self.stream.outbox.push(bytes);
+        self.tunnel.as_mut().map_or(&mut self.stream.outbox, |tunnel| &mut tunnel.outbox).push(bytes);
+    }
+
+    /// What was sent until now leaves as plain text, and nothing after it.
+    pub(super) fn start_tls(&mut self) {
+        let config = self.tls.as_ref().expect("only what was offered is begun").config.borrow().clone();
+        match Tunnel::new(config) {
+            Ok(tunnel) => self.tunnel = Some(Box::new(tunnel)),
+            Err(error) => self.close_for(&format!("TLS: {error}")),
+        }
     }
 
     /// Takes nothing more; replies in flight are still sent if the client may still be reading.
@@ -167,7 +191,8 @@ impl NbdClient {
     /// Lets the client go because the volume does.
     pub(super) fn close_for(&mut self, reason: &str) {
         if !self.is_closing {
-            tracing::info!(client = self.id, reason, "a client is closed");
+            let host = self.host.map(tracing::field::display);
+            tracing::info!(client = self.id, host, reason, "a client is closed");
         }
         self.is_closing = true;
     }
@@ -186,7 +211,15 @@ impl NbdClient {
         if self.is_negotiating() && self.negotiate_by <= now {
             self.close_for("it opened no export in time");
         }
-        if self.is_closing && self.session.in_flight() == 0 && self.stream.is_open() {
+        self.is_closing |= !self.is_stalled && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.has_heard_all);
+        let is_done = self.is_closing && self.session.in_flight() == 0;
+        if let Some(tunnel) = self.tunnel.as_mut().filter(|_| self.stream.is_open()) {
+            let socket = &mut self.stream.outbox;
+            if let Err(error) = if is_done { tunnel.close(socket) } else { tunnel.encrypt(socket) } {
+                self.on_broken(&error.to_string(), now, ring);
+            }
+        }
+        if is_done && self.stream.is_open() {
             self.stream.end(now, Closing::Drained, ring);
         }
         let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
@@ -205,8 +238,13 @@ impl NbdClient {
         negotiation.into_iter().chain(self.stream.deadline()).min()
     }
 
+    /// Bytes that it has not taken.
+    fn reply_bytes(&self) -> usize {
+        self.stream.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
+    }
+
     fn may_take(&self) -> bool {
-        !self.is_closing && self.stream.outbox.waiting_bytes() < REPLY_BYTES_MAX
+        !self.is_closing && self.reply_bytes() < REPLY_BYTES_MAX
     }
 }
 

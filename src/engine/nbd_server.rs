@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::access::NbdTls;
 use super::block_status::{BlockStatus, Question};
 use super::exports::{Exports, volume_named};
 use super::nbd_client::{NbdClient, parts, request_id};
@@ -90,6 +91,7 @@ struct Listener {
 pub(super) struct NbdServer {
     pool: BufferPool,
     listeners: Vec<Listener>,
+    tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
     clients: BTreeMap<u64, NbdClient>,
@@ -100,10 +102,11 @@ pub(super) struct NbdServer {
 
 impl NbdServer {
     /// Opens the listeners.
-    pub(super) fn new(places: &[NbdListen], pool: BufferPool) -> Result<Self, SocketError> {
+    pub(super) fn new(places: &[NbdListen], tls: Option<NbdTls>, pool: BufferPool) -> Result<Self, SocketError> {
         let mut server = Self {
             pool,
             listeners: Vec::new(),
+            tls,
             is_accepting: true,
             next_client: 0,
             clients: BTreeMap::new(),
@@ -120,8 +123,14 @@ impl NbdServer {
         Ok(server)
     }
 
+    /// How an export is reached; `own` stands for "any address".
+    pub(super) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
+        let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
+        self.places().map(move |place| place.uri(export, own, requires_tls))
+    }
+
     /// Where clients are expected; a port 0 has become a real one.
-    pub(super) fn places(&self) -> impl Iterator<Item = NbdListen> + '_ {
+    fn places(&self) -> impl Iterator<Item = NbdListen> + '_ {
         self.listeners.iter().map(|Listener { socket, place, .. }| match place {
             NbdListen::Tcp(address) => NbdListen::Tcp(tcp::local_address(socket).unwrap_or(*address)),
             NbdListen::Unix(path) => NbdListen::Unix(path.clone()),
@@ -163,7 +172,7 @@ impl NbdServer {
                 if is_tcp && let Err(error) = tcp::configure(&socket, &CLIENT_OPTIONS) {
                     tracing::warn!(%error, "a client that vanishes may not be noticed");
                 }
-                self.adopt(socket.into(), host, now);
+                self.adopt(socket.into(), host, self.tls.clone().filter(|_| is_tcp), now);
             }
             Ok(Outcome::Accepted(_)) if self.is_accepting => {
                 tracing::warn!(clients = self.clients.len(), "a client was turned away")
@@ -194,10 +203,10 @@ impl NbdServer {
         self.clients.values().filter(|client| client.host == host).count()
     }
 
-    fn adopt(&mut self, socket: Descriptor, host: Option<IpAddr>, now: Instant) {
+    fn adopt(&mut self, socket: Descriptor, host: Option<IpAddr>, tls: Option<NbdTls>, now: Instant) {
         self.next_client += 1;
         let id = self.next_client;
-        self.clients.insert(id, NbdClient::new(id, socket, host, &self.pool, now + NEGOTIATION_PATIENCE));
+        self.clients.insert(id, NbdClient::new(id, socket, host, tls, &self.pool, now + NEGOTIATION_PATIENCE));
     }
 
     pub(super) fn on_received(&mut self, id: u64, completion: Completion, now: Instant, ring: &mut Ring) {
@@ -243,6 +252,7 @@ impl NbdServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         match output {
             Output::Send(bytes) => client.send(bytes),
+            Output::StartTls => client.start_tls(),
             Output::Close(reason) => client.close(&reason),
             Output::Opened(export) => {
                 client.undo = exports.undo_named(&export.name);
@@ -524,10 +534,10 @@ mod tests {
 
     #[test]
     fn where_descriptors_are_scarce_who_opens_nothing_goes_first() {
-        let (mut server, now) = (NbdServer::new(&[], BufferPool::new()).unwrap(), clock::now());
+        let (mut server, now) = (NbdServer::new(&[], None, BufferPool::new()).unwrap(), clock::now());
         let mut ring = Ring::new(64).unwrap();
         for _ in 0..40 {
-            server.adopt(unix::pair().unwrap().0.into(), None, now);
+            server.adopt(unix::pair().unwrap().0.into(), None, None, now);
         }
         let mut left = |percent_in_use| {
             let may_come = server.make_room(percent_in_use, now, &mut ring);
@@ -542,7 +552,7 @@ mod tests {
     fn an_accept_that_found_no_room_in_the_ring_is_begun_later() {
         let directory = tempfile::tempdir().unwrap();
         let place = directory.path().join("nbd");
-        let mut server = NbdServer::new(&[NbdListen::Unix(place.clone())], BufferPool::new()).unwrap();
+        let mut server = NbdServer::new(&[NbdListen::Unix(place.clone())], None, BufferPool::new()).unwrap();
         let (mut ring, mut events, mut completions) = (Ring::new(64).unwrap(), VecDeque::new(), Vec::new());
         while !ring.is_full() {
             ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();

@@ -113,7 +113,7 @@ impl ResourceLoop {
         let pool = BufferPool::new();
         let patience = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         let links = PeerLinks::new(&spec.peers, patience, pool.clone()).map_err(EngineError::Listen)?;
-        let nbd = NbdServer::new(&spec.nbd, pool.clone())?;
+        let nbd = NbdServer::new(&spec.nbd, spec.nbd_tls.clone(), pool.clone())?;
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);
         let ring = Ring::new(RING_ENTRIES)?;
@@ -475,7 +475,7 @@ impl ResourceLoop {
                     None => self.reasons.of(index).map(str::to_owned),
                 };
             }
-            volume.nbd = self.nbd.places().map(|place| place.uri(name, own)).collect();
+            volume.nbd = self.nbd.uris(name, own).collect();
         }
         status
     }

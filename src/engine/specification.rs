@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::access::NbdTls;
 use super::resync_order::ResyncOrder;
 use super::tenure::TenureWord;
 use crate::control::status::events::HandlerCall;
@@ -34,6 +35,8 @@ pub struct ResourceSpec {
     pub state_dir: Option<PathBuf>,
     /// Where NBD clients are expected.
     pub nbd: Vec<NbdListen>,
+    /// For those that come over TCP; `None`: plain text.
+    pub nbd_tls: Option<NbdTls>,
     /// The configuration's file, for handlers.
     pub configuration: PathBuf,
     /// Variables by which tools that handlers call find this daemon.
@@ -98,7 +101,7 @@ impl NbdListen {
     /// The URI of an export there, as libnbd and qemu read it, wherever they run: a path from the root, and in the place of
     /// "any address" the node's own if it is of that family.
     #[must_use]
-    pub fn uri(&self, export: &str, own: Option<IpAddr>) -> String {
+    pub fn uri(&self, export: &str, own: Option<IpAddr>, requires_tls: bool) -> String {
         let export = uri::escaped(export);
         match self {
             Self::Unix(path) => {
@@ -112,7 +115,8 @@ impl NbdListen {
                         if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
                     address.set_ip(own.filter(|own| own.is_ipv4() == address.is_ipv4()).unwrap_or(loopback));
                 }
-                format!("nbd://{address}/{export}")
+                let scheme = if requires_tls { "nbds" } else { "nbd" };
+                format!("{scheme}://{address}/{export}")
             }
         }
     }
@@ -126,7 +130,7 @@ mod tests {
     fn a_client_anywhere_can_use_the_uri() {
         let here = std::env::current_dir().unwrap();
         let case = |place: NbdListen, own: &str, expected: &str| {
-            assert_eq!(place.uri("my data/1", Some(own.parse().unwrap())), expected);
+            assert_eq!(place.uri("my data/1", Some(own.parse().unwrap()), false), expected);
         };
         let tcp = |address: &str| NbdListen::Tcp(address.parse().unwrap());
         case(NbdListen::Unix("/run/a b".into()), "::1", "nbd+unix:///my%20data/1?socket=/run/a%20b");

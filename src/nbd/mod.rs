@@ -14,7 +14,8 @@
 //! reaches the caller is inside the export, whole sectors and allowed by the export's flags; every such command holds
 //! one slot until it is replied to, so equal cookies are never confused.
 //!
-//! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS.
+//! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS itself (a session only
+//! says when it begins).
 
 pub mod client;
 mod envelope;
@@ -34,6 +35,6 @@ pub mod wire;
 
 pub use client::{Client, ClientError, ClientEvent};
 pub use export::{Catalogue, Export};
-pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Wants};
+pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls, Wants};
 pub use status::Context;
 pub use wire::NbdErrno;

@@ -9,13 +9,13 @@
 //! A client that breaks the framing is closed on; one that asks for something we do not have is told so and may go on.
 //! Options are limited in length and in number, so that a client that never opens anything costs little.
 //!
-//! Not here: TLS, which is answered `ERR_UNSUP`, which clients accept.
+//! Invariant: nothing that was said or agreed on before `STARTTLS` counts behind it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::export::{BLOCK_BYTES_MIN, BLOCK_BYTES_PREFERRED, Catalogue, Export};
 use super::rope::Rope;
-use super::session::{CloseReason, Limits, Output};
+use super::session::{CloseReason, Limits, Output, Tls};
 use super::status::Context;
 use super::terms::{Headers, Terms};
 use super::wire::{
@@ -79,6 +79,7 @@ enum Expect {
 pub(super) struct Negotiation {
     expect: Expect,
     client: ClientFlags,
+    tls: Tls,
     headers: Headers,
     /// The last `SET_META_CONTEXT`: for which export, and what it has chosen.
     chosen: Option<(String, Vec<Context>)>,
@@ -87,10 +88,11 @@ pub(super) struct Negotiation {
 
 impl Negotiation {
     /// Waits for the answer to the greeting.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(tls: Tls) -> Self {
         Self {
             expect: Expect::ClientFlags,
             client: ClientFlags::NONE,
+            tls,
             headers: Headers::Simple,
             chosen: None,
             options: 0,
@@ -127,7 +129,10 @@ impl Negotiation {
             Expect::Data(header) => match input.take(header.bytes as usize) {
                 Some(data) => {
                     self.expect = Expect::Header;
-                    self.on_option(limits, header.kind, data, catalogue, out)
+                    match header.kind {
+                        OptionKind::STARTTLS => self.on_start_tls(&data, input, out),
+                        kind => self.on_option(limits, kind, data, catalogue, out),
+                    }
                 }
                 None => Step::Starved,
             },
@@ -193,8 +198,12 @@ impl Negotiation {
         out: &mut Vec<Output>,
     ) -> Step {
         match kind {
-            OptionKind::EXPORT_NAME => self.on_export_name(&data, catalogue, out),
             OptionKind::ABORT => on_abort(out),
+            OptionKind::EXPORT_NAME if self.tls == Tls::Required => Step::Closed(CloseReason::TlsRequired),
+            _ if self.tls == Tls::Required => {
+                refuse(kind, OptionReplyKind::ERR_TLS_REQD, "TLS is required here; connect by nbds://", out)
+            }
+            OptionKind::EXPORT_NAME => self.on_export_name(&data, catalogue, out),
             OptionKind::LIST => on_list(&data, catalogue, out),
             OptionKind::INFO | OptionKind::GO => self.on_info_or_go(limits, kind, data, catalogue, out),
             OptionKind::STRUCTURED_REPLY => self.on_headers(kind, Headers::Structured, &data, out),
@@ -203,6 +212,22 @@ impl Negotiation {
                 self.on_contexts(kind, data, catalogue, out)
             }
             _ => refuse(kind, OptionReplyKind::ERR_UNSUP, "this server does not know the option", out),
+        }
+    }
+
+    fn on_start_tls(&mut self, data: &[u8], behind: &Rope, out: &mut Vec<Output>) -> Step {
+        let kind = OptionKind::STARTTLS;
+        match self.tls {
+            Tls::Off => refuse(kind, OptionReplyKind::ERR_POLICY, "TLS needs TCP and --nbd-tls-certificates", out),
+            Tls::Started => refuse(kind, OptionReplyKind::ERR_INVALID, "TLS has begun already", out),
+            _ if !data.is_empty() => refuse(kind, OptionReplyKind::ERR_INVALID, "the option has no data", out),
+            _ if behind.len() > 0 => Step::Closed(CloseReason::PlainTextBehindStartTls),
+            Tls::Optional | Tls::Required => {
+                (self.tls, self.headers, self.chosen) = (Tls::Started, Headers::Simple, None);
+                acknowledge(kind, BytesMut::new(), out);
+                out.push(Output::StartTls);
+                Step::Progress
+            }
         }
     }
 

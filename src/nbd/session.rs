@@ -58,11 +58,26 @@ impl Default for Limits {
     }
 }
 
+/// Where a session stands with TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tls {
+    /// `STARTTLS` is refused.
+    Off,
+    /// The client chooses.
+    Optional,
+    /// Nothing is told or opened before `STARTTLS`.
+    Required,
+    /// What is pushed has come through it.
+    Started,
+}
+
 /// What the caller must do, in this order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send these bytes to the client.
     Send(Bytes),
+    /// All that is sent or pushed from here on goes through TLS. No byte that was pushed before is left.
+    StartTls,
     /// The client is opening this export; commands may follow. Comes before the bytes that confirm it.
     Opened(Export),
     /// Carry this out, then [`Session::reply`].
@@ -104,6 +119,12 @@ pub enum CloseReason {
     /// It would not understand the reply.
     #[error("the client sent option {0} without offering to read replies to options")]
     NotFixedNewstyle(OptionKind),
+    /// Bytes behind `STARTTLS`, which anybody on the way could have put there.
+    #[error("the client sent plain text behind STARTTLS")]
+    PlainTextBehindStartTls,
+    /// `EXPORT_NAME` in plain text.
+    #[error("the client asked for an export without TLS, which is required here")]
+    TlsRequired,
     /// `EXPORT_NAME` of something that is no name.
     #[error("the client asked for an export by a bad name: {0}")]
     BadName(#[from] NameError),
@@ -137,7 +158,7 @@ impl CloseReason {
     /// we can tell its user why.
     #[must_use]
     pub const fn is_silent_refusal(&self) -> bool {
-        matches!(self, Self::BadName(_) | Self::UnknownExport(_) | Self::Refused { .. })
+        matches!(self, Self::TlsRequired | Self::BadName(_) | Self::UnknownExport(_) | Self::Refused { .. })
     }
 }
 
@@ -171,7 +192,13 @@ impl Session {
     /// A session that has not said anything yet; [`Session::greeting`] comes first.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { limits, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new()) }
+        Self::with_tls(limits, Tls::Off)
+    }
+
+    /// The same for a caller that can speak TLS.
+    #[must_use]
+    pub fn with_tls(limits: Limits, tls: Tls) -> Self {
+        Self { limits, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new(tls)) }
     }
 
     /// The server speaks first.

@@ -31,5 +31,6 @@ mod resize;
 mod resync_order;
 mod split_brain;
 mod stores;
+mod tls;
 mod undo;
 mod why;

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// A file with random contents and holes.
-fn sample_file(cluster: &Cluster, mib: u64) -> PathBuf {
+pub(crate) fn sample_file(cluster: &Cluster, mib: u64) -> PathBuf {
     let path = cluster.scratch().join("sample.img");
     let mut dice = Dice::new(11);
     let mut bytes = vec![0; (mib << 20) as usize];

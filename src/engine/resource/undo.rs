@@ -112,7 +112,7 @@ impl ResourceLoop {
         let names = undo_names(&self.spec.settings, &self.undo_shown);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
         let places = names.iter().filter(|(_, named)| *named == volume);
-        let exports = places.flat_map(|(name, _)| self.nbd.places().map(|place| place.uri(name, own))).collect();
+        let exports = places.flat_map(|(name, _)| self.nbd.uris(name, own)).collect();
         Some(KeptState {
             number: snapshot.number,
             is_whole: snapshot.is_whole,

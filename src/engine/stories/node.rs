@@ -151,6 +151,7 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
         peers: vec![PeerAddresses { mine, peer, stream: StreamOptions::default() }],
         backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
         nbd: vec![NbdListen::Unix(directory.path().join("nbd"))],
+        nbd_tls: None,
         configuration: PathBuf::new(),
         tool_environment: Vec::new(),
         state_dir: None,

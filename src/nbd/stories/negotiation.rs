@@ -31,12 +31,12 @@ fn transcripts_of_negotiation() {
             "0003e889045565a9 00000008 00000001 00000000",
         ),
         (
-            "TLS is not known",
+            "TLS is off",
             "'IHAVEOPT' 00000005 00000000",
-            "0003e889045565a9 00000005 80000001 00000024 'this server does not know the option'",
+            "0003e889045565a9 00000005 80000002 00000028 'TLS needs TCP and --nbd-tls-certificates'",
         ),
         (
-            "nor an option of the future",
+            "an option of the future",
             "'IHAVEOPT' 00000063 00000002 0102",
             "0003e889045565a9 00000063 80000001 00000024 'this server does not know the option'",
         ),
@@ -197,4 +197,36 @@ fn the_last_option_allowed_may_open() {
     feed(&mut session, option(OptionKind::STRUCTURED_REPLY, b"").repeat(255));
     feed(&mut session, option(OptionKind::EXPORT_NAME, b"data"));
     assert!(session.export().is_some());
+}
+
+fn greeted(tls: Tls) -> Session {
+    let mut session = Session::with_tls(Limits::default(), tls);
+    feed(&mut session, hex("00000003"));
+    session
+}
+
+#[test]
+fn where_tls_is_required_nothing_is_told_without_it() {
+    let mut session = greeted(Tls::Required);
+    for kind in [3, 6, 7, 8, 9, 10, 11, 99].map(OptionKind) {
+        assert_eq!(sent(&feed(&mut session, option(kind, &[0; 6])))[12..16], hex("80000005"), "{kind}");
+    }
+    assert_eq!(feed(&mut session, option(OptionKind::EXPORT_NAME, b"")), [Output::Close(CloseReason::TlsRequired)]);
+}
+
+#[test]
+fn plain_text_behind_starttls_ends_the_session() {
+    let bytes = [OptionKind::STARTTLS, OptionKind::EXPORT_NAME].map(|kind| option(kind, b"")).concat();
+    assert_eq!(feed(&mut greeted(Tls::Required), bytes), [Output::Close(CloseReason::PlainTextBehindStartTls)]);
+}
+
+#[test]
+fn tls_begins_once_and_forgets_what_was_agreed_before() {
+    let mut session = greeted(Tls::Optional);
+    feed(&mut session, option(OptionKind::EXTENDED_HEADERS, b""));
+    let granted = Output::Send(hex("0003e889045565a9 00000005 00000001 00000000"));
+    assert_eq!(feed(&mut session, option(OptionKind::STARTTLS, b"")), [granted, Output::StartTls]);
+    assert_eq!(sent(&feed(&mut session, option(OptionKind::STARTTLS, b"")))[12..16], hex("80000003"));
+    feed(&mut session, option(OptionKind::EXPORT_NAME, b""));
+    assert_eq!(session.headers(), Some(terms::Headers::Simple));
 }

@@ -23,7 +23,7 @@ impl Model {
                 match output {
                     Output::Send(bytes) => wire.extend_from_slice(&bytes),
                     Output::Command(command) => commands.push(command),
-                    Output::Opened(_) | Output::Close(_) => {}
+                    Output::StartTls | Output::Opened(_) | Output::Close(_) => {}
                 }
             }
             if commands.is_empty() {

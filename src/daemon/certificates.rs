@@ -1,0 +1,133 @@
+//! The certificates of the NBD ports, from a folder whose files are called as QEMU and nbdkit call them.
+//!
+//! ```text
+//!   server-cert.pem  server-key.pem             ours, with its chain
+//!   NAME/server-cert.pem  NAME/server-key.pem   for clients that ask for the host NAME (SNI)
+//!   ca-cert.pem  ca-crl.pem                     who signs for clients, and, if it is there, whom that has revoked
+//! ```
+//!
+//! Invariant: a folder is taken whole or not at all.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::sync::watch;
+
+use super::arguments::{Arguments, TlsMode};
+use crate::engine::{AllowedClient, NbdTls};
+
+const CERTIFICATE: &str = "server-cert.pem";
+
+/// Why TLS cannot be served as it was asked for.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CertificateError {
+    #[error("--nbd-tls-certificates: {} cannot be used: {reason}", path.display())]
+    File { path: PathBuf, reason: Box<dyn std::error::Error + Send + Sync> },
+    #[error("--nbd-allow goes by clients' certificates, for which only `--nbd-tls verify-peer` asks")]
+    NoNames,
+}
+
+/// What the daemon was started with, and what was in the folder when it was read last.
+#[derive(Debug)]
+pub(super) struct Certificates {
+    folder: PathBuf,
+    mode: TlsMode,
+    allowed: Arc<[AllowedClient]>,
+    config: watch::Sender<Arc<ServerConfig>>,
+}
+
+impl Certificates {
+    /// `None`: no TLS is asked for.
+    pub(super) fn of(arguments: &Arguments) -> Result<Option<Self>, CertificateError> {
+        let Some(folder) = arguments.nbd_tls_certificates.clone() else { return Ok(None) };
+        let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
+        if mode != TlsMode::VerifyPeer && !arguments.nbd_allow.is_empty() {
+            return Err(CertificateError::NoNames);
+        }
+        let config = watch::Sender::new(read(&folder, mode)?);
+        Ok(Some(Self { folder, mode, allowed: arguments.nbd_allow.clone().into(), config }))
+    }
+
+    /// For a resource.
+    pub(super) fn offer(&self) -> NbdTls {
+        NbdTls { config: self.config.subscribe(), is_required: self.mode != TlsMode::On, allowed: self.allowed.clone() }
+    }
+
+    /// Connections that stand are left alone.
+    pub(super) fn read_again(&self) {
+        match read(&self.folder, self.mode).map(|config| self.config.send_replace(config)) {
+            Ok(_) => tracing::info!("the certificates were read again"),
+            Err(error) => tracing::error!("the certificates stay as they were: {error}"),
+        }
+    }
+}
+
+fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
+    #[expect(deprecated, reason = "it knows nothing against quantum computers, and docs/nbd.md says so")]
+    let provider = Arc::new(ring::default_provider());
+    let mut identities = Identities { default: identity(folder, &provider)?, named: BTreeMap::new() };
+    for entry in std::fs::read_dir(folder).map_err(at(folder))? {
+        let entry = entry.map_err(at(folder))?;
+        if entry.path().join(CERTIFICATE).exists() {
+            let name = entry.file_name().to_string_lossy().to_lowercase();
+            identities.named.insert(name, identity(&entry.path(), &provider)?);
+        }
+    }
+    let verifier = match mode {
+        TlsMode::VerifyPeer => verifier(folder, provider.clone())?,
+        TlsMode::Require | TlsMode::On => WebPkiClientVerifier::no_client_auth(),
+    };
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.expect("the provider has them").with_client_cert_verifier(verifier);
+    let mut config = builder.with_cert_resolver(Arc::new(identities));
+    // A session that is resumed shows no certificate, and that may have expired since.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+fn identity(folder: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {
+    let (chain, key) = (folder.join(CERTIFICATE), folder.join("server-key.pem"));
+    let secret = PrivateKeyDer::from_pem_file(&key).map_err(at(&key))?;
+    CertifiedKey::from_der(sections(&chain)?, secret, provider).map(Arc::new).map_err(at(&chain))
+}
+
+fn verifier(folder: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+    let (authorities, revoked) = (folder.join("ca-cert.pem"), folder.join("ca-crl.pem"));
+    let mut roots = RootCertStore::empty();
+    sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(at(&authorities))?;
+    // A link that leads nowhere is a list that is missing, not one that nobody wanted.
+    let lists = if revoked.symlink_metadata().is_ok() { sections(&revoked)? } else { Vec::new() };
+    WebPkiClientVerifier::builder_with_provider(roots.into(), provider).with_crls(lists).build().map_err(at(&revoked))
+}
+
+/// All of one kind in a file, at least one.
+fn sections<T: PemObject>(path: &Path) -> Result<Vec<T>, CertificateError> {
+    let found: Vec<T> = T::pem_file_iter(path).and_then(Iterator::collect).map_err(at(path))?;
+    if found.is_empty() { Err(at(path)(pem::Error::NoItemsFound)) } else { Ok(found) }
+}
+
+fn at<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(E) -> CertificateError {
+    move |reason| CertificateError::File { path: path.to_owned(), reason: Box::new(reason) }
+}
+
+/// Our certificates, by the host that a client asks for.
+#[derive(Debug)]
+struct Identities {
+    default: Arc<CertifiedKey>,
+    named: BTreeMap<String, Arc<CertifiedKey>>,
+}
+
+impl ResolvesServerCert for Identities {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(hello.server_name().and_then(|name| self.named.get(name)).unwrap_or(&self.default).clone())
+    }
+}

@@ -1,0 +1,103 @@
+//! Who may open what over TCP: TLS, and the names that clients' certificates must have.
+//!
+//! Invariants: a volume is allowed, not a name of it, so that no other name leads around the list; once anybody is named, all that is
+//! not allowed is refused, so that a misspelt resource opens nothing.
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::pki_types::ServerName;
+use tokio::sync::watch;
+
+use super::exports::{Exports, volume_named};
+use super::tunnel::Tunnel;
+use crate::nbd::{Catalogue, Export};
+
+/// TLS for NBD clients that come over TCP.
+#[derive(Clone, Debug)]
+pub struct NbdTls {
+    /// Certificates, as they were read last. Looked at once for each connection.
+    pub config: watch::Receiver<Arc<ServerConfig>>,
+    /// Plain text is refused.
+    pub is_required: bool,
+    /// Of all resources. Empty: whoever has passed the handshake opens everything.
+    pub allowed: Arc<[AllowedClient]>,
+}
+
+/// `RESOURCE[/VOLUME]=NAME`: a certificate for that DNS name or address opens that volume, or all of the resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AllowedClient {
+    resource: String,
+    volume: Option<u64>,
+    name: ServerName<'static>,
+}
+
+/// Text that is no [`AllowedClient`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("RESOURCE[/VOLUME]=NAME is expected, with the number of a volume and a DNS name or an address")]
+pub struct AllowedClientError;
+
+impl FromStr for AllowedClient {
+    type Err = AllowedClientError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (export, name) =
+            text.rsplit_once('=').filter(|(export, _)| !export.is_empty()).ok_or(AllowedClientError)?;
+        let (resource, volume) = match export.split_once('/') {
+            Some((resource, volume)) => (resource, Some(volume.parse().map_err(|_| AllowedClientError)?)),
+            None => (export, None),
+        };
+        let name = name.to_owned().try_into().map_err(|_| AllowedClientError)?;
+        Ok(Self { resource: resource.to_owned(), volume, name })
+    }
+}
+
+/// The exports as one client finds them.
+pub(super) struct Guarded<'a> {
+    pub(super) exports: &'a Exports<'a>,
+    pub(super) allowed: &'a [AllowedClient],
+    pub(super) tunnel: Option<&'a Tunnel>,
+}
+
+impl Catalogue for Guarded<'_> {
+    fn exports(&self) -> Vec<Export> {
+        self.exports.exports().into_iter().filter(|export| self.may_open(export)).collect()
+    }
+
+    fn find(&self, name: &str) -> Option<Export> {
+        let mut export = self.exports.find(name)?;
+        if !self.may_open(&export) {
+            export.refusal = Some(format!("your certificate has no name that --nbd-allow gives for {}", export.name));
+        }
+        Some(export)
+    }
+}
+
+impl Guarded<'_> {
+    fn may_open(&self, export: &Export) -> bool {
+        let settings = self.exports.settings;
+        let volume = self.exports.undo_named(&export.name).or_else(|| volume_named(settings, &export.name));
+        let number = volume.map(|volume| u64::from(settings.volumes[volume].number.0));
+        let opens = |client: &AllowedClient| {
+            client.resource == settings.name
+                && (client.volume.is_none() || client.volume == number)
+                && self.tunnel.is_some_and(|tunnel| tunnel.is_from(&client.name))
+        };
+        self.allowed.is_empty() || self.allowed.iter().any(opens)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_allowed_a_resource_or_a_volume() {
+        let volume = |text: &str| text.parse::<AllowedClient>().map(|client| client.volume);
+        assert_eq!([volume("data=db.example"), volume("data/2=10.0.0.7")], [Ok(None), Ok(Some(2))]);
+        for bad in ["data", "=db", "data=", "data/=db", "data/x=db", "data=d b"] {
+            assert_eq!(volume(bad), Err(AllowedClientError), "{bad}");
+        }
+    }
+}

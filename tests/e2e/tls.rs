@@ -1,0 +1,185 @@
+//! NBD inside TLS, with libnbd and QEMU as clients: who gets in, and who does not. They run in the server's namespace.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use nix::sys::signal::Signal;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod,
+    KeyPair, RevokedCertParams, date_time_ymd,
+};
+
+use crate::harness::configuration::RESOURCE;
+use crate::harness::disks::first_difference;
+use crate::harness::network::inside;
+use crate::harness::tools::{output, run};
+use crate::harness::wait::until;
+use crate::harness::{Cluster, Options, SHORT};
+use crate::nbd_clients::sample_file;
+
+const HOST: &str = "127.0.0.1";
+/// A year in which certificates end that are good.
+const FAR: i32 = 2200;
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+impl Authority {
+    fn new() -> Self {
+        let mut parameters = CertificateParams::default();
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    /// Fills a folder for a `server` or a `client`. The name is the serial number, too.
+    fn issue(&self, folder: &Path, side: &str, name: &str, last_year: i32) {
+        let (mut parameters, key) = (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        parameters.distinguished_name.push(DnType::CommonName, name);
+        parameters.serial_number = Some(name.as_bytes().to_vec().into());
+        parameters.not_after = date_time_ymd(last_year, 1, 1);
+        fs::create_dir_all(folder).unwrap();
+        fs::write(folder.join(format!("{side}-cert.pem")), parameters.signed_by(&key, &self.0).unwrap().pem()).unwrap();
+        fs::write(folder.join(format!("{side}-key.pem")), key.serialize_pem()).unwrap();
+        fs::write(folder.join("ca-cert.pem"), self.0.pem()).unwrap();
+    }
+
+    fn revocation_of(&self, name: &str) -> String {
+        let (serial_number, revocation_time) = (name.as_bytes().to_vec().into(), date_time_ymd(2020, 1, 1));
+        let list = CertificateRevocationListParams {
+            this_update: revocation_time,
+            next_update: date_time_ymd(FAR, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number,
+                revocation_time,
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.0).unwrap().pem().unwrap()
+    }
+}
+
+/// A Primary of two volumes with a port. The clients `db` and `web` have good certificates, `nobody` has none.
+struct Site {
+    cluster: Cluster,
+    authority: Authority,
+}
+
+impl Site {
+    fn prepared(options: &[&str]) -> Self {
+        let cluster = Cluster::new(Options { volumes: 2, ..Options::default() });
+        let mut site = Self { cluster, authority: Authority::new() };
+        for (folder, side, name) in
+            [("server", "server", HOST), ("nobody", "unused", "x"), ("db", "client", "db"), ("web", "client", "web")]
+        {
+            site.authority.issue(&site.folder(folder), side, name, FAR);
+        }
+        let own = [
+            format!("--nbd-listen={HOST}:10809"),
+            format!("--nbd-tls-certificates={}", site.folder("server").display()),
+        ];
+        site.cluster.a.daemon_arguments = options.iter().map(ToString::to_string).chain(own).collect();
+        site
+    }
+
+    fn serving(options: &[&str]) -> Self {
+        let Self { cluster, authority } = Self::prepared(options);
+        let cluster = cluster.made_ready();
+        cluster.a.ok(&["primary", RESOURCE]);
+        Self { cluster, authority }
+    }
+
+    fn folder(&self, name: &str) -> PathBuf {
+        self.cluster.scratch().join(name)
+    }
+
+    fn uri(&self, client: &str, export: &str) -> String {
+        format!("nbds://{HOST}/{export}?tls-certificates={}", self.folder(client).display())
+    }
+
+    fn opens(&self, uri: &str) -> bool {
+        output(inside(&self.cluster.a.namespace, "nbdinfo").args(["--map", uri])).status.success()
+    }
+
+    fn wait_for_log(&self, words: &str) {
+        until(words, SHORT, || {
+            let log = fs::read_to_string(self.cluster.a.log()).unwrap();
+            if log.contains(words) { Ok(()) } else { Err(log) }
+        });
+    }
+}
+
+#[test]
+fn libnbd_and_qemu_copy_through_tls() {
+    let site = Site::serving(&[]);
+    let (cluster, uri) = (&site.cluster, site.uri("db", RESOURCE));
+    assert!(cluster.a.status().volumes[0].nbd.contains(&format!("nbds://{HOST}:10809/data")));
+    let (sample, copy) = (sample_file(cluster, 32), site.folder("copy.img"));
+    run(inside(&cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(&uri));
+    let credentials = format!("tls-creds-x509,id=tls,endpoint=client,dir={}", site.folder("web").display());
+    let image = format!("driver=nbd,host={HOST},export={RESOURCE},tls-creds=tls");
+    let source = ["--object", &credentials, "--image-opts", &image];
+    run(inside(&cluster.a.namespace, "qemu-img").arg("convert").args(source).arg(&copy));
+    assert_eq!(first_difference(&sample, &copy, 32 << 20), None);
+    assert_eq!(first_difference(&sample, &cluster.b.disks[0], 32 << 20), None);
+    let longest = ["-c", "write -P 7 0 32M", "-c", "read -P 7 0 32M"];
+    run(inside(&cluster.a.namespace, "qemu-io").args(longest).args(source));
+}
+
+#[test]
+fn each_mode_lets_in_whom_it_says() {
+    for (mode, expected) in [("on", [true; 3]), ("require", [false, true, true]), ("verify-peer", [false, false, true])]
+    {
+        let site = Site::serving(&["--nbd-tls", mode]);
+        let uris = [format!("nbd://{HOST}/"), site.uri("nobody", ""), site.uri("db", "")];
+        assert_eq!(uris.map(|uri| site.opens(&uri)), expected, "{mode}");
+    }
+}
+
+#[test]
+fn a_missing_expired_or_forged_certificate_is_refused() {
+    let site = Site::serving(&[]);
+    site.authority.issue(&site.folder("old"), "client", "db", 2020);
+    Authority::new().issue(&site.folder("forged"), "client", "db", FAR);
+    fs::write(site.folder("forged/ca-cert.pem"), site.authority.0.pem()).unwrap();
+    for (client, reason) in [("nobody", "no certificates"), ("old", "expired"), ("forged", "BadSignature")] {
+        assert!(!site.opens(&site.uri(client, "")), "{client}");
+        site.wait_for_log(reason);
+    }
+}
+
+#[test]
+fn a_client_opens_what_its_name_is_allowed() {
+    let site = Site::serving(&["--nbd-allow=data=db", "--nbd-allow=data/1=web", "--nbd-allow=other=web"]);
+    let opened = |client| ["", "data", "data/0", "data/1"].map(|export| site.opens(&site.uri(client, export)));
+    assert_eq!([opened("db"), opened("web")], [[true; 4], [false, false, false, true]]);
+    assert!(site.opens(&site.cluster.a.nbd_uri(0)), "the unix socket is guarded by its mode");
+}
+
+#[test]
+fn a_hang_up_brings_new_hosts_and_revocations_unless_the_folder_is_broken() {
+    let site = Site::serving(&[]);
+    let uris = [site.uri("db", ""), site.uri("db", "").replace(HOST, "localhost"), site.uri("web", "")];
+    site.authority.issue(&site.folder("server/localhost"), "server", "localhost", FAR);
+    for (list, words, expected) in [
+        (String::new(), "stay as they were", [true, false, true]),
+        (site.authority.revocation_of("web"), "were read again", [true, true, false]),
+    ] {
+        fs::write(site.folder("server/ca-crl.pem"), list).unwrap();
+        site.cluster.a.signal(Signal::SIGHUP);
+        site.wait_for_log(words);
+        assert_eq!(uris.each_ref().map(|uri| site.opens(uri)), expected, "{words}");
+    }
+}
+
+#[test]
+fn a_daemon_does_not_start_with_less_than_was_asked_for() {
+    let site = Site::prepared(&[]);
+    fs::copy(site.folder("db/client-key.pem"), site.folder("server/server-key.pem")).unwrap();
+    for (options, words) in [(&[][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")] {
+        let ended = output(site.cluster.a.daemon_command().args(options));
+        assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
+    }
+}
