@@ -24,7 +24,7 @@ use crate::nbd::status::{Context, Query};
 use crate::nbd::{NbdErrno, Reply};
 use crate::replica::block_status::DiskStamp;
 
-/// How long a file system may look for holes: a third of the time after which Linux's NBD client gives a request up.
+/// How long a query waits for its turn and for its holes: a third of the time after which Linux's NBD client gives a request up.
 const SEEK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A client's query of a volume.
@@ -33,6 +33,7 @@ pub(super) struct Question {
     pub(super) id: RequestId,
     pub(super) volume: usize,
     pub(super) query: Query,
+    pub(super) since: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +43,6 @@ enum Seek {
     Seeking {
         question: Question,
         stamp: DiskStamp,
-        until: Instant,
         found: Option<Vec<Range<u64>>>,
     },
     Abandoned,
@@ -92,11 +92,12 @@ impl BlockStatus {
         let Question { volume, query, .. } = &question;
         let find = |file| Operation::FindHoles { file, range: query.range.clone(), holes_max: query.extents_max };
         if query.contexts.contains(&Context::Allocation)
+            && exports.now < question.since + SEEK_PATIENCE
             && let Some(stamp) = exports.resource.disk_stamp(exports.now, *volume)
             && let Some(file) = exports.disks.regular_file(*volume)
             && ring.push_tagged(find(file), Tag::Holes.encode()).is_ok()
         {
-            self.seek = Seek::Seeking { question, stamp, until: exports.now + SEEK_PATIENCE, found: None };
+            self.seek = Seek::Seeking { question, stamp, found: None };
             return None;
         }
         Some(question.answer(&[], exports))
@@ -106,7 +107,7 @@ impl BlockStatus {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let at_once = Instant::default();
         match &self.seek {
-            Seek::Seeking { found: None, until, .. } => Some(*until),
+            Seek::Seeking { found: None, question, .. } => Some(question.since + SEEK_PATIENCE),
             Seek::Seeking { found: Some(_), .. } => Some(at_once),
             Seek::Idle | Seek::Abandoned => (!self.waiting.is_empty()).then_some(at_once),
         }
@@ -115,7 +116,7 @@ impl BlockStatus {
 
 impl Question {
     fn answer(self, holes: &[SectorRange], exports: &Exports<'_>) -> (RequestId, Reply) {
-        let Self { id, volume, query } = self;
+        let Self { id, volume, query, .. } = self;
         let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
         if query.range.end > device_bytes {
             return (id, Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));

@@ -51,6 +51,8 @@ pub(super) struct NbdClient {
     is_stalled: bool,
     /// Nothing more is taken from it.
     is_closing: bool,
+    /// It has said `DISC`, after which the protocol wants its commands done, and has not been sent away since.
+    has_taken_leave: bool,
     /// It was given up for somebody who waits for its place.
     pub(super) makes_room: bool,
 }
@@ -78,6 +80,7 @@ impl NbdClient {
             negotiate_by,
             is_stalled: false,
             is_closing: false,
+            has_taken_leave: false,
             makes_room: false,
         };
         let mut outputs = Vec::new();
@@ -166,6 +169,7 @@ impl NbdClient {
 
     /// Takes nothing more; replies in flight are still sent if the client may still be reading.
     pub(super) fn close(&mut self, reason: &CloseReason) {
+        self.has_taken_leave = reason.is_orderly();
         match reason.is_silent_refusal() {
             true => tracing::info!(client = self.id, %reason, "a client is closed"),
             false => tracing::debug!(client = self.id, %reason, "a client is closed"),
@@ -173,8 +177,9 @@ impl NbdClient {
         self.is_closing = true;
     }
 
-    pub(super) fn is_closing(&self) -> bool {
-        self.is_closing
+    /// Whether work that has not begun is still to be done for it.
+    pub(super) fn is_owed_work(&self) -> bool {
+        !self.is_closing || self.has_taken_leave
     }
 
     /// Whether it has opened nothing yet.
@@ -190,6 +195,7 @@ impl NbdClient {
 
     /// Lets the client go because the volume does.
     pub(super) fn close_for(&mut self, reason: &str) {
+        self.has_taken_leave = false;
         if !self.is_closing {
             let host = self.host.map(tracing::field::display);
             tracing::info!(client = self.id, host, reason, "a client is closed");
@@ -213,14 +219,16 @@ impl NbdClient {
         }
         self.is_closing |= !self.is_stalled && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.has_heard_all);
         let is_done = self.is_closing && self.session.in_flight() == 0;
-        if let Some(tunnel) = self.tunnel.as_mut().filter(|_| self.stream.is_open()) {
-            let socket = &mut self.stream.outbox;
-            if let Err(error) = if is_done { tunnel.close(socket) } else { tunnel.encrypt(socket) } {
-                self.on_broken(&error.to_string(), now, ring);
-            }
-        }
-        if is_done && self.stream.is_open() {
-            self.stream.end(now, Closing::Drained, ring);
+        let may_end = match &mut self.tunnel {
+            _ if !self.stream.is_open() => Ok(false),
+            None => Ok(is_done),
+            Some(tunnel) if is_done => tunnel.close(now, &mut self.stream.outbox),
+            Some(tunnel) => tunnel.encrypt(&mut self.stream.outbox).map(|()| false),
+        };
+        match may_end {
+            Ok(true) => self.stream.end(now, Closing::Drained, ring),
+            Ok(false) => {}
+            Err(error) => self.on_broken(&error.to_string(), now, ring),
         }
         let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
         if let Err(reason) = self.stream.pump(now, self.may_take() && !self.session.wants_pause(), tags, ring) {
@@ -235,7 +243,8 @@ impl NbdClient {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let negotiation = self.is_negotiating().then_some(self.negotiate_by);
-        negotiation.into_iter().chain(self.stream.deadline()).min()
+        let tunnel = self.tunnel.as_ref().and_then(|tunnel| tunnel.close_by).filter(|_| self.stream.is_open());
+        negotiation.into_iter().chain(tunnel).chain(self.stream.deadline()).min()
     }
 
     /// Bytes that it has not taken.

@@ -303,7 +303,7 @@ impl NbdServer {
         let (client, slot, is_read) = parts(id);
         let client = self.clients.get_mut(&client)?;
         if let Some(rest) = self.rests.remove(&id).filter(|_| result.is_ok()) {
-            if !client.is_closing() {
+            if client.is_owed_work() {
                 return Some(self.first_stride(rest));
             }
             // Its client may be back by another connection, and write where zeroes were still to come.
@@ -440,7 +440,9 @@ fn translate(client: u64, volume: usize, command: Command, exports: &Exports<'_>
             let words = "zeroes would be written as data".to_owned();
             return Translated::Answer(slot, Reply::Error(NbdErrno::ENOTSUP, words));
         }
-        CommandKind::BlockStatus(query) => return Translated::Question(Question { id, volume, query }),
+        CommandKind::BlockStatus(query) => {
+            return Translated::Question(Question { id, volume, query, since: exports.now });
+        }
         CommandKind::Disconnect => return Translated::Nothing,
         kind => request_kind(kind),
     };

@@ -24,7 +24,7 @@ use crate::model::time::Instant;
 use crate::replica::action::Closing;
 
 /// How long the other end may take to read what it is sent before a graceful end.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a lingering connection stays open, so that the other end can act on what it has read.
 const LINGER: Duration = Duration::from_secs(1);

@@ -13,6 +13,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{ServerConfig, ServerConnection};
 
 use super::outbox::Outbox;
+use super::stream::DRAIN_PATIENCE;
+use crate::model::time::Instant;
 
 /// Bytes that are encrypted ahead of the socket: the batch that is being sent, and the next.
 const AHEAD_BYTES: usize = 2 << 20;
@@ -24,6 +26,8 @@ pub(super) struct Tunnel {
     pub(super) outbox: Outbox,
     /// The client has said that nothing more comes.
     pub(super) has_heard_all: bool,
+    /// Once it closes: when what is not encrypted yet is given up.
+    pub(super) close_by: Option<Instant>,
 }
 
 impl Tunnel {
@@ -31,7 +35,7 @@ impl Tunnel {
         let mut connection = ServerConnection::new(config)?;
         // It is emptied after each batch.
         connection.set_buffer_limit(None);
-        Ok(Self { connection, outbox: Outbox::default(), has_heard_all: false })
+        Ok(Self { connection, outbox: Outbox::default(), has_heard_all: false, close_by: None })
     }
 
     /// The plain text that received bytes complete. After an error all that is left to do is `close`, which tells the client why.
@@ -52,31 +56,31 @@ impl Tunnel {
 
     /// Moves on what the socket will soon have room for, and what the handshake has to say.
     pub(super) fn encrypt(&mut self, socket: &mut Outbox) -> io::Result<()> {
-        self.encrypt_up_to(AHEAD_BYTES, socket)
+        loop {
+            self.move_records(socket)?;
+            let has_room = socket.waiting_bytes() < AHEAD_BYTES;
+            let Some(batch) = has_room.then(|| self.outbox.take_batch()).flatten() else { return Ok(()) };
+            self.outbox.on_sent();
+            // In one piece, or each header would be a record of its own.
+            self.connection.writer().write_all(&batch.concat())?;
+        }
     }
 
-    /// Moves on all that is left, and says that this is the end.
-    pub(super) fn close(&mut self, socket: &mut Outbox) -> io::Result<()> {
-        self.encrypt_up_to(usize::MAX, socket)?;
-        self.connection.send_close_notify();
-        self.move_records(socket)
+    /// As `encrypt`, and says that this is the end when nothing is left; false: not yet.
+    pub(super) fn close(&mut self, now: Instant, socket: &mut Outbox) -> io::Result<bool> {
+        self.encrypt(socket)?;
+        if self.outbox.is_empty() {
+            self.connection.send_close_notify();
+            return self.move_records(socket).map(|()| true);
+        }
+        let is_late = *self.close_by.get_or_insert(now + DRAIN_PATIENCE) <= now;
+        if is_late { Err(io::ErrorKind::TimedOut.into()) } else { Ok(false) }
     }
 
     /// Whether the client has shown a certificate that is valid for this name.
     pub(super) fn is_from(&self, name: &ServerName<'_>) -> bool {
         let own = self.connection.peer_certificates().and_then(<[_]>::first);
         own.is_some_and(|own| ParsedCertificate::try_from(own).and_then(|own| verify_server_name(&own, name)).is_ok())
-    }
-
-    fn encrypt_up_to(&mut self, ahead_bytes: usize, socket: &mut Outbox) -> io::Result<()> {
-        loop {
-            self.move_records(socket)?;
-            let has_room = socket.waiting_bytes() < ahead_bytes;
-            let Some(batch) = has_room.then(|| self.outbox.take_batch()).flatten() else { return Ok(()) };
-            self.outbox.on_sent();
-            // In one piece, or each header would be a record of its own.
-            self.connection.writer().write_all(&batch.concat())?;
-        }
     }
 
     fn move_records(&mut self, socket: &mut Outbox) -> io::Result<()> {

@@ -86,6 +86,8 @@ fn one_command_zeroes_nine_gibibytes_on_both_disks() {
     socket
         .write_all(&[&options[..], b"\x21\xe4\x1c\x71\0\0\0\x06a cookie", &offset, &bytes].concat())
         .expect("it reads");
+    // DISC does not cut it short.
+    socket.write_all(&[&b"\x21\xe4\x1c\x71\0\0\0\x02"[..], &[0; 24]].concat()).expect("it reads");
     // Greeting, ACK, two facts, ACK, the reply.
     let mut said = [0; 18 + 20 + 32 + 34 + 20 + 32];
     socket.read_exact(&mut said).expect("it answers");

@@ -1,7 +1,9 @@
 //! NBD inside TLS, with libnbd and QEMU as clients: who gets in, and who does not. They run in the server's namespace.
 
 use std::fs;
+use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use rcgen::{
@@ -12,7 +14,7 @@ use rcgen::{
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::first_difference;
 use crate::harness::network::inside;
-use crate::harness::tools::{output, run};
+use crate::harness::tools::{nbd_script, output, run};
 use crate::harness::wait::until;
 use crate::harness::{Cluster, Options, SHORT};
 use crate::nbd_clients::sample_file;
@@ -126,6 +128,21 @@ fn libnbd_and_qemu_copy_through_tls() {
     assert_eq!(first_difference(&sample, &cluster.b.disks[0], 32 << 20), None);
     let longest = ["-c", "write -P 7 0 32M", "-c", "read -P 7 0 32M"];
     run(inside(&cluster.a.namespace, "qemu-io").args(longest).args(source));
+}
+
+#[test]
+fn who_leaves_its_replies_unread_does_not_hold_up_the_end() {
+    let mut site = Site::serving(&[]);
+    let script = nbd_script("leave_unread.py");
+    let mut command = inside(&site.cluster.a.namespace, script.get_program().to_str().unwrap());
+    command.args(script.get_args()).arg(site.uri("db", ""));
+    let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    client.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("it has asked");
+    site.cluster.a.wait("it is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
+    // The kernel would give the connection up after a minute.
+    site.cluster.a.ok(&["--timeout=50", "shutdown"]);
+    assert_eq!(site.cluster.a.wait_for_end(), Some(0));
+    assert!(client.wait().unwrap().success());
 }
 
 #[test]
