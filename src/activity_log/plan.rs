@@ -32,7 +32,8 @@ impl ActivityLog {
     /// The next record to write, if one is due: `None` while one is being written, when nobody waits for one, and when
     /// no slot can be had for the first who waits.
     pub fn next_record(&mut self) -> Option<Plan> {
-        if self.plan.is_some() {
+        let is_idle = self.waiting.is_empty() && self.strays.is_empty() && self.starving.is_none();
+        if is_idle || self.plan.is_some() {
             return None;
         }
         let (wanted, kept) = self.pick();

@@ -48,6 +48,11 @@ pub(super) fn words_in(page: usize, slots: usize, words: usize) -> Range<usize> 
 
 /// Writes the page's bytes; places past the last word are zero.
 pub(super) fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; PAGE_BYTES]) {
+    if let [words] = slots {
+        out.fill(0);
+        let pairs = out.as_chunks_mut().0.iter_mut().zip(&words[words_in(page, 1, words.len())]);
+        return pairs.for_each(|(bytes, word)| *bytes = word.to_le_bytes());
+    }
     for (area_word, bytes) in (page * PAGE_WORDS..).zip(out.chunks_exact_mut(4)) {
         let (word, slot) = (area_word / slots.len(), area_word % slots.len());
         let pair = slots[slot].get(word / 2).copied().unwrap_or(0);
@@ -57,6 +62,11 @@ pub(super) fn encode_page(slots: &[&[u64]], page: usize, out: &mut [u8; PAGE_BYT
 
 /// Takes the page's bytes over into the slots; places past the last word are ignored.
 pub(super) fn decode_page(page: usize, bytes: &[u8; PAGE_BYTES], slots: &mut [Vec<u64>]) {
+    if let [words] = slots {
+        let within = words_in(page, 1, words.len());
+        let pairs = bytes.as_chunks().0.iter().zip(&mut words[within]);
+        return pairs.for_each(|(bytes, word)| *word = u64::from_le_bytes(*bytes));
+    }
     for (area_word, bytes) in (page * PAGE_WORDS..).zip(bytes.chunks_exact(4)) {
         let (word, slot) = (area_word / slots.len(), area_word % slots.len());
         let half = u32::from_le_bytes(bytes.try_into().expect("chunks of four bytes"));

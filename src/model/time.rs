@@ -32,9 +32,21 @@ impl Instant {
     }
 }
 
+/// The earlier of two deadlines; `None` is never. A machine is asked for its next one after every event, and a chain of iterators
+/// takes several times as long.
+#[must_use]
+#[inline]
+pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
+}
+
 impl std::ops::Add<Duration> for Instant {
     type Output = Self;
 
+    #[inline]
     fn add(self, duration: Duration) -> Self {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Self(self.0.saturating_add(nanoseconds))

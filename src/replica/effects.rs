@@ -117,28 +117,19 @@ impl Resource {
     }
 
     fn log_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
-        let mut parts = Vec::new();
-        if old.role != new.role {
-            parts.push(format!("role: {} -> {}", old.role, new.role));
+        let states = [
+            ("role", old.role.name(), new.role.name()),
+            ("peer role", old.peer.name(), new.peer.name()),
+            ("connection", old.conn.name(), new.conn.name()),
+            ("disk", old.disk.name(), new.disk.name()),
+            ("peer disk", old.pdsk.name(), new.pdsk.name()),
+        ];
+        let changes = states.into_iter().filter(|(_, old, new)| old != new);
+        let parts: Vec<_> = changes.map(|(what, old, new)| [what, ": ", old, " -> ", new].concat()).collect();
+        if !parts.is_empty() {
+            let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+            self.log(LogLevel::Info, format!("volume {number}, peer {name}: {}", parts.join(", ")));
         }
-        if old.peer != new.peer {
-            parts.push(format!("peer role: {} -> {}", old.peer, new.peer));
-        }
-        if old.conn != new.conn {
-            parts.push(format!("connection: {} -> {}", old.conn, new.conn));
-        }
-        if old.disk != new.disk {
-            parts.push(format!("disk: {} -> {}", old.disk, new.disk));
-        }
-        if old.pdsk != new.pdsk {
-            parts.push(format!("peer disk: {} -> {}", old.pdsk, new.pdsk));
-        }
-        if parts.is_empty() {
-            return;
-        }
-        let name = self.peers[peer].settings.name.clone();
-        let number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Info, format!("volume {number}, peer {name}: {}", parts.join(", ")));
     }
 
     fn after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {

@@ -1,5 +1,7 @@
 //! What checkers look at: the simulator's laws, and the engine's catalogue.
 
+use slab::Slab;
+
 use super::Resource;
 use super::link::Connection;
 use crate::bitmap::Bitmap;
@@ -71,8 +73,17 @@ impl Resource {
         self.volumes[volume].disk.as_ref().map(|disk| &disk.superblock)
     }
 
+    /// A slab is walked up to the largest size that it has ever had, unless one stops at its last entry.
+    fn count_of_volume<T>(&self, all: &Slab<T>, is_meant: impl Fn(usize) -> bool) -> usize {
+        match self.volumes.len() {
+            1 => all.len(),
+            _ => all.iter().take(all.len()).filter(|(key, _)| is_meant(*key)).count(),
+        }
+    }
+
     /// Facts about a volume.
     #[must_use]
+    #[inline]
     pub fn volume_facts(&self, volume: usize) -> VolumeFacts<'_> {
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref();
@@ -89,8 +100,8 @@ impl Resource {
             bitmap: disk.map(|disk| &disk.bitmap),
             slot: disk.map_or(0, |disk| disk.slot(node)),
             writes_running: state.writes_running,
-            writes_kept: self.writes.iter().filter(|(_, write)| write.volume == volume).count(),
-            peer_writes: self.peer_writes.iter().filter(|(key, _)| self.peer_write_volume(*key) == volume).count(),
+            writes_kept: self.count_of_volume(&self.writes, |key| self.writes[key].volume == volume),
+            peer_writes: self.count_of_volume(&self.peer_writes, |key| self.peer_write_volume(key) == volume),
             pinned: disk.map_or(0, |disk| disk.log.pinned_count()),
             disk_operations: state.in_flight,
         }

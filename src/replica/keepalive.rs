@@ -14,7 +14,7 @@ use super::Resource;
 use super::link::{Connection, Link, Phase};
 use super::volume::Owner;
 use crate::model::state::ConnectionState;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 use crate::wire::framing::{PROTOCOL_MIN, Stream};
 use crate::wire::packet::Packet;
 
@@ -24,10 +24,10 @@ impl Resource {
             Connection::Off => self.audience_deadline(peer),
             Connection::Establishing(establish) => establish.next_deadline(),
             Connection::Linked(link) => {
-                let resync = (0..self.volumes.len()).filter_map(|volume| self.resync_deadline(volume, peer));
-                let verify = (0..self.volumes.len()).filter_map(|volume| self.verify_deadline(volume, peer));
-                let sparing = (0..self.volumes.len()).filter_map(|volume| self.sparing_deadline(volume, peer));
-                let ahead = (0..self.volumes.len()).filter_map(|volume| self.ahead_deadline(volume, peer));
+                let of_volume = |volume| {
+                    let copying = earlier(self.resync_deadline(volume, peer), self.verify_deadline(volume, peer));
+                    earlier(copying, earlier(self.sparing_deadline(volume, peer), self.ahead_deadline(volume, peer)))
+                };
                 let link = [
                     self.handshake_deadline(peer, link),
                     self.volumes_deadline(peer, link),
@@ -36,7 +36,7 @@ impl Resource {
                     self.knock_out(peer),
                     self.early_deadline(peer, link),
                 ];
-                link.into_iter().flatten().chain(resync).chain(verify).chain(sparing).chain(ahead).min()
+                (0..self.volumes.len()).map(of_volume).fold(link.into_iter().fold(None, earlier), earlier)
             }
         }
     }
@@ -97,8 +97,8 @@ impl Resource {
         let write = self.peers[peer].log.oldest();
         let read = link.and_then(|link| link.reads_asked.first()).map(|(since, _)| *since);
         let stuck = link.filter(|_| self.backlog(peer) > 0).map(|link| link.data_progress);
-        let awaited = (0..self.volumes.len()).filter_map(|volume| self.awaited_since(volume, peer));
-        [write, read, stuck].into_iter().flatten().chain(awaited).min().map(|since| since + patience)
+        let awaited = (0..self.volumes.len()).map(|volume| self.awaited_since(volume, peer));
+        awaited.fold(earlier(write, earlier(read, stuck)), earlier).map(|since| since + patience)
     }
 
     /// Since when a write of an application has waited for something that the peer has and does not end: a range of a resync

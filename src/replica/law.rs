@@ -12,7 +12,9 @@ impl Resource {
     ///
     /// See above: that is its purpose.
     pub fn check(&self) {
-        for (_, write) in &self.writes {
+        // Not on through the vacant places behind the last one.
+        let writes = || self.writes.iter().take(self.writes.len());
+        for (_, write) in writes() {
             assert!(write.held.is_some() != write.completed, "a write holds its interval until it is completed");
             let sent = write.epoch.iter().any(Option::is_some);
             assert!(!(write.completed && !sent && write.local != Local::Running), "a write that is over is forgotten");
@@ -20,10 +22,9 @@ impl Resource {
         for (number, volume) in self.volumes.iter().enumerate() {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {
                 disk.log.check();
-                let running =
-                    self.writes.iter().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
-                let foreign = self.peer_writes.iter().any(|(_, write)| write.pin == Some(disk.incarnation));
-                assert!(running || foreign || disk.log.pinned_count() == 0, "an extent is pinned by nobody");
+                let running = writes().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
+                let foreign = || self.peer_writes.iter().any(|(_, write)| write.pin == Some(disk.incarnation));
+                assert!(running || disk.log.pinned_count() == 0 || foreign(), "an extent is pinned by nobody");
                 assert!(!running || disk.log.pinned_count() > 0, "every running write is pinned");
             }
             assert!(volume.disk_state != DiskState::UpToDate || volume.disk.is_some(), "UpToDate needs a disk");

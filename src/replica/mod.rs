@@ -115,7 +115,7 @@ use self::settings::{PEERS_MAX, Settings};
 use self::volume::{Owner, Pending, Ticketed, Volume};
 use crate::model::ids::{RequestId, Ticket};
 use crate::model::state::{Role, StateWord};
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 
 /// Encoded heads are split off a buffer of that size; a new one is taken when it is used up, hundreds of packets later.
 /// Without a size to begin with, each packet would get a buffer of its own.
@@ -309,9 +309,9 @@ impl Resource {
     /// When to call with [`Event::Timer`] at the latest.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let peers = (0..self.peers.len()).filter_map(|peer| self.peer_deadline(peer));
-        let volumes = self.volumes.iter().filter_map(Volume::next_deadline);
-        peers.chain(volumes).chain(self.disk_deadline()).chain(self.rejoin_deadline()).min()
+        let own = earlier(self.disk_deadline(), self.rejoin_deadline());
+        let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
+        (0..self.peers.len()).map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }
 
     fn on_timer(&mut self) {

@@ -16,7 +16,7 @@ use crate::metadata::layout::{Format, Layout};
 use crate::metadata::superblock::Superblock;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::DiskState;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SectorRange};
 
 /// How often changed bitmap pages are written while nothing forces them.
@@ -295,7 +295,7 @@ impl Volume {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.write_back_at.into_iter().chain(self.unnamed_until).min()
+        earlier(self.write_back_at, self.unnamed_until)
     }
 
     /// `then` follows when every page that is dirty now has been written.
