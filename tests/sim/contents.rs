@@ -48,22 +48,20 @@ fn is_equal(here: &[u8], there: &[u8]) -> bool {
 impl Contents {
     /// Removes `start..end`, cutting the runs that reach over its borders.
     fn carve(&mut self, start: u64, end: u64) {
-        if let Some((&first, bytes)) = self.runs.range(..start).next_back() {
-            let bytes = bytes.clone();
-            let run_end = first + sectors_of(&bytes);
-            if run_end > start {
-                self.runs.insert(first, slice(&bytes, 0, start - first));
-                if run_end > end {
-                    self.runs.insert(end, slice(&bytes, end - first, run_end - first));
-                }
+        while let Some((&first, bytes)) = self.runs.range_mut(..end).next_back() {
+            let run_end = first + sectors_of(bytes);
+            if run_end <= start {
+                return;
             }
-        }
-        while let Some((&first, bytes)) = self.runs.range(start..end).next_back() {
-            let bytes = bytes.clone();
-            self.runs.remove(&first);
-            let run_end = first + sectors_of(&bytes);
-            if run_end > end {
-                self.runs.insert(end, slice(&bytes, end - first, run_end - first));
+            let tail = (run_end > end).then(|| slice(bytes, end - first, run_end - first));
+            if first < start {
+                bytes.truncate(((start - first) * SECTOR) as usize);
+            } else {
+                self.runs.remove(&first);
+            }
+            self.runs.extend(tail.map(|tail| (end, tail)));
+            if first <= start {
+                return;
             }
         }
     }

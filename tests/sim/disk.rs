@@ -314,8 +314,10 @@ impl Disk {
         change.apply(&mut self.view);
         if fua {
             // Older unstable versions of these sectors must not come back over the stable one.
-            let old = std::mem::take(&mut self.cache);
-            self.cache = old.into_iter().flat_map(|old| old.without(change.start, end)).collect();
+            if self.cache.iter().any(|old| old.start < end && change.start < old.start + old.sectors) {
+                let old = std::mem::take(&mut self.cache);
+                self.cache = old.into_iter().flat_map(|old| old.without(change.start, end)).collect();
+            }
             change.apply(&mut self.stable);
         } else {
             self.cache.push_back(change);

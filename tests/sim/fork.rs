@@ -1,6 +1,11 @@
 //! What a disk would say if its host lost power now: metadata decoded, activity log applied, and the verdict that two such
 //! disks would come to. The ladder of rules is written a second time here, on purpose: it judges the machine's.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::Bytes;
 use shimai::metadata::apply::{Unusable, apply_al};
 use shimai::metadata::bitmap_page;
 use shimai::metadata::layout::{Format, Layout, Placement};
@@ -58,17 +63,39 @@ pub(crate) fn placed(
     found.unwrap_or((at(bytes).unwrap_or(*layout), bytes))
 }
 
+/// Two nodes with two volumes each.
+const DECODED_MAX: usize = 4;
+
+/// A superblock, and what it was decoded from. The block is kept, so that no other one comes to have its address.
+struct Decoded {
+    block: Bytes,
+    device: (Placement, u64),
+    superblock: Rc<Superblock>,
+}
+
+thread_local! {
+    /// Laws ask for the same few superblocks after every event.
+    static DECODED: RefCell<VecDeque<Decoded>> = const { RefCell::new(VecDeque::new()) };
+}
+
 /// The superblock as it is there.
-pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Result<Superblock, String> {
-    let block = contents.read(layout.superblock / SECTOR, 8);
-    let unverified = UnverifiedSuperblock::decode(&block).map_err(|error| error.to_string())?;
-    let judged = unverified.judge(layout.placement, bytes);
-    judged.map(|(superblock, _)| superblock).map_err(|error| error.to_string())
+pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Result<Rc<Superblock>, String> {
+    let (block, device) = (contents.read(layout.superblock / SECTOR, 8), (layout.placement, bytes));
+    DECODED.with_borrow_mut(|decoded| {
+        if let Some(known) = decoded.iter().find(|it| it.block.as_ptr() == block.as_ptr() && it.device == device) {
+            return Ok(Rc::clone(&known.superblock));
+        }
+        let unverified = UnverifiedSuperblock::decode(&block).map_err(|error| error.to_string())?;
+        let superblock = Rc::new(unverified.judge(layout.placement, bytes).map_err(|error| error.to_string())?.0);
+        decoded.truncate(DECODED_MAX - 1);
+        decoded.push_front(Decoded { block, device, superblock: Rc::clone(&superblock) });
+        Ok(superblock)
+    })
 }
 
 /// Decodes what is there, as an attach of `node` would.
 pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usize) -> Result<Forked, String> {
-    let mut superblock = superblock(contents, layout, bytes)?;
+    let mut superblock = Rc::unwrap_or_clone(superblock(contents, layout, bytes)?);
     let peer_index = match layout.format {
         Format::V08 => 0,
         Format::V09 => 1 - node,

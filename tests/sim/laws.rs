@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
@@ -426,7 +427,7 @@ impl World {
     }
 
     /// What a power loss cannot take from a disk's superblock.
-    pub(crate) fn stable_superblock(&self, node: usize, volume: usize) -> Result<Superblock, String> {
+    pub(crate) fn stable_superblock(&self, node: usize, volume: usize) -> Result<Rc<Superblock>, String> {
         let disk = self.nodes[node].metadata(&self.profile, volume);
         let remembered = self.nodes[node].remembered[volume];
         let (layout, bytes) = fork::placed(&disk.stable, &self.layouts[volume], disk.bytes, remembered);
@@ -474,7 +475,7 @@ impl World {
         if let Some(facts) = self.watch.last[0][node] {
             self.observe_connection(node, facts);
         }
-        self.watch.forced &= self.operator.is_forcing();
+        self.watch.forced = self.watch.forced && self.operator.is_forcing();
         self.end_lingering(node);
     }
 

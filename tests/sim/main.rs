@@ -39,3 +39,7 @@ mod stores;
 mod stories;
 mod tap;
 mod world;
+
+/// Worlds are made of small things that live for a moment, and of megabytes that the system's allocator would map anew each time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -71,7 +71,7 @@ pub(crate) struct Operator {
     loser: Option<usize>,
     /// Attaches since the node was last in sync: many mean that the peer's data contradicts.
     attaches: [u32; 2],
-    waiting: BTreeMap<CommandId, (usize, String)>,
+    waiting: BTreeMap<CommandId, (usize, Command)>,
 }
 
 impl Operator {
@@ -111,18 +111,18 @@ impl Operator {
 
     pub(crate) fn asked(&mut self, id: CommandId, node: usize, command: &Command) {
         self.going_down[node] |= matches!(command, Command::Down);
-        self.waiting.insert(id, (node, format!("{command:?}")));
+        self.waiting.insert(id, (node, command.clone()));
     }
 
     pub(crate) fn answered(&mut self, id: CommandId, well: bool) -> Result<(), String> {
         if id == CommandId::OF_THE_MACHINE {
             return Ok(());
         }
-        let (node, text) =
+        let (node, command) =
             self.waiting.remove(&id).ok_or_else(|| format!("command {} is answered and nobody waits", id.0))?;
-        self.attaches[node] += u32::from(text.starts_with("Attach"));
-        self.going_down[node] &= well || text != "Down";
-        self.to_resume[node] |= !well && text == "ResumeIo";
+        self.attaches[node] += u32::from(matches!(command, Command::Attach { .. }));
+        self.going_down[node] &= well || !matches!(command, Command::Down);
+        self.to_resume[node] |= !well && matches!(command, Command::ResumeIo);
         if let Some((_, volume)) = self.growing.take_if(|(command, _)| *command == id)
             && well
         {
@@ -133,7 +133,7 @@ impl Operator {
 
     /// Somebody waits for a forced promotion.
     pub(crate) fn is_forcing(&self) -> bool {
-        self.waiting.values().any(|(_, text)| text == "Primary { force: true }")
+        self.waiting.values().any(|(_, command)| matches!(command, Command::Primary { force: true }))
     }
 
     pub(crate) fn is_forcing_at_random(&self, node: usize) -> bool {
@@ -171,7 +171,7 @@ impl Operator {
     }
 
     pub(crate) fn unanswered(&self) -> Vec<String> {
-        self.waiting.values().map(|(node, text)| format!("{}: {text}", name(*node))).collect()
+        self.waiting.values().map(|(node, command)| format!("{}: {command:?}", name(*node))).collect()
     }
 }
 
@@ -326,7 +326,7 @@ impl World {
 
     /// A process that has let everything go ends, and another one begins.
     fn see_down(&mut self, node: usize) {
-        if self.operator.waiting.values().any(|(on, text)| *on == node && text == "Down") {
+        if self.operator.waiting.values().any(|(on, command)| *on == node && matches!(command, Command::Down)) {
             return self.resume_if_starved(node);
         }
         if self.is_up(node) {

@@ -157,7 +157,7 @@ fn a_dry_run_of_a_connection_changes_nothing() {
                 let facts = story.facts(node);
                 let disk = &story.world.nodes[node].disks[0];
                 let superblock = crate::fork::superblock(&disk.stable, &story.world.layouts[0], disk.bytes);
-                (facts.disk, facts.dirty, facts.current, superblock.map(|it| (it.generations, it.flags)))
+                (facts.disk, facts.dirty, facts.current, superblock.map(|it| (it.generations.clone(), it.flags)))
             })
         };
         let before = look(&story);
