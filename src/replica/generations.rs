@@ -283,7 +283,7 @@ impl Resource {
         self.superblock_changed(volume);
         if self.role == Role::Primary {
             match self.on_replica_lost(peer) {
-                OnLoss::GoOn => self.begin_generation_if_none(volume, peer),
+                OnLoss::GoOn => self.begin_generation_alone(volume, peer),
                 OnLoss::Wait => self.peers[peer].volumes[volume].generation_due = true,
             }
         }

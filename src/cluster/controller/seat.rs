@@ -487,3 +487,6 @@ impl Controller {
         self.announce(&diskless(resource), is_diskless.then(|| "true".to_owned()));
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -387,3 +387,16 @@ fn a_word_of_the_source_that_overtakes_its_answer_begins_no_comparison() {
     scene.say_state(ConnectionState::StartingSyncS, DiskState::UpToDate, DiskState::Consistent);
     assert_eq!((scene.answers.get(&id), scene.state().conn), (Some(&true), ConnectionState::WfSyncUuid));
 }
+
+#[test]
+fn a_target_that_is_lost_before_it_has_heard_costs_one_generation_and_not_two() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.command(Command::InvalidateRemote { volume: 0 });
+    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
+    let name = scene.heard(sync_uuid_of);
+    scene.cut();
+    let GenerationSet { bitmap, history, .. } = scene.generations();
+    assert_eq!([bitmap[0], history[0]].map(GenerationId::masked), [COMMON, name].map(GenerationId::masked));
+}

@@ -620,3 +620,14 @@ fn a_hole_is_told_of_only_where_a_read_would_be_answered() {
     scene.order(Command::Detach { volume: 0, force: true });
     assert!(!shows(&scene, 3), "writes go to the peer alone");
 }
+
+/// It has not heard yet that its tenure is over. Nobody would tell the two to connect again.
+#[test]
+fn a_peer_that_is_still_primary_is_looked_for_again() {
+    let mut scene = primary();
+    let (conn, disk) = (ConnectionState::Connected.number(), DiskState::UpToDate.number());
+    let word = StateWord::default().with_role(Role::Primary.number()).with_conn(conn).with_disk(disk).with_pdsk(disk);
+    scene.say(Stream::Data, &Packet::State(word));
+    let conn = scene.state().conn;
+    assert!(ConnectionState::Disconnecting < conn && conn < ConnectionState::Connected, "{conn}");
+}
