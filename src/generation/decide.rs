@@ -57,6 +57,8 @@ pub enum RefuseReason {
     UnrelatedData,
     /// Both sides changed data and nothing decides whose changes are lost.
     SplitBrain,
+    /// Both sides changed data, and a policy decides against this Primary, which cannot be demoted.
+    LoserInUse,
     /// Both sides must speak at least this protocol version.
     NeedsProtocol(u32),
     /// Both sides must speak this version and have these features.
@@ -80,6 +82,9 @@ impl fmt::Display for RefuseReason {
             Self::UnrelatedData => f.write_str("Unrelated data, aborting!"),
             Self::DryRun => f.write_str("dry-run connect, dropping connection"),
             Self::SplitBrain => f.write_str("Split-Brain detected but unresolved, dropping connection!"),
+            Self::LoserInUse => {
+                write!(f, "{} A policy decides against this Primary, which is in use", Self::SplitBrain)
+            }
             Self::NeedsProtocol(version) => {
                 write!(f, "To resolve this both sides have to support at least protocol {version}")
             }

@@ -295,8 +295,8 @@ impl Resource {
         let verdict = generation::compare(&own, &other, &context);
         let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
         let own_disk = self.volumes[volume].disk_state;
-        let decision =
-            generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &self.policies(peer));
+        let policies = self.policies(peer, [(self.role, own_disk), (theirs.role, theirs.disk)]);
+        let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
         if !self.may_go_on_with(peer, verdict, decision.outcome) {
             return Err(NoWay::NotAsItLeft);
         }
@@ -354,7 +354,7 @@ impl Resource {
             }
             self.run_handler(Handler::PriLostAfterSb, Some(volume), Some(peer));
             self.run_handler(Handler::SplitBrain, Some(volume), Some(peer));
-            return Err(NoWay::Refused(RefuseReason::SplitBrain));
+            return Err(NoWay::Refused(RefuseReason::LoserInUse));
         }
         let discards = matches!(decision.outcome, Outcome::Target { .. }) && discards(verdict.strategy, &own);
         self.peers[peer].volumes[volume].keeps_first =
@@ -389,9 +389,13 @@ impl Resource {
     }
 
     /// What the operator configured for a split brain. The words were compared with the peer's at the handshake.
-    fn policies(&self, peer: usize) -> Policies {
+    fn policies(&self, peer: usize, sides: [(Role, DiskState); 2]) -> Policies {
         if self.door.is_managed() {
             // Only a person can have made it, by going past the record, and no policy knows which copy counts.
+            return Policies::default();
+        }
+        if sides.contains(&(Role::Primary, DiskState::Negotiating)) {
+            // Applications run on the other disk. A policy would take this one for theirs, and overwrite what they have written.
             return Policies::default();
         }
         let [none, one, two] = self.peers[peer].settings.after_split_brain;
@@ -460,7 +464,7 @@ impl Resource {
         {
             return self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
         }
-        if reason == RefuseReason::SplitBrain {
+        if matches!(reason, RefuseReason::SplitBrain | RefuseReason::LoserInUse) {
             return self.stand_alone_and_listen(peer, &sentence);
         }
         self.stand_alone(peer, &sentence);

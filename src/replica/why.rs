@@ -332,6 +332,16 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
     let fact = format!("not connected to {other}, and not looking for it: {reason}");
     let lower = reason.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
+    if has(&["a policy decides against"]) {
+        return explanation(
+            fact,
+            "after-sb-… gives up this node's changes, whatever --discard-my-data says, and no data is replaced under applications",
+            format!(
+                "shimai secondary {name} && shimai connect --discard-my-data {name}    (here; to keep this node's changes \
+                 instead, set after-sb-… to disconnect on both first)"
+            ),
+        );
+    }
     if has(&["split"]) {
         return explanation(
             fact,
@@ -581,6 +591,7 @@ mod tests {
             case(&changes, reason, Some(command));
         };
         alone("split brain, and no policy decides", "connect --discard-my-data data");
+        alone(&crate::generation::RefuseReason::LoserInUse.to_string(), "secondary data && shimai connect");
         alone("unrelated data", "create-md --force data");
         alone("State change failed: (-1) Multiple primaries not allowed by config", "secondary data");
         alone("I shall become SyncSource, but I am inconsistent!", "secondary data && shimai primary --force data");

@@ -317,3 +317,22 @@ fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
     scene.shake_hands(&EQUAL);
     assert_ne!(scene.state().pdsk, DiskState::UpToDate);
 }
+
+#[test]
+fn no_policy_lets_a_disk_that_a_primary_attaches_win_over_the_one_it_runs_on() {
+    let mut settings = settings();
+    settings.peers[0].after_split_brain[1] = AfterSplitBrain::DiscardSecondary;
+    let mut scene = Scene::begin_with(settings);
+    scene.promote();
+    scene.write(1, 1);
+    scene.order(Command::Secondary);
+    scene.order(Command::Detach { volume: 0, force: false });
+    scene.shake_hands(&NEWER);
+    scene.promote();
+    scene.command(Command::Attach { volume: 0, facts: scene.device() });
+    assert_eq!(scene.state().disk, DiskState::Negotiating);
+    scene.say_uuids(&NEWER);
+    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::Negotiating);
+    let View { conn, disk, pdsk, .. } = scene.state();
+    assert_eq!((conn, disk, pdsk), (ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate));
+}

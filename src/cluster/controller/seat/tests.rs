@@ -137,3 +137,16 @@ fn a_holder_whose_last_copy_has_lost_its_disk_lets_go_though_no_plan_asks() {
     table.pass(Timing::ORDINARY.lease() * 2);
     assert!(!table.controller.holds("data") && !table.facts.is_serving);
 }
+
+#[test]
+fn a_primary_that_was_forced_and_is_not_granted_steps_down() {
+    let mut table = Table::granted(None);
+    table.call(2, "demote");
+    table.pass(Duration::from_secs(1));
+    assert!(!table.controller.holds("data"));
+    table.obey(None, &Order::Serve);
+    table.pass(FORCE_PATIENCE / 2);
+    assert!(table.facts.is_serving, "the grant may still come");
+    table.pass(FORCE_PATIENCE);
+    assert!(!table.facts.is_serving);
+}
