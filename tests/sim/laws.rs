@@ -593,6 +593,7 @@ impl World {
             let source = self.oracle.copies[volume][1 - node].clone();
             self.oracle.copies[volume][node].allow(source);
         }
+        self.allow_verdict(node, volume);
         let given_up = self.oracle.copies[volume][node].given_up;
         let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let lost = self.oracle.exclusive(volume, node, views);
@@ -603,6 +604,17 @@ impl World {
         {
             let text = format!("{} becomes target although it alone holds w{id} in sector {sector}", name(node));
             self.fail("G4", text);
+        }
+    }
+
+    /// A policy or `--discard-my-data` may cost a node what it alone has, but only if both have gone on alone.
+    fn allow_verdict(&mut self, node: usize, volume: usize) {
+        let may_lose =
+            self.operator.yields[node] || self.profile.may_discard_changes(self.operator.weak == Some(1 - node));
+        let copies = &mut self.oracle.copies[volume];
+        if copies.iter().all(|copy| copy.alone) && may_lose {
+            (copies[node].given_up, self.operator.gave_up_data) = (true, true);
+            self.count("split brains that were settled beforehand");
         }
     }
 

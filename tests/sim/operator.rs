@@ -69,6 +69,8 @@ pub(crate) struct Operator {
     to_resume: [bool; 2],
     /// The side whose data goes, while a split brain is being cleaned up.
     loser: Option<usize>,
+    /// By node: its last `connect` was one with `--discard-my-data` that nothing had called for.
+    pub(crate) yields: [bool; 2],
     /// Attaches since the node was last in sync: many mean that the peer's data contradicts.
     attaches: [u32; 2],
     waiting: BTreeMap<CommandId, (usize, Command)>,
@@ -101,6 +103,7 @@ impl Operator {
             to_resume: [false; 2],
             loser: None,
             attaches: [0; 2],
+            yields: [false; 2],
             waiting: BTreeMap::new(),
         }
     }
@@ -403,7 +406,11 @@ impl World {
         let refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
         if facts.connection == ConnectionState::StandAlone && !apart && !refused {
             self.operator.disconnected[node] = false;
-            self.command(node, Command::Connect { discard_my_data: false, without_undo: false });
+            // Two that both yield refuse each other.
+            let may_yield = self.profile.discards_blindly && !self.healing && !self.operator.yields[1 - node];
+            let discard_my_data = may_yield && self.rng.operator.coin();
+            self.operator.yields[node] = discard_my_data;
+            self.command(node, Command::Connect { discard_my_data, without_undo: false });
         }
     }
 
@@ -441,6 +448,11 @@ impl World {
     }
 
     fn choose_loser(&self) -> usize {
+        let is_told =
+            |node: &usize| self.advice(*node).iter().any(|it| it.contains("&& shimai connect --discard-my-data"));
+        if let Some(node) = (0..2).find(is_told) {
+            return node;
+        }
         let facts = [0, 1].map(|node| self.facts(node, 0));
         let score = |node: usize| {
             let given_up = self.oracle.copies[0][node].given_up;

@@ -11,7 +11,7 @@ use shimai::replica::settings::{
     Congestion, Fencing, OnCongestion, OnIoError, PeerSettings, ReadBalancing, ResyncSettings, Settings, VolumeSettings,
 };
 use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
-use shimai::wire::packet::ReplicationProtocol;
+use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use crate::network::Wire;
 use crate::rng::{Rng, mix};
@@ -24,8 +24,10 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
 /// All seeds from this one to the next kind are storms: see [`Profile::make_storm`].
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
-/// In all from this one on both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
+/// In all from this one to the next kind both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
 pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
+/// In all from this one on split brains are frequent, and need no refusal to end: see [`Profile::invite_split_brains`].
+pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -203,6 +205,8 @@ pub(crate) struct Profile {
     pub(crate) speaks_nbd: bool,
     /// The operator wants two Primaries.
     pub(crate) promotes_both: bool,
+    /// The operator often connects with `--discard-my-data`, whatever the node has.
+    pub(crate) discards_blindly: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -212,12 +216,47 @@ pub(crate) struct Profile {
 impl Profile {
     /// The world of a seed: every second one is a storm.
     pub(crate) fn of(seed: u64) -> Self {
-        let has_two_primaries = seed >= FIRST_WITH_TWO_PRIMARIES;
-        let mut profile = Self::of_kind(seed, seed.is_multiple_of(2) || (seed >= FIRST_STORM && !has_two_primaries));
-        if has_two_primaries {
-            profile.allow_two_primaries();
+        let is_storm = seed.is_multiple_of(2) || (FIRST_STORM..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
+        let mut profile = Self::of_kind(seed, is_storm);
+        match seed {
+            FIRST_WITH_SPLIT_BRAINS.. => profile.invite_split_brains(),
+            FIRST_WITH_TWO_PRIMARIES.. => profile.allow_two_primaries(),
+            _ => {}
         }
         profile
+    }
+
+    /// Nodes are parted and promoted often. Policies decide, but none that changes data under applications; and in every second
+    /// world the operator says `--discard-my-data` without looking whether there is anything to decide.
+    fn invite_split_brains(&mut self) {
+        let rng = &mut Rng::new(mix(self.seed ^ 0x5b11_7b2a));
+        for fault in [Fault::Reckless, Fault::Disconnect, Fault::Switch] {
+            self.faults.insert(fault, rng.spread(self.horizon / 20, self.horizon / 3));
+        }
+        let keywords: [&[&str]; 3] = [
+            &[
+                "disconnect",
+                "discard-younger-primary",
+                "discard-older-primary",
+                "discard-zero-changes",
+                "discard-least-changes",
+            ],
+            &["disconnect", "consensus", "discard-secondary", "call-pri-lost-after-sb"],
+            &["disconnect", "call-pri-lost-after-sb"],
+        ];
+        self.peer.after_split_brain =
+            keywords.map(|all| AfterSplitBrain::from_keyword(rng.pick::<&str>(all)).expect("a policy"));
+        self.peer.always_ask = rng.coin();
+        self.discards_blindly = rng.coin();
+    }
+
+    /// Whether a policy may decide against a side that has answered writes. What the other disk has failed to write is marked only
+    /// there, so that this side has "zero changes".
+    pub(crate) fn may_discard_changes(&self, other_disk_fails: bool) -> bool {
+        let [none, one, _] = self.peer.after_split_brain;
+        let spares =
+            none == AfterSplitBrain::Disconnect || (none == AfterSplitBrain::DiscardZeroChanges && !other_disk_fails);
+        one == AfterSplitBrain::DiscardSecondary || !spares
     }
 
     /// The operator promotes the second node whenever both are connected, and applications write the same few places on both.
@@ -283,6 +322,7 @@ impl Profile {
             downs: None,
             speaks_nbd: false,
             promotes_both: false,
+            discards_blindly: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),

@@ -14,7 +14,7 @@ use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
-use crate::profile::{FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name};
+use crate::profile::{FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name};
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
 
@@ -270,8 +270,8 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
     let seed = profile.seed;
     println!("{profile:?}");
     let outcome = run(profile.clone(), true);
-    let skip = if whole_timeline { 0 } else { outcome.timeline.len().saturating_sub(TAIL) };
-    outcome.timeline.iter().skip(skip).for_each(|line| println!("{line}"));
+    let lines = if whole_timeline { usize::MAX } else { TAIL };
+    print_end(&outcome.timeline, lines);
     match outcome.failure {
         None => println!("seed {seed}: well, {} events", outcome.events),
         Some(failure) => {
@@ -281,8 +281,13 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
             let kept: Vec<String> = small.faults.keys().map(|fault| fault.name()).collect();
             let (law, horizon) = (failure.law, small.horizon / MILLISECOND);
             println!("still fails ({law}) within {horizon} ms with these faults only: {kept:?}");
+            print_end(&run(small, true).timeline, lines);
         }
     }
+}
+
+fn print_end(timeline: &[String], lines: usize) {
+    timeline[timeline.len().saturating_sub(lines)..].iter().for_each(|line| println!("{line}"));
 }
 
 /// Faults off one by one, then a shorter horizon, as long as something fails.
@@ -330,16 +335,26 @@ fn seeds_hold_every_law() {
     }
 }
 
-#[test]
-fn worlds_with_two_primaries_hold_every_law() {
+/// The first worlds of a kind, in which what `matters` there must happen so often in a hundred.
+fn try_kind(first: u64, matters: &str, percent: u64) {
     let seeds = if cfg!(debug_assertions) { 30 } else { 400 };
-    let totals = run_many(FIRST_WITH_TWO_PRIMARIES, seeds, Profile::of, 1);
+    let totals = run_many(first, seeds, Profile::of, 1);
     if let Some((seed, failure)) = totals.failures.first() {
         explain(Profile::of(*seed), false);
         panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
     }
-    let both = totals.count("promotions beside a Primary");
-    assert!(both > seeds, "they had two Primaries {both} times");
+    let count = totals.count(matters);
+    assert!(count * 100 > seeds * percent, "only {count} {matters} in {seeds} worlds");
+}
+
+#[test]
+fn worlds_with_two_primaries_hold_every_law() {
+    try_kind(FIRST_WITH_TWO_PRIMARIES, "promotions beside a Primary", 100);
+}
+
+#[test]
+fn worlds_with_policies_for_split_brains_hold_every_law() {
+    try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
 }
 
 #[test]

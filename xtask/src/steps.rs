@@ -43,6 +43,9 @@ const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// And from this one on pairs with two Primaries, of which so many are known to hold.
 const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
 const TWO_PRIMARIES_HELD: u64 = 50_000;
+/// Likewise of pairs with many split brains, and policies for them.
+const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
+const SPLIT_BRAINS_HELD: u64 = 50_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -163,6 +166,11 @@ pub(crate) const FULL: &[Step] = &[
         name: "primaries",
         heading: "worlds in which both nodes are Primary whenever they can be (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
         work: Work::Function(|| run(&mut seeds(FIRST_WITH_TWO_PRIMARIES, TWO_PRIMARIES_HELD))),
+    },
+    Step {
+        name: "policies",
+        heading: "worlds in which after-sb-… and --discard-my-data end split brains (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
+        work: Work::Function(|| run(&mut seeds(FIRST_WITH_SPLIT_BRAINS, SPLIT_BRAINS_HELD))),
     },
     Step {
         name: "replay",
