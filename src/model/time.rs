@@ -33,7 +33,7 @@ impl Instant {
 }
 
 /// The earlier of two deadlines; `None` is never. A machine is asked for its next one after every event, and a chain of iterators
-/// takes several times as long.
+/// is slower.
 #[must_use]
 #[inline]
 pub fn earlier(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {

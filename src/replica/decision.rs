@@ -295,7 +295,7 @@ impl Resource {
         let verdict = generation::compare(&own, &other, &context);
         let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
         let own_disk = self.volumes[volume].disk_state;
-        let policies = self.policies(peer, [(self.role, own_disk), (theirs.role, theirs.disk)]);
+        let policies = self.policies(peer, own_disk, theirs);
         let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
         if !self.may_go_on_with(peer, verdict, decision.outcome) {
             return Err(NoWay::NotAsItLeft);
@@ -389,12 +389,15 @@ impl Resource {
     }
 
     /// What the operator configured for a split brain. The words were compared with the peer's at the handshake.
-    fn policies(&self, peer: usize, sides: [(Role, DiskState); 2]) -> Policies {
+    fn policies(&self, peer: usize, own_disk: DiskState, theirs: Theirs) -> Policies {
         if self.door.is_managed() {
             // Only a person can have made it, by going past the record, and no policy knows which copy counts.
             return Policies::default();
         }
-        if sides.contains(&(Role::Primary, DiskState::Negotiating)) {
+        let attaches = |role, disk| (role, disk) == (Role::Primary, DiskState::Negotiating);
+        // A kernel goes by the policy, and would wait for us in vain.
+        let peer_attaches = attaches(theirs.role, theirs.disk) && self.has_feature(peer, Features::WORDS);
+        if attaches(self.role, own_disk) || peer_attaches {
             // Applications run on the other disk. A policy would take this one for theirs, and overwrite what they have written.
             return Policies::default();
         }
