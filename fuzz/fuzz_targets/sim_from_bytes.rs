@@ -11,6 +11,7 @@ mod sim {
     pub(crate) mod disk;
     mod faults;
     pub(crate) mod fork;
+    pub(crate) mod history;
     pub(crate) mod host;
     pub(crate) mod laws;
     mod links;
@@ -28,6 +29,7 @@ mod sim {
     pub(crate) mod stores;
     pub(crate) mod tap;
     pub(crate) mod world;
+    pub(crate) mod zones;
 }
 
 use libfuzzer_sys::fuzz_target;

@@ -394,6 +394,7 @@ impl Resource {
         self.volumes[volume].writes_running -= 1;
         self.volumes[volume].frozen.retain(|frozen| *frozen != Frozen::Write(old));
         let new = self.writes.insert(again);
+        self.hand_over_late_reads(old, new);
         self.release_interval(volume, held);
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(new));
         self.writes[new].held = Some(held);

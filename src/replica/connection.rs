@@ -28,6 +28,12 @@ const INTRODUCTION_BYTES: u64 = 8;
 const RECEIVED_BYTES_MIN: u64 = 4 << 20;
 /// Reads that a peer may have asked for and nobody has begun: more than any asks for at once.
 const WISHES_MAX: u64 = 1 << 16;
+/// Writes and barriers of a peer that wait for our disks. Zeroes and barriers have no payload by which they would count.
+const UNWRITTEN_MAX: u64 = 1 << 16;
+/// What may wait of each of those kinds where the stream cannot be left unread, since it may bring what ends the waiting.
+pub(super) const FLOOD_PACKETS: u64 = 1 << 20;
+/// The same in bytes of writes: twice what all applications of a peer can have under way, and twice the largest `max-buffers`.
+pub(super) const FLOOD_BYTES: u64 = 1 << 30;
 
 /// What may wait to be sent on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
 pub(super) const ANSWERS_BYTES_MAX: u64 = 16 << 20;
@@ -228,6 +234,10 @@ impl Resource {
     /// Reads every packet that is there. Reading may end the link.
     pub(super) fn read_packets(&mut self, peer: usize, stream: Stream) {
         loop {
+            if stream == Stream::Data && self.is_flooded(peer) {
+                let reason = "it sends on and on, and what it has sent cannot be done yet";
+                return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
+            }
             let Some(link) = self.peers[peer].link_mut() else { return };
             if stream == Stream::Data && link.early.is_some() {
                 return;
@@ -302,6 +312,19 @@ impl Resource {
         self.peers[peer].link().map_or(0, |link| link.data_queued - link.data_sent)
     }
 
+    /// Packets of a peer that wait: writes and barriers, and requests for data.
+    fn waiting_packets(&self, peer: usize) -> [u64; 2] {
+        let towards = &self.peers[peer];
+        let held: usize = towards.volumes.iter().map(|volume| volume.sparing.held.len()).sum();
+        [self.peer_writes.len() + towards.receive.barriers(), towards.wishes.len() + held].map(|count| count as u64)
+    }
+
+    fn is_flooded(&self, peer: usize) -> bool {
+        let is_much = self.peers[peer].received_bytes > FLOOD_BYTES;
+        let are_many = self.waiting_packets(peer).iter().any(|count| *count > FLOOD_PACKETS);
+        (is_much || are_many) && self.peers[peer].link().is_some()
+    }
+
     /// Stops reading the data stream while too much of what came waits; goes on at half of that. What ends the waiting comes
     /// from our disks and goes out by itself: two nodes that have stopped do not wait for each other.
     pub(super) fn regulate(&mut self, peer: usize) {
@@ -311,10 +334,9 @@ impl Resource {
         let mut volumes = self.volumes.iter().zip(&self.peers[peer].volumes);
         let wait_for_name =
             volumes.any(|(volume, at)| volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none());
-        let received = if wait_for_name { 0 } else { self.peers[peer].received_bytes };
-        let held: usize = self.peers[peer].volumes.iter().map(|volume| volume.sparing.held.len()).sum();
-        let wishes = (self.peers[peer].wishes.len() + held) as u64;
-        let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (wishes, WISHES_MAX)];
+        let [unwritten, wishes] = self.waiting_packets(peer);
+        let (received, unwritten) = if wait_for_name { (0, 0) } else { (self.peers[peer].received_bytes, unwritten) };
+        let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (unwritten, UNWRITTEN_MAX), (wishes, WISHES_MAX)];
         let Some(link) = self.peers[peer].link_mut() else { return };
         let share = if link.throttled { 2 } else { 1 };
         let (throttled, early) = (link.throttled, link.early.is_some());

@@ -23,6 +23,7 @@ pub(super) struct FlagFacts {
 
 impl Resource {
     /// The state of a volume towards a peer.
+    #[inline]
     pub(super) fn view(&self, volume: usize, peer: usize) -> View {
         let towards = &self.peers[peer];
         let at = &towards.volumes[volume];
@@ -148,6 +149,12 @@ impl Resource {
         let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
         *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
         self.notice_own_loss(old, new);
+        let disk_went = old.pdsk == DiskState::UpToDate && new.pdsk <= DiskState::Inconsistent;
+        if disk_went
+            && (new.conn, new.peer, new.disk) == (ConnectionState::Connected, Role::Primary, DiskState::UpToDate)
+        {
+            self.count_as_changed(volume, peer);
+        }
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;
         if both_inconsistent && new.disk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate {

@@ -22,6 +22,7 @@ use crate::model::ids::{HandlerId, SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::model::time::Instant;
+use crate::model::units::Sector;
 use crate::wire::framing::{Features, PacketReader};
 use crate::wire::packet::{Divergence, Packet, Protocol, Sizes, Uuids};
 
@@ -183,6 +184,8 @@ pub(super) struct PeerVolume {
     pub(super) serving: BTreeMap<u64, usize>,
     /// Sectors that applications wrote, and read here, since the last tick of the resync.
     pub(super) application_sectors: u64,
+    /// Where the last write of the peer began.
+    pub(super) last_received: Option<Sector>,
     pub(super) sparing: Sparing,
     /// Counter of packets that carry a sequence number.
     pub(super) sequence: u32,
@@ -246,6 +249,7 @@ impl PeerVolume {
             sync_id: None,
             serving: BTreeMap::new(),
             application_sectors: 0,
+            last_received: None,
             sparing: Sparing::default(),
             sequence: 0,
             peer_sequence: 0,

@@ -67,6 +67,8 @@ pub(super) enum Then {
     ClosePages,
     /// The clean superblock is out: let go of the disk.
     Closed,
+    /// The bits that a new generation begins with are out: the superblock, which has waited, may name it.
+    ChangesCounted,
     /// The new generation is durable: tell the peer of it.
     TellPeers,
     /// The bits of what was added are out: the superblock may say that the device has so many sectors.
@@ -301,7 +303,8 @@ impl Resource {
         if disk.writer.writing.is_some() || disk.writer.wanted == disk.writer.durable || disk.writer.is_held() {
             return;
         }
-        if !self.snapshot_knows_superblock(volume) {
+        let waits_for_bits = disk.writer.page_waiters.iter().any(|(_, then)| *then == Then::ChangesCounted);
+        if waits_for_bits || !self.snapshot_knows_superblock(volume) {
             return;
         }
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -471,7 +474,8 @@ impl Resource {
             Then::DemotedPages | Then::Demoted => self.demoted_on_disk(),
             // `promotion_lost_disk` has seen to these.
             Then::Promoted | Then::Forced => {}
-            Then::Attached | Then::ClosePages | Then::Closed | Then::TellPeers | Then::RoleOver(_) => {}
+            Then::Attached | Then::ClosePages | Then::Closed | Then::RoleOver(_) => {}
+            Then::ChangesCounted | Then::TellPeers => {}
             // `abandon_resize` has seen to these.
             Then::SizePages(_) | Then::SizeDurable(_) => {}
             Then::SourcePages(_) | Then::SourceReady(_) => {}
@@ -497,6 +501,7 @@ impl Resource {
             Then::TargetFinished(peer) => self.target_is_finished(volume, peer),
             Then::ClosePages => self.close_with_superblock(volume),
             Then::Closed => self.disk_is_closed(volume),
+            Then::ChangesCounted => self.begin_superblock(volume),
             Then::TellPeers => self.tell_generation(volume),
             Then::SizePages(sectors) => self.size_pages_are_out(volume, sectors),
             Then::SizeDurable(sectors) => self.size_is_durable(volume, sectors),

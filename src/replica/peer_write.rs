@@ -15,6 +15,7 @@ use super::concurrent_writes::Contest;
 use super::conflicts::{Held, Kind};
 use super::disk_error::Attempt;
 use super::event::DiskError;
+use super::metadata_writer::Then;
 use super::receive_epochs::Step;
 use super::request::Content;
 use super::state::View;
@@ -24,7 +25,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{Sector, SectorRange};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{
-    BarrierId, BlockId, Data, DataFlags, Packet, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim,
+    AfterSplitBrain, BarrierId, BlockId, Data, DataFlags, Packet, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim,
 };
 
 /// A write of the peer.
@@ -130,6 +131,7 @@ impl Resource {
         at.sectors_received += range.sectors;
         at.application_sectors += range.sectors;
         at.unacked += 1;
+        at.last_received = Some(range.start);
         let for_diskless = self.view(volume, peer).pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
@@ -179,6 +181,20 @@ impl Resource {
         }
         if free {
             self.admit_peer_write(write);
+        }
+    }
+
+    /// The disk of a Primary goes, and may have failed writes that are answered because we have them. Which ones, only its activity log
+    /// knows. One block stands for them here, durable before the new generation is: no policy must take this copy for one without changes.
+    pub(super) fn count_as_changed(&mut self, volume: usize, peer: usize) {
+        let has_policy = self.peers[peer].settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
+        let last = self.peers[peer].volumes[volume].last_received.take();
+        let Some(start) = last.filter(|start| has_policy && start.0 < self.volumes[volume].device_sectors) else {
+            return;
+        };
+        self.mark_out_of_sync(volume, SectorRange { start, sectors: 1 });
+        if let Some(disk) = self.volumes[volume].usable_disk() {
+            disk.after_pages(Then::ChangesCounted);
         }
     }
 

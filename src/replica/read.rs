@@ -3,8 +3,8 @@
 //! While both copies are good `read-balancing` says who is asked. A local read error is tried again at the peer, and the peer's
 //! refusal locally; an error reaches the application only when every copy that could have the data has failed.
 //!
-//! Under a cluster manager another node may follow this one at any time, with every write that was answered and perhaps not those that
-//! were not. So what a read may have seen of a write is answered after that write: nobody sees data that is gone later.
+//! The other copy may serve at any time, with every write that was answered and perhaps not those that were not. So what a read may have
+//! seen of a write is answered after that write: nobody sees data that is gone later.
 
 use bytes::Bytes;
 
@@ -333,10 +333,8 @@ impl Resource {
         if let Some(error) = state.failed {
             return self.reply(state.id, Err(error));
         }
-        let seen = match self.door.is_managed() {
-            true => state.pieces.iter().flat_map(|(range, ..)| self.unanswered_writes(state.volume, *range)).collect(),
-            false => Vec::new(),
-        };
+        let seen: Vec<usize> =
+            state.pieces.iter().flat_map(|(range, ..)| self.unanswered_writes(state.volume, *range)).collect();
         let bytes = state.pieces.into_iter().map(|(_, piece, _, _)| match piece {
             Piece::Done(bytes) => bytes,
             Piece::Waiting | Piece::Local | Piece::Remote { .. } => unreachable!("all pieces have ended"),
@@ -367,6 +365,12 @@ impl Resource {
         for read in self.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
             self.reply(read.id, failure.map_or(Ok(read.bytes), Err));
         }
+    }
+
+    /// A piece of a write is done anew: who waited for the first attempt waits for this one.
+    pub(super) fn hand_over_late_reads(&mut self, old: usize, new: usize) {
+        let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
+        seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }
 
     /// Nothing is answered any more: the tenure is over.

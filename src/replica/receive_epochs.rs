@@ -109,6 +109,11 @@ impl ReceiveEpochs {
         }
     }
 
+    /// Barriers whose epochs are not over, with or without writes.
+    pub(super) fn barriers(&self) -> usize {
+        self.epochs.len() - 1
+    }
+
     /// Epochs that are not acknowledged and have writes; for status.
     pub(super) fn open_epochs(&self) -> usize {
         self.epochs.iter().filter(|epoch| epoch.writes > 0).count()
@@ -116,7 +121,7 @@ impl ReceiveEpochs {
 
     /// Nothing is received and not acknowledged.
     pub(super) fn is_idle(&self) -> bool {
-        self.open_epochs() == 0
+        self.epochs.iter().all(|epoch| epoch.writes == 0)
     }
 
     fn begin_front(&mut self, steps: &mut Vec<Step>) {

@@ -295,6 +295,7 @@ impl Resource {
         self.volumes[volume].writes_running -= 1;
         self.dismiss_contenders(old);
         let write = self.writes.insert(again);
+        self.hand_over_late_reads(old, write);
         self.volumes[volume].conflicts.hand_over(held, Owner::Write(write));
         self.admit_write(write);
     }

@@ -189,6 +189,7 @@ impl World {
             })
             .collect();
         let range = SectorRange { start: Sector(span.0), sectors: span.1 - span.0 };
+        self.oracle.order += 1;
         self.ask(node, volume, Asked::Read { span, legal }, RequestKind::Read(range));
     }
 
@@ -199,7 +200,8 @@ impl World {
     fn ask(&mut self, node: usize, volume: usize, asked: Asked, kind: RequestKind) {
         let id = self.client.next;
         self.client.next += 1;
-        self.note(|| format!("{}: request {id} volume {volume}: {}", name(node), brief(&asked, &kind)));
+        let order = self.oracle.order;
+        self.note(|| format!("{}: request {id} (order {order}) volume {volume}: {}", name(node), brief(&asked, &kind)));
         let facts = self.facts(node, volume);
         let good = facts.is_some_and(|facts| facts.is_in_sync());
         let outstanding = Outstanding {
@@ -207,7 +209,7 @@ impl World {
             life: self.nodes[node].life,
             volume,
             asked,
-            order: self.oracle.order,
+            order,
             losses: self.watch.losses,
             attaches: self.watch.attaches[1 - node],
             session: good.then_some(self.watch.sessions),

@@ -67,6 +67,11 @@ impl Contents {
     }
 
     pub(crate) fn write(&mut self, start: u64, bytes: &Bytes) {
+        if bytes.len() <= PART_BYTES
+            && let Some(run) = self.runs.get_mut(&start).filter(|run| run.len() == bytes.len())
+        {
+            return *run = bytes.clone();
+        }
         self.carve(start, start + sectors_of(bytes));
         // What a resync copies is mostly zeroes, which every comparison would read again.
         let mut at = 0;
@@ -93,24 +98,28 @@ impl Contents {
 
     pub(crate) fn read(&self, start: u64, sectors: u64) -> Bytes {
         let end = start + sectors;
-        let first_run = self.runs.range(..=start).next_back().map_or(start, |(&first, _)| first);
-        let mut result: Vec<u8> = Vec::new();
-        for (&first, bytes) in self.runs.range(first_run..end) {
-            let run_end = first + sectors_of(bytes);
-            let (from, to) = (first.max(start), run_end.min(end));
-            if from >= to {
-                continue;
+        match self.runs.range(..end).next_back() {
+            Some((&first, bytes)) if first <= start && end <= first + sectors_of(bytes) => {
+                return slice(bytes, start - first, end - first);
             }
-            if from == start && to == end {
-                return slice(bytes, from - first, to - first);
-            }
-            if result.is_empty() {
-                result.resize((sectors * SECTOR) as usize, 0);
-            }
-            let target = ((from - start) * SECTOR) as usize..((to - start) * SECTOR) as usize;
-            result[target].copy_from_slice(&slice(bytes, from - first, to - first));
+            Some((&first, bytes)) if first + sectors_of(bytes) > start => {}
+            _ => return zeroes(sectors),
         }
-        if result.is_empty() { zeroes(sectors) } else { Bytes::from(result) }
+        let mut result = Vec::with_capacity((sectors * SECTOR) as usize);
+        for (&first, bytes) in self.runs.range(self.first_run(start)..end) {
+            let (from, to) = (first.max(start), (first + sectors_of(bytes)).min(end));
+            if from < to {
+                result.resize(((from - start) * SECTOR) as usize, 0);
+                result.extend_from_slice(&bytes[((from - first) * SECTOR) as usize..((to - first) * SECTOR) as usize]);
+            }
+        }
+        result.resize((sectors * SECTOR) as usize, 0);
+        result.into()
+    }
+
+    /// No run that begins before this reaches the sector.
+    fn first_run(&self, sector: u64) -> u64 {
+        self.runs.range(..=sector).next_back().map_or(sector, |(&first, _)| first)
     }
 
     /// The first of some blocks (a range of them) in which the two read differently and which `counts`.
@@ -162,7 +171,7 @@ impl Contents {
         borders.sort_unstable();
         borders.dedup();
         let mut blocks = BTreeSet::new();
-        let (mut here, mut there) = (self.cursor(), other.cursor());
+        let (mut here, mut there) = (self.cursor(0), other.cursor(0));
         for pair in borders.windows(2) {
             let (from, to) = (pair[0], pair[1]);
             differing_sectors(here.bytes(from, to), there.bytes(from, to), from, to, &mut |sector| {
@@ -172,8 +181,8 @@ impl Contents {
         blocks
     }
 
-    fn cursor(&self) -> Cursor<'_> {
-        let mut runs = self.runs.iter();
+    pub(crate) fn cursor(&self, start: u64) -> Cursor<'_> {
+        let mut runs = self.runs.range(self.first_run(start)..);
         let current = runs.next();
         Cursor { runs, current }
     }
@@ -187,14 +196,14 @@ enum Whole<'a> {
 }
 
 /// Walks the runs along rising positions.
-struct Cursor<'a> {
-    runs: std::collections::btree_map::Iter<'a, u64, Bytes>,
+pub(crate) struct Cursor<'a> {
+    runs: std::collections::btree_map::Range<'a, u64, Bytes>,
     current: Option<(&'a u64, &'a Bytes)>,
 }
 
 impl<'a> Cursor<'a> {
     /// The bytes of `from..to`, which no border of a run divides.
-    fn bytes(&mut self, from: u64, to: u64) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self, from: u64, to: u64) -> Option<&'a [u8]> {
         while let Some((&first, bytes)) = self.current {
             if first + sectors_of(bytes) > from {
                 break;

@@ -8,6 +8,7 @@
 //! Invariant: no two operations in flight change the same sector (the machine promises that). A read beside a write sees the
 //! old or the new contents.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -340,6 +341,24 @@ impl Disk {
 
     /// The power is gone.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng) -> Loss {
+        let loss = self.lose_cache(rng);
+        self.view = self.stable.clone();
+        loss
+    }
+
+    /// What would be left if the power went now, given that writes up to `proven` are stable; and what that proves of the other device.
+    pub(crate) fn fork(&self, proven: u64, rng: &mut Rng) -> (Cow<'_, Contents>, u64) {
+        if self.cache.is_empty() && self.is_idle() {
+            return (Cow::Borrowed(&self.stable), 0);
+        }
+        let (stable, cache, in_flight) = (self.stable.clone(), self.cache.clone(), self.in_flight.clone());
+        let mut fork = Self { stable, cache, in_flight, ..Self::default() };
+        fork.stabilise(proven);
+        let proves = fork.lose_cache(rng).proves;
+        (Cow::Owned(fork.stable), proves)
+    }
+
+    fn lose_cache(&mut self, rng: &mut Rng) -> Loss {
         let keep = *rng.pick(&[0, 0, 100, 500, 900, 1000]);
         let mut survivors: Vec<(Change, Fate)> = Vec::new();
         let (mut proven, mut proves) = (0, 0);
@@ -364,7 +383,6 @@ impl Disk {
             changed.push((change.start, change.start + change.sectors));
             self.suffer(&change, fate, rng);
         }
-        self.view = self.stable.clone();
         Loss { spans: changed, proves }
     }
 

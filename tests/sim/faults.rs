@@ -150,6 +150,7 @@ impl World {
         for sector in spans.into_iter().flat_map(|(from, to)| from..to).filter(|&sector| sector < usable) {
             let [before, after, other] = [before, after, other].map(|view| look(sector, view.sector(sector)));
             if before != after {
+                self.histories[volume].revive(sector, after);
                 self.oracle.regress(volume, node, sector, [before, after], other_goes_on.then_some(other));
             }
         }

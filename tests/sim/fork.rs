@@ -56,6 +56,9 @@ pub(crate) fn placed(
         return (*layout, bytes);
     }
     let at = |bytes| Layout::compute(layout.format, layout.placement, bytes, layout.max_peers, layout.striping);
+    if remembered.is_none_or(|sizes| sizes.newest == bytes && sizes.older.is_none()) {
+        return (at(bytes).unwrap_or(*layout), bytes);
+    }
     let known = remembered.into_iter().flat_map(|sizes| [Some(sizes.newest), sizes.older]).flatten();
     let sizes = known.filter(|size| *size <= bytes).chain([bytes]);
     let places = sizes.filter_map(|size| Some((at(size).ok()?, size)));
@@ -106,12 +109,15 @@ pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usi
         let bytes = contents.read(layout.bitmap_page_offset(page) / SECTOR, 8);
         bitmap_page::decode_page(page, &bytes, &mut words);
     }
-    let ring: Vec<_> = (0..layout.striping.ring_blocks())
-        .map(|number| contents.read(layout.activity_log_block_offset(number) / SECTOR, 8))
-        .collect();
-    let blocks: Vec<&[u8]> = ring.iter().map(AsRef::as_ref).collect();
     let flags = superblock.flags;
-    apply_al(&mut superblock, layout, &blocks, &mut words, Unusable::SetAll).map_err(|error| error.to_string())?;
+    // Without that flag the log is not believed, whatever it holds.
+    if flags.contains(DeviceFlags::PRIMARY_IND) {
+        let ring: Vec<_> = (0..layout.striping.ring_blocks())
+            .map(|number| contents.read(layout.activity_log_block_offset(number) / SECTOR, 8))
+            .collect();
+        let blocks: Vec<&[u8]> = ring.iter().map(AsRef::as_ref).collect();
+        apply_al(&mut superblock, layout, &blocks, &mut words, Unusable::SetAll).map_err(|error| error.to_string())?;
+    }
     let crashed = flags.contains(DeviceFlags::CRASHED_PRIMARY)
         || layout.format == Format::V08 && flags.contains(DeviceFlags::PRIMARY_IND);
     let all =

@@ -15,6 +15,7 @@ use shimai::replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Span};
+use crate::machine::Facts;
 use crate::nbd::Connection;
 use crate::profile::{Profile, name};
 use crate::rng::{Rng, mix};
@@ -24,6 +25,8 @@ use crate::world::{Happening, Place, World};
 /// A running process.
 pub(crate) struct Process {
     pub(crate) resource: Resource,
+    /// By volume, as the last event has left them.
+    pub(crate) facts: Vec<Facts>,
     pub(crate) timer: Option<Place>,
     /// Volumes whose device the engine holds open.
     pub(crate) holds: Vec<bool>,

@@ -51,8 +51,6 @@ pub(crate) struct Watch {
     /// By volume: a whole copy was given up, or they never were the same. Bits that such a sync has cleared may come back with
     /// a crash, since they reach the disk some time after it.
     pub(crate) full_sync_was_due: Vec<bool>,
-    /// By volume: `crashes` when a resync first took every block because nobody had counted; the same goes for its bits.
-    all_counted_at: Vec<Option<u64>>,
     /// By node: how often a disk has come there.
     pub(crate) attaches: [u64; 2],
     /// By node: its process has logged that an answered write may be lost.
@@ -82,7 +80,6 @@ impl Watch {
             forced: false,
             crashes: 0,
             full_sync_was_due: vec![!born_in_sync; volumes],
-            all_counted_at: vec![None; volumes],
             attaches: [0; 2],
             has_warned: [false; 2],
             grows: vec![false; volumes],
@@ -331,12 +328,25 @@ impl World {
             return;
         }
         let (node, volume) = (outstanding.node, outstanding.volume);
+        self.oracle.order += 1;
+        self.lapse_if_split(volume);
+        // The other one has gone on alone, and this one has not noticed yet.
+        let is_left = !self.facts(1 - node, volume).is_some_and(|other| other.is_connected());
+        if is_left && self.oracle.copies[volume][1 - node].alone {
+            self.lapse(volume);
+        }
         let own_only = outstanding.own_disk_good && facts.disk == DiskState::UpToDate;
         for (index, sector) in (span.0..span.1).enumerate() {
             if self.oracle.is_spoiled(volume, sector) {
                 continue;
             }
             let seen = look(sector, data.get(index * 512..index * 512 + 512));
+            if !(self.profile.promotes_both && self.oracle.was_written_since(volume, sector, outstanding.order)) {
+                self.histories[volume].see(sector, seen, outstanding.order, self.oracle.order);
+            }
+            if self.oracle.is_among(seen, &before[index][0]) {
+                continue;
+            }
             let mut ids = before[index][0].clone();
             ids.extend(self.oracle.legal(volume, node, sector));
             if !own_only {
@@ -481,6 +491,10 @@ impl World {
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
         let was_connected = old.is_some_and(|old| old.is_connected());
+        self.lapse_if_split(volume);
+        if self.profile.is_asynchronous() && new.is_lonely() && !old.is_some_and(|old| old.is_lonely()) {
+            self.lapse(volume);
+        }
         if was_connected != new.is_connected() {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
@@ -539,7 +553,8 @@ impl World {
             self.check_no_excess(node, volume);
             self.check_name(node, volume, new);
         }
-        if new.connection == ConnectionState::SyncTarget && !self.is_stably_consistent(node, volume) {
+        let has_its_own = self.oracle.copies[volume][node].has_its_own();
+        if new.connection == ConnectionState::SyncTarget && has_its_own && !self.is_stably_consistent(node, volume) {
             let copy = &mut self.oracle.copies[volume][node];
             copy.alone = false;
             copy.forget_others_lack();
@@ -562,6 +577,9 @@ impl World {
             } else {
                 self.oracle.copies[volume][1 - node].left_behind = None;
             }
+        }
+        if !was_connected && new.is_connected() && !new.is_in_sync() {
+            self.check_copies(volume);
         }
         self.observe_pair(volume, node, new);
     }
@@ -588,6 +606,7 @@ impl World {
         self.watch.resynced[volume] = true;
         self.watch.unflushed[volume][node].clear();
         self.count("resyncs");
+        self.watch.full_sync_was_due[volume] |= self.is_known_from_history(node, volume);
         if self.profile.promotes_both {
             // It may be promoted, and read what it has been sent, before the resync ends.
             let source = self.oracle.copies[volume][1 - node].clone();
@@ -609,8 +628,7 @@ impl World {
 
     /// A policy or `--discard-my-data` may cost a node what it alone has, but only if both have gone on alone.
     fn allow_verdict(&mut self, node: usize, volume: usize) {
-        let may_lose =
-            self.operator.yields[node] || self.profile.may_discard_changes(self.operator.weak == Some(1 - node));
+        let may_lose = self.operator.yields[node] || self.profile.may_discard_changes();
         let copies = &mut self.oracle.copies[volume];
         if copies.iter().all(|copy| copy.alone) && may_lose {
             (copies[node].given_up, self.operator.gave_up_data) = (true, true);
@@ -633,15 +651,10 @@ impl World {
     fn check_no_excess(&mut self, node: usize, volume: usize) {
         // A write that fails half way may leave an activity log that tells nothing: then everything counts.
         let log_may_be_torn = self.profile.has_disk_errors();
-        if self.is_known_from_history(node, volume) {
-            self.watch.all_counted_at[volume].get_or_insert(self.watch.crashes);
-            return;
-        }
-        let may_be_back = self.watch.all_counted_at[volume].is_some_and(|crashes| crashes < self.watch.crashes);
         let excused = self.watch.full_sync_was_due[volume] || self.watch.void || self.operator.gave_up_data;
         // A disk that is kept has what it failed to read marked.
         let marks_reads = self.profile.has(Fault::DiskDeath) && self.profile.volume.on_io_error == OnIoError::PassOn;
-        if excused || log_may_be_torn || may_be_back || marks_reads {
+        if excused || log_may_be_torn || marks_reads {
             return;
         }
         self.count("checks: no excess");
@@ -683,7 +696,7 @@ impl World {
     /// The other side has left the resync, wrote alone and keeps its own bit; this one has not heard of it yet.
     fn peer_left(&self, node: usize, volume: usize, block: u64) -> bool {
         let Some(peer) = &self.nodes[1 - node].process else { return false };
-        let facts = crate::machine::facts(&peer.resource, volume);
+        let facts = peer.facts[volume];
         // What a disk that has gone keeps is for D4 to judge.
         matches!(facts.connection, ConnectionState::Connected | ConnectionState::Ahead)
             && (facts.dirty.is_none() || crate::machine::is_dirty(&peer.resource, volume, block))

@@ -3,7 +3,7 @@
 //! ```text
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ told worlds      script ─ faults by bytes
 //! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
-//! oracle ─ what was promised     laws, states ─ what must hold     fork ─ what a disk would say after a power loss
+//! oracle ─ what was promised     laws, states, history (by zones) ─ what must hold     fork ─ what a disk would say after a power loss
 //! cluster ─ the same pair under the manager
 //! protocol ─ apart from all that: every order of steps in a small model of the generations
 //! ```
@@ -18,6 +18,7 @@ mod decay;
 mod disk;
 mod faults;
 mod fork;
+mod history;
 mod host;
 mod laws;
 mod links;
@@ -39,6 +40,7 @@ mod stores;
 mod stories;
 mod tap;
 mod world;
+mod zones;
 
 /// Worlds are made of small things that live for a moment, and of megabytes that the system's allocator would map anew each time.
 #[global_allocator]

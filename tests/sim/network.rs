@@ -14,6 +14,9 @@ use shimai::wire::command::Command;
 
 use crate::rng::Rng;
 
+/// Every fifth piece is cut short. Larger ones are the bulk of a resync, whose receiver then copies it all: every fiftieth.
+const BULK_BYTES: u64 = 32 << 10;
+
 /// One end of a link.
 #[derive(Debug)]
 pub(crate) struct End {
@@ -29,6 +32,8 @@ pub(crate) struct End {
     pub(crate) wire: VecDeque<(u64, Bytes)>,
     wire_bytes: u64,
     last_arrival: u64,
+    /// When the last piece was taken, unless it was cut short.
+    segment_began: Option<u64>,
     /// When it is next looked at what has arrived here.
     pub(crate) looks_at: Option<u64>,
     /// Its process is about to hear what was taken.
@@ -76,6 +81,8 @@ pub(crate) struct Wire {
     pub(crate) window: u64,
     /// Largest piece.
     pub(crate) piece_max: u64,
+    /// Pieces that are taken at one instant arrive as one, up to this size: several packets in one read.
+    pub(crate) segment_max: u64,
     /// Until a process hears that bytes were taken; of all that are taken meanwhile it hears at once.
     pub(crate) taking: u64,
 }
@@ -119,6 +126,7 @@ impl Network {
             wire: VecDeque::new(),
             wire_bytes: 0,
             last_arrival: 0,
+            segment_began: None,
             looks_at: None,
             is_told_soon: false,
             throttled: false,
@@ -168,18 +176,25 @@ impl Network {
                 break;
             }
             let most = (bytes.len() as u64).min(room).min(self.wire.piece_max);
-            let size = if rng.chance(200) { rng.within(1, most) } else { most };
+            let size = if rng.chance(if most > BULK_BYTES { 20 } else { 200 }) { rng.within(1, most) } else { most };
             let piece = bytes.split_to(size as usize);
             if bytes.is_empty() {
                 end.queue.pop_front();
             }
-            let travel = rng.within(self.wire.latency_min, self.wire.latency_max);
-            let arrival = (now + travel).max(end.last_arrival) + size * 1_000_000 / self.wire.bandwidth;
             end.taken += size;
             end.wire_bytes += size;
-            end.last_arrival = arrival;
+            let is_open = std::mem::replace(&mut end.segment_began, (size == most).then_some(now)) == Some(now);
+            if let Some((_, segment)) = end.wire.back_mut()
+                && is_open
+                && segment.len() as u64 + size <= self.wire.segment_max
+            {
+                *segment = [&segment[..], &piece[..]].concat().into();
+                continue;
+            }
+            let travel = rng.within(self.wire.latency_min, self.wire.latency_max);
+            end.last_arrival = (now + travel).max(end.last_arrival) + size * 1_000_000 / self.wire.bandwidth;
             if !cut {
-                end.wire.push_back((arrival, piece));
+                end.wire.push_back((end.last_arrival, piece));
             }
         }
         (end.taken > before).then(|| end.wire.front().map_or(now, |(arrival, _)| *arrival))
@@ -278,6 +293,7 @@ mod tests {
             bandwidth: rng.within(1000, 100_000),
             window: rng.within(10, 5000),
             piece_max: rng.within(1, 3000),
+            segment_max: rng.below(3000),
             taking: 0,
         };
         let mut network = Network::new(wire);

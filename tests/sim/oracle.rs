@@ -66,6 +66,10 @@ impl Copy {
         *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, is_new: true, ..Self::default() };
     }
 
+    pub(crate) fn has_its_own(&self) -> bool {
+        self.alone || [&self.exclusive, &self.undone, &self.owed].iter().any(|writes| !writes.is_empty())
+    }
+
     /// The other copy holds all of it, or this one is to be thrown away.
     pub(crate) fn forget_others_lack(&mut self) {
         self.exclusive.clear();
@@ -154,14 +158,29 @@ impl Oracle {
         record(&self.records, id)
     }
 
+    /// All that was ever asked to change a sector, by id.
+    pub(crate) fn writes_to(&self, volume: usize, sector: u64) -> impl Iterator<Item = (u64, &Record)> {
+        (1..).zip(&self.records).filter(move |(_, it)| (it.span.0..it.span.1).contains(&sector) && it.volume == volume)
+    }
+
+    /// Whether a write to the sector had not ended at that point.
+    pub(crate) fn was_written_since(&self, volume: usize, sector: u64, order: u64) -> bool {
+        self.writes_to(volume, sector).any(|(_, write)| write.ended.is_none_or(|ended| ended > order))
+    }
+
     pub(crate) fn submit(&mut self, volume: usize, span: Span, zeroes: bool) -> u64 {
         self.order += 1;
         let record = Record { volume, span, zeroes, submitted: self.order, acked: false, ended: None };
         self.records.push(record);
         let id = self.records.len() as u64;
         for copy in &mut self.copies[volume] {
-            for sector in span.0..span.1 {
-                copy.legal.entry(sector).or_insert_with(|| vec![0]).push(id);
+            let mut known = 0;
+            for (_, ids) in copy.legal.range_mut(span.0..span.1) {
+                ids.push(id);
+                known += 1;
+            }
+            if known < span.1 - span.0 {
+                (span.0..span.1).for_each(|sector| _ = copy.legal.entry(sector).or_insert_with(|| vec![0, id]));
             }
         }
         id
@@ -227,8 +246,9 @@ impl Oracle {
         record.ended = Some(order);
         let (volume, span, zeroes) = (record.volume, record.span, record.zeroes);
         let mut everywhere = [true; 2];
+        let mut cursors = views.map(|view| view.map(|view| view.cursor(span.0)));
         for sector in span.0..span.1 {
-            let seen = views.map(|view| view.map(|view| look(sector, view.sector(sector))));
+            let seen = cursors.each_mut().map(|it| it.as_mut().map(|it| look(sector, it.bytes(sector, sector + 1))));
             let holds =
                 [0, 1].map(|node| seen[node].is_some_and(|it| self.is_at_least((volume, node), sector, it, id)));
             for node in 0..2 {
@@ -454,6 +474,9 @@ impl Oracle {
     /// A target holds what its source holds.
     pub(crate) fn adopt(&mut self, volume: usize, target: usize) {
         let source = &self.copies[volume][1 - target];
+        if source.legal == self.copies[volume][target].legal {
+            return;
+        }
         let mut legal = source.legal.clone();
         // What has not arrived yet may still be as it was.
         for sector in source.transit.keys() {
@@ -485,7 +508,8 @@ impl Oracle {
     }
 
     fn unify_by_contents(&mut self, volume: usize, views: [&Contents; 2]) {
-        let sectors: Vec<u64> = self.copies[volume][0].legal.keys().copied().collect();
+        let [one, other] = self.copies[volume].each_ref().map(|copy| &copy.legal);
+        let sectors: Vec<u64> = if one == other { Vec::new() } else { one.keys().copied().collect() };
         for sector in sectors {
             let own = [0, 1].map(|node| {
                 let ids = self.legal(volume, node, sector);

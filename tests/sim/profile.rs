@@ -250,12 +250,10 @@ impl Profile {
         self.discards_blindly = rng.coin();
     }
 
-    /// Whether a policy may decide against a side that has answered writes. What the other disk has failed to write is marked only
-    /// there, so that this side has "zero changes".
-    pub(crate) fn may_discard_changes(&self, other_disk_fails: bool) -> bool {
+    /// Whether a policy may decide against a side that has answered writes.
+    pub(crate) fn may_discard_changes(&self) -> bool {
         let [none, one, _] = self.peer.after_split_brain;
-        let spares =
-            none == AfterSplitBrain::Disconnect || (none == AfterSplitBrain::DiscardZeroChanges && !other_disk_fails);
+        let spares = matches!(none, AfterSplitBrain::Disconnect | AfterSplitBrain::DiscardZeroChanges);
         one == AfterSplitBrain::DiscardSecondary || !spares
     }
 
@@ -352,6 +350,7 @@ impl Profile {
     /// What was added since, from a stream of its own, so that a seed stays the world that it was.
     fn draw_later_additions(&mut self) {
         self.draw_some(0x0f01_1000, &[(Fault::Pause, 400), (Fault::DiskFull, 150), (Fault::Meddle, 300)]);
+        self.wire.segment_max = *Rng::new(mix(self.seed ^ 0x5e63_e270)).pick(&[0, 1500, 9000, 9000]);
         self.speaks_nbd = mix(self.seed ^ 0x0bd0_0000).is_multiple_of(4);
         let rng = &mut Rng::new(mix(self.seed ^ 0x00ad_d171_0115));
         if rng.chance(150) {
@@ -432,7 +431,7 @@ impl Profile {
         }
         if rng.chance(300) {
             // A resync asks for each such piece by itself.
-            let least = if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX { 0 } else { 2 };
+            let least = if self.device_bytes[0] >> 20 <= 1 { 0 } else { 2 };
             self.volume.discard_granularity = *rng.pick(&[8192, 10 << 10, 64 << 10, 1 << 20][least..]);
         }
         self.peer.csums_after_crash_only = rng.coin();
@@ -508,6 +507,7 @@ impl Profile {
             bandwidth: 500_000,
             window: 4 << 20,
             piece_max: 256 << 10,
+            segment_max: 0,
         };
         profile.clock_rate = [1000; 2];
         profile.volume = VolumeSettings {
@@ -713,8 +713,9 @@ fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
         latency_max: latency_min * rng.within(1, 5),
         bandwidth: rng.spread(20_000, 1_000_000),
         window: rng.spread(32 << 10, 4 << 20),
-        // Every fifth piece is cut short in any world; more cuts within a payload cost much and show little.
+        // Some pieces are cut short in any world; more cuts within a payload cost much and show little.
         piece_max: if rng.chance(100) { rng.spread(1 << 10, 256 << 10).max(device_bytes / 500) } else { 1 << 20 },
+        segment_max: 0,
         taking: rng.spread(latency_min / 16, latency_min * 4),
     }
 }

@@ -9,11 +9,12 @@
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::why::explain;
 
-use crate::contents::BLOCK;
+use crate::contents::{BLOCK, Contents};
 use crate::fork::{Forked, Verdict, decode, placed, verdict, verdict_if_promoted};
 use crate::machine::{Facts, is_dirty};
 use crate::profile::name;
-use crate::world::{Happening, World};
+use crate::rng::Rng;
+use crate::world::{Failure, Happening, World};
 
 /// Attempts to check live copies, per phase of the world.
 const CHECKS: u64 = 24;
@@ -21,6 +22,10 @@ const CHECKS: u64 = 24;
 const PASSING: [DiskState; 3] = [DiskState::Attaching, DiskState::Negotiating, DiskState::Failed];
 /// Forks per seed.
 const FORKS: u64 = 16;
+
+fn broken<T>(law: &'static str, what: String) -> Result<T, Failure> {
+    Err(Failure { law, what })
+}
 
 impl World {
     pub(crate) fn begin_checks(&mut self) {
@@ -38,18 +43,20 @@ impl World {
     pub(crate) fn on_check(&mut self) {
         self.check_snapshots();
         (0..2).for_each(|node| self.check_why(node));
+        (0..self.volumes()).for_each(|volume| self.check_copies(volume));
+    }
+
+    /// Laws D4 and D5 of nodes that are connected.
+    pub(crate) fn check_copies(&mut self, volume: usize) {
         if !self.profile.is_managed && self.operator.weak.is_some_and(|node| self.is_paused(node)) {
             // It has not heard yet what its disk has done.
             return;
         }
-        for volume in 0..self.volumes() {
-            let facts = [0, 1].map(|node| self.facts(node, volume));
-            let [Some(a), Some(b)] = facts else { continue };
-            if a.is_in_sync() && b.is_in_sync() {
-                self.check_same(volume, "while connected");
-            } else if a.is_connected() && b.is_connected() {
-                self.check_marked(volume);
-            }
+        let [Some(a), Some(b)] = [0, 1].map(|node| self.facts(node, volume)) else { return };
+        if a.is_in_sync() && b.is_in_sync() {
+            self.check_same(volume, "while connected");
+        } else if a.is_connected() && b.is_connected() {
+            self.check_marked(volume);
         }
     }
 
@@ -154,35 +161,29 @@ impl World {
         }
         for volume in 0..self.volumes() {
             self.count("forks");
-            let layout = self.layouts[volume];
-            let metadata = self.profile.metadata_device(volume);
-            let mut disks = [0, 1].map(|node| self.nodes[node].disks[volume].clone());
-            let mut external =
-                (metadata != volume).then(|| [0, 1].map(|node| self.nodes[node].disks[metadata].clone()));
-            for node in 0..2 {
-                if let Some(external) = &mut external {
-                    let proves = external[node].lose_power(&mut self.rng.fork).proves;
-                    disks[node].stabilise(proves);
-                }
-                disks[node].lose_power(&mut self.rng.fork);
-            }
-            let metadata = external.as_ref().unwrap_or(&disks);
-            let decoded = [0, 1].map(|node| {
-                let disk = &metadata[node];
-                let (layout, bytes) = placed(&disk.view, &layout, disk.bytes, self.nodes[node].remembered[volume]);
-                decode(&disk.view, &layout, bytes, node)
-            });
-            let [a, b] = match decoded {
-                [Ok(a), Ok(b)] => [a, b],
-                [Err(text), _] | [_, Err(text)] => return self.fail("M1", format!("after a power loss: {text}")),
-            };
-            if !a.is_fresh() && !b.is_fresh() {
-                self.check_fork(volume, [&a, &b], [&disks[0].view, &disks[1].view]);
+            let mut rng = Rng::new(self.rng.fork.below(u64::MAX));
+            if let Err(Failure { law, what }) = self.fork(volume, &mut rng) {
+                self.fail(law, what);
             }
         }
     }
 
-    fn check_fork(&mut self, volume: usize, forks: [&Forked; 2], views: [&crate::contents::Contents; 2]) {
+    fn fork(&self, volume: usize, rng: &mut Rng) -> Result<(), Failure> {
+        let [a, b] = [0, 1].map(|node| {
+            let host = &self.nodes[node];
+            let disk = host.metadata(&self.profile, volume);
+            let (metadata, proves) = disk.fork(0, rng);
+            let (layout, bytes) = placed(&metadata, &self.layouts[volume], disk.bytes, host.remembered[volume]);
+            let forked = decode(&metadata, &layout, bytes, node)
+                .or_else(|text| broken("M1", format!("after a power loss: {text}")))?;
+            let data = if self.profile.external.is_some() { host.disks[volume].fork(proves, rng).0 } else { metadata };
+            Ok((forked, data))
+        });
+        let ((a, a_data), (b, b_data)) = (a?, b?);
+        if a.is_fresh() || b.is_fresh() { Ok(()) } else { self.check_fork(volume, [&a, &b], [&a_data, &b_data]) }
+    }
+
+    fn check_fork(&self, volume: usize, forks: [&Forked; 2], views: [&Contents; 2]) -> Result<(), Failure> {
         let found = verdict(forks);
         let story = || format!("volume {volume}, alice: {}; bob: {}", forks[0].describe(), forks[1].describe());
         let usable = self.layouts[volume].usable_sectors;
@@ -193,7 +194,7 @@ impl World {
                 if let Some(block) = differing.first() {
                     let text =
                         format!("after a power loss of both, no sync is due but block {block} differs; {}", story());
-                    return self.fail("G5", text);
+                    return broken("G5", text);
                 }
             }
             Verdict::Bitmap(_) if consistent => {
@@ -201,19 +202,19 @@ impl World {
                 if let Some(block) = missed {
                     let text =
                         format!("after a power loss of both, block {block} differs and is dirty nowhere; {}", story());
-                    return self.fail("D4", text);
+                    return broken("D4", text);
                 }
             }
             Verdict::SplitBrain | Verdict::Unrelated => {
                 let real = self.oracle.copies[volume].iter().all(|copy| copy.alone);
                 if !real && !self.operator.gave_up_data {
-                    return self.fail("G2", format!("after a power loss of both: {found:?}, falsely; {}", story()));
+                    return broken("G2", format!("after a power loss of both: {found:?}, falsely; {}", story()));
                 }
             }
             _ => {}
         }
         if let Verdict::Bitmap(source) | Verdict::Full(source) = found {
-            self.check_direction(volume, 1 - source, forks, views, "after a power loss of both");
+            self.check_direction(volume, 1 - source, forks, views, "after a power loss of both")?;
         }
         for who in 0..2 {
             let promotable = forks[who].is_up_to_date();
@@ -222,21 +223,22 @@ impl World {
                 && source == who
             {
                 let when = format!("after a power loss of both and a promotion of {}", name(who));
-                self.check_direction(volume, 1 - who, forks, views, &when);
+                self.check_direction(volume, 1 - who, forks, views, &when)?;
             }
         }
+        Ok(())
     }
 
     fn check_direction(
-        &mut self,
+        &self,
         volume: usize,
         target: usize,
         forks: [&Forked; 2],
-        views: [&crate::contents::Contents; 2],
+        views: [&Contents; 2],
         when: &str,
-    ) {
+    ) -> Result<(), Failure> {
         if !forks[target].is_consistent() || self.oracle.copies[volume][target].given_up {
-            return;
+            return Ok(());
         }
         if let Some((sector, id)) = self.oracle.exclusive(volume, target, views).first() {
             let text = format!(
@@ -245,8 +247,9 @@ impl World {
                 forks[0].describe(),
                 forks[1].describe()
             );
-            self.fail("G4", text);
+            return broken("G4", text);
         }
+        Ok(())
     }
 
     /// The end of the world: everything is whole, stable and forgotten.
@@ -255,6 +258,7 @@ impl World {
         for volume in 0..self.volumes() {
             self.check_same(volume, "at the end");
             self.check_nothing_lost(volume);
+            self.check_history(volume);
             let facts = [0, 1].map(|node| self.facts(node, volume));
             let [Some(a), Some(b)] = facts else { return };
             if a.device_sectors != b.device_sectors {

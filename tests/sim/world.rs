@@ -17,6 +17,7 @@ use shimai::replica::handler::Handler;
 use shimai::replica::{Resource, mutant};
 
 use crate::client::Client;
+use crate::history::History;
 use crate::host::{Node, Process};
 use crate::laws::Watch;
 use crate::machine::{Facts, facts};
@@ -220,6 +221,8 @@ pub(crate) struct World {
     pub(crate) client: Client,
     pub(crate) operator: Operator,
     pub(crate) oracle: Oracle,
+    /// By volume.
+    pub(crate) histories: Vec<History>,
     pub(crate) watch: Watch,
     pub(crate) healing: bool,
     pub(crate) ambushes: u64,
@@ -240,6 +243,11 @@ pub(crate) struct World {
     actions: Vec<Action>,
 }
 
+/// Whether it is the line that a machine logs with each change of a state.
+fn is_change(action: &Action) -> bool {
+    matches!(action, Action::Log { sentence, .. } if sentence.contains(" -> "))
+}
+
 impl World {
     pub(crate) fn new(profile: Profile, verbose: bool) -> Self {
         let base = Rng::new(mix(profile.seed ^ 0x5717_a015));
@@ -252,6 +260,7 @@ impl World {
             client: Client::new(volumes),
             operator: Operator::new(&profile),
             oracle: Oracle::new(volumes),
+            histories: vec![History::default(); volumes],
             watch: Watch::new(volumes, profile.born_in_sync),
             layouts,
             now: 0,
@@ -323,10 +332,14 @@ impl World {
     }
 
     pub(crate) fn count(&mut self, what: &str) {
+        self.count_many(what, 1);
+    }
+
+    pub(crate) fn count_many(&mut self, what: &str, times: u64) {
         match self.counts.get_mut(what) {
-            Some(count) => *count += 1,
+            Some(count) => *count += times,
             None => {
-                self.counts.insert(what.to_owned(), 1);
+                self.counts.insert(what.to_owned(), times);
             }
         }
     }
@@ -340,7 +353,7 @@ impl World {
     }
 
     pub(crate) fn facts(&self, node: usize, volume: usize) -> Option<Facts> {
-        self.nodes[node].process.as_ref().map(|process| facts(&process.resource, volume))
+        self.nodes[node].process.as_ref().map(|process| process.facts[volume])
     }
 
     /// Runs the next thing in the queue. False when there is none before `until` or a law is broken.
@@ -419,8 +432,10 @@ impl World {
         let volumes = self.volumes();
         let host = &mut self.nodes[node];
         host.life += 1;
+        let resource = Resource::new(self.profile.settings(node, host.life));
         host.process = Some(Process {
-            resource: Resource::new(self.profile.settings(node, host.life)),
+            facts: (0..volumes).map(|volume| facts(&resource, volume)).collect(),
+            resource,
             timer: None,
             holds: vec![false; volumes],
             connecting: false,
@@ -461,12 +476,18 @@ impl World {
         }
         self.events += 1;
         let mut actions = std::mem::take(&mut self.actions);
+        let may_be_several = self.profile.wire.segment_max > 0 && matches!(event, Event::Received { .. });
         process.resource.handle(clock, event, &mut actions);
         process.resource.check();
         self.hash = mix(self.hash ^ (actions.len() as u64) << 8 ^ node as u64);
-        for action in actions.drain(..) {
-            self.perform(node, action);
+        // What one packet brings about is not judged by the state that a later one of the same read leads to.
+        let before_change = if may_be_several { actions.iter().position(is_change).unwrap_or(0) } else { 0 };
+        let mut left = actions.drain(..);
+        left.by_ref().take(before_change).for_each(|action| self.perform(node, action));
+        if let Some(process) = &mut self.nodes[node].process {
+            process.facts.iter_mut().enumerate().for_each(|(volume, it)| *it = facts(&process.resource, volume));
         }
+        left.for_each(|action| self.perform(node, action));
         self.actions = actions;
         self.observe(node);
         self.arm(node);

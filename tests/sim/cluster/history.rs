@@ -1,10 +1,8 @@
-//! What clients saw: per block, all requests must fit into one order in which each read returns the last write.
-//!
-//! Every write has a value of its own, so this can be decided exactly (Gibbons and Korach, "Testing shared memories"): a write and its
-//! reads are a *zone*, from the first end to the last beginning of one of them. If that runs forward, the value certainly stood all the
-//! time between; two such zones must not overlap, and a backward zone must not lie within a forward one.
+//! What witnesses saw: each block is a register, through every failover, until an operator gives data up.
 
 use std::collections::BTreeMap;
+
+use crate::zones::{Zone, contradiction};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -27,14 +25,6 @@ pub(crate) struct History {
     operations: BTreeMap<u64, Operation>,
     /// When data was given up by an operator's word.
     pub(crate) forced: Vec<u64>,
-}
-
-/// A value, and when it certainly stood, or could have stood for a moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Zone {
-    value: u64,
-    first_end: u64,
-    last_begin: u64,
 }
 
 impl History {
@@ -61,11 +51,9 @@ impl History {
         // Of what was written before data was given up, any one value may have stayed.
         let is_old =
             |value: u64| self.operations.get(&value).is_some_and(|it| it.ended.is_some_and(|ended| ended <= begin));
-        let first = Zone { value: 0, first_end: begin, last_begin: begin };
-        zones.insert(0, first);
+        zones.insert(0, Zone::of_write(0, begin, Some(begin)));
         for operation in all.clone().filter(|it| matches!(it.kind, Kind::Write(_)) && !is_old(it.value)) {
-            let first_end = operation.ended.unwrap_or(u64::MAX);
-            zones.insert(operation.value, Zone { value: operation.value, first_end, last_begin: operation.began });
+            zones.insert(operation.value, Zone::of_write(operation.value, operation.began, operation.ended));
         }
         let mut kept = None;
         for read in all.filter(|it| it.kind == Kind::Read && it.began >= begin) {
@@ -75,28 +63,14 @@ impl History {
                 return Err(format!("block {block}: {kept:?} and then {} of what was there before", read.value));
             }
             let zone = zones.get_mut(&value).ok_or_else(|| format!("block {block}: nobody wrote {value}"))?;
-            zone.first_end = zone.first_end.min(ended);
-            zone.last_begin = zone.last_begin.max(read.began);
+            zone.add_read(read.began, ended);
             if value != 0 && ended < self.operations[&value].began {
                 return Err(format!("block {block}: {value} was read before it was written"));
             }
         }
-        contradiction(zones.into_values().filter(|zone| zone.first_end != u64::MAX).collect())
+        contradiction(zones.into_values().collect())
             .map_or(Ok(()), |(one, other)| Err(format!("block {block}: {one:?} and {other:?}")))
     }
-}
-
-fn contradiction(mut zones: Vec<Zone>) -> Option<(Zone, Zone)> {
-    zones.sort_by_key(|zone| zone.first_end.min(zone.last_begin));
-    let forward: Vec<Zone> = zones.iter().copied().filter(|zone| zone.first_end < zone.last_begin).collect();
-    let overlap = forward.windows(2).find(|pair| pair[1].first_end < pair[0].last_begin).map(|pair| (pair[0], pair[1]));
-    let backward = zones.iter().copied().filter(|zone| zone.first_end >= zone.last_begin);
-    let mut within = backward.filter_map(|zone| {
-        // Forward zones do not overlap, so only the last one that has begun can be around it.
-        let around = forward[..forward.partition_point(|it| it.first_end < zone.last_begin)].last()?;
-        (zone.first_end < around.last_begin).then_some((*around, zone))
-    });
-    overlap.or_else(|| within.next())
 }
 
 #[cfg(test)]

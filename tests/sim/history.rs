@@ -1,0 +1,101 @@
+//! What applications have read: each sector is a linearizable register. Nothing is asked here about which copy holds what.
+//!
+//! D3 lets a read return any write that is under way. This law adds that nobody finds the old value once somebody has seen the new one, and
+//! that writes at the same time end in one order for all readers, on either node.
+//!
+//! Two things bring an old value back legally, and reads of such a value are left to D3: a cache that is lost, and a *lapse*, when a copy
+//! that is behind may come to serve (a split brain; protocols A and B). With two Primaries, neither of which knows what the other is about
+//! to send, so is a read during a write of the same sector.
+
+use std::collections::BTreeSet;
+
+use crate::oracle::{Oracle, Seen};
+use crate::world::World;
+use crate::zones::{Zone, contradiction};
+
+/// One sector of a read.
+#[derive(Clone, Copy, Debug)]
+struct Sight {
+    sector: u64,
+    /// `None`: zeroes, which bear no name.
+    write: Option<u64>,
+    began: u64,
+    ended: u64,
+    /// The last lapse before its end.
+    lapse: Option<u64>,
+}
+
+/// The reads of one volume. Times are the oracle's order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History {
+    sights: Vec<Sight>,
+    /// Sectors, and what a lost cache has left there.
+    revived: BTreeSet<(u64, Option<u64>)>,
+    lapse: Option<u64>,
+}
+
+fn write_of(seen: Seen) -> Option<u64> {
+    if let Seen::Write(id) = seen { Some(id) } else { None }
+}
+
+impl History {
+    pub(crate) fn see(&mut self, sector: u64, seen: Seen, began: u64, ended: u64) {
+        let write = write_of(seen);
+        if !self.revived.contains(&(sector, write)) {
+            self.sights.push(Sight { sector, write, began, ended, lapse: self.lapse });
+        }
+    }
+
+    pub(crate) fn revive(&mut self, sector: u64, seen: Seen) {
+        self.revived.insert((sector, write_of(seen)));
+    }
+
+    /// How many sights it has judged, or what contradicts what.
+    fn judge(&mut self, oracle: &Oracle, volume: usize) -> Result<u64, String> {
+        self.sights.sort_unstable_by_key(|sight| sight.sector);
+        let mut judged = 0;
+        for sights in self.sights.chunk_by(|one, other| one.sector == other.sector) {
+            let sector = sights[0].sector;
+            let mut zones = vec![Zone::of_write(0, 0, Some(0))];
+            let mut zeroed_at = u64::MAX;
+            for (id, write) in oracle.writes_to(volume, sector) {
+                zones.push(Zone::of_write(id, write.submitted, write.ended.filter(|_| write.acked)));
+                zeroed_at = if write.zeroes { zeroed_at.min(write.submitted) } else { zeroed_at };
+            }
+            for sight in sights.iter().filter(|sight| sight.write.is_some() || sight.ended < zeroed_at) {
+                let value = sight.write.unwrap_or(0);
+                if sight.lapse < Some(oracle.record(value).map_or(0, |write| write.submitted)) {
+                    let place = zones.binary_search_by_key(&value, |zone| zone.value);
+                    let place = place.map_err(|_| format!("sector {sector}: nobody wrote w{value}"))?;
+                    zones[place].add_read(sight.began, sight.ended);
+                    judged += 1;
+                }
+            }
+            if let Some((one, other)) = contradiction(zones) {
+                return Err(format!("sector {sector} of volume {volume}: {one:?} and {other:?}"));
+            }
+        }
+        Ok(judged)
+    }
+}
+
+impl World {
+    /// Any value that was written so far may come back.
+    pub(crate) fn lapse(&mut self, volume: usize) {
+        self.histories[volume].lapse = Some(self.oracle.order);
+    }
+
+    pub(crate) fn lapse_if_split(&mut self, volume: usize) {
+        if self.oracle.copies[volume].iter().all(|copy| copy.alone) {
+            self.lapse(volume);
+        }
+    }
+
+    pub(crate) fn check_history(&mut self, volume: usize) {
+        self.count_many("sectors read", self.histories[volume].sights.len() as u64);
+        match self.histories[volume].judge(&self.oracle, volume) {
+            Ok(judged) => self.count_many("sectors read and put in one order", judged),
+            Err(text) => self.fail("history", text),
+        }
+    }
+}
