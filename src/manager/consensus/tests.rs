@@ -406,6 +406,30 @@ fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
 }
 
 #[test]
+fn a_host_that_calls_and_says_nothing_keeps_no_other_out() {
+    let nodes = cluster(&PAIR[..1]);
+    let address = nodes[0].address;
+    let call = async |host: u8| {
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, host], 0).into())?;
+        socket.connect(address).await
+    };
+    let greet = async |host| {
+        TlsConnector::from(identity::unjudged().unwrap()).connect(identity::any_member(), call(host).await?).await
+    };
+    block_on(async {
+        let mut silent = Vec::new();
+        for _ in 0..300 {
+            silent.push(call(2).await.unwrap());
+        }
+        // More than it may have at a time: places are given back.
+        for _ in 0..40 {
+            greet(3).await.expect("there is room");
+        }
+    });
+}
+
+#[test]
 fn what_was_answered_is_there_after_all_have_died_at_once() {
     let mut nodes = cluster(&TRIO);
     let words: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();

@@ -1,5 +1,6 @@
 //! Where others call.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,9 @@ use crate::manager::identity::{fingerprint, is_named};
 /// Connections at a time: two for each address of each member, and as many again that are about to be noticed as dead.
 const GUESTS_MAX: usize = 256;
 
+/// Of those, from one address: a host that calls without end leaves room for the members.
+const GUESTS_OF_HOST_MAX: usize = 32;
+
 /// Questions of one connection that are answered at the same time; further ones wait.
 const QUESTIONS_MAX: usize = 256;
 
@@ -33,19 +37,27 @@ const USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets callers in.
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     let mut guests = JoinSet::new();
+    let mut hosts = BTreeMap::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((socket, from)) if guests.len() < GUESTS_MAX => {
-                    guests.spawn(receive(Arc::clone(&shared), socket, from));
+                Ok((socket, from)) => {
+                    let host = from.ip().to_canonical();
+                    let of_host = hosts.values().filter(|other| **other == host).count();
+                    if guests.len() < GUESTS_MAX && of_host < GUESTS_OF_HOST_MAX {
+                        hosts.insert(guests.spawn(receive(Arc::clone(&shared), socket, from)).id(), host);
+                    } else {
+                        shared.note_turned_away(from.ip().to_string(), "there are too many connections".into());
+                    }
                 }
-                Ok((_, from)) => shared.note_turned_away(from.ip().to_string(), "there are too many connections".into()),
                 Err(error) => {
                     tracing::warn!("a call cannot be taken: {error}");
                     sleep(Duration::from_millis(100)).await;
                 }
             },
-            Some(_) = guests.join_next() => {}
+            Some(ended) = guests.join_next_with_id() => {
+                hosts.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
+            }
         }
     }
 }
