@@ -67,11 +67,8 @@ fn exercise(target: &str, seconds: u64) -> Result<()> {
     if Path::new(&kept).exists() {
         run(Command::new("tar").args(["-xzf", &kept, "-C", &corpus]))?;
     }
-    let mut arguments = vec![corpus.clone(), format!("-max_total_time={seconds}")];
-    let dictionary = format!("fuzz/dictionaries/{target}.dict");
-    if Path::new(&dictionary).exists() {
-        arguments.push(format!("-dict={dictionary}"));
-    }
+    let arguments =
+        [corpus.clone(), format!("-max_total_time={seconds}"), format!("-dict=fuzz/dictionaries/{target}.dict")];
     let said = libfuzzer(target, &arguments)?;
     let (executions, edges) = figures(&said).with_context(|| format!("{target} has not told its figures"))?;
     println!("| `{target}` | {seconds} | {executions} | {} | {edges} |", executions / seconds);
