@@ -163,6 +163,11 @@ impl MetadataWriter {
         self.superblock_waiters.retain(|(_, then)| !stale.contains(then));
     }
 
+    /// What an earlier promotion has waited for does not count for the next one.
+    pub(super) fn forget_forced(&mut self) {
+        self.superblock_waiters.retain(|(_, then)| *then != Then::Forced);
+    }
+
     /// Everything that waits; the disk is gone, so it waits for nothing.
     pub(super) fn take_waiters(&mut self) -> Vec<Then> {
         let pages = std::mem::take(&mut self.page_waiters).into_iter().map(|(_, then)| then);

@@ -101,6 +101,8 @@ impl Resource {
             let refusal = Refusal::state(StateRefusal::InTransientState, "another role change is under way; try again");
             return self.answer(id, Err(refusal));
         }
+        // One that has failed for the disk of one volume may have left the superblock of another on its way.
+        self.volumes.iter_mut().filter_map(|volume| volume.disk.as_mut()).for_each(|disk| disk.writer.forget_forced());
         self.commands.promotion = Some(Promotion {
             id,
             force,

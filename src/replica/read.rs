@@ -128,8 +128,8 @@ impl Resource {
         let (first, end) = range.blocks_touched();
         let current = (0..self.peers.len()).find(|peer| self.view(volume, *peer).pdsk == DiskState::UpToDate);
         let Some(peer) = current.filter(|_| state.disk_state == DiskState::Inconsistent) else { return false };
-        // What that one has changed without us we know only then.
-        if matches!(self.view(volume, peer).conn, ConnectionState::WfBitMapT | ConnectionState::WfSyncUuid) {
+        // What that one has changed without us we know only in a resync.
+        if !matches!(self.view(volume, peer).conn, ConnectionState::SyncTarget | ConnectionState::PausedSyncT) {
             return false;
         }
         let slot = disk.slot(self.peers[peer].settings.node_id.index());

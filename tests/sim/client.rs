@@ -193,6 +193,17 @@ impl World {
         self.ask(node, volume, Asked::Read { span, legal }, RequestKind::Read(range));
     }
 
+    /// What was on its way to the other copy when a read began may never arrive now.
+    pub(crate) fn let_reads_miss_transit(&mut self, node: usize, volume: usize) {
+        for request in self.client.outstanding.values_mut().filter(|it| (it.node, it.volume) == (node, volume)) {
+            if let Asked::Read { span, legal } = &mut request.asked {
+                for (sector, [_, there]) in (span.0..).zip(legal) {
+                    there.extend(self.oracle.legal(volume, 1 - node, sector));
+                }
+            }
+        }
+    }
+
     pub(crate) fn flush(&mut self, node: usize, volume: usize) {
         self.ask(node, volume, Asked::Flush, RequestKind::Flush);
     }

@@ -173,6 +173,9 @@ impl World {
             self.watch.forget(node);
             self.watch.crashes += 1;
             (0..self.volumes()).for_each(|volume| self.oracle.end_transit(volume, node));
+            if self.profile.is_asynchronous() {
+                (0..self.volumes()).for_each(|volume| self.lapse(volume));
+            }
         }
     }
 

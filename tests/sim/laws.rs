@@ -48,8 +48,8 @@ pub(crate) struct Watch {
     pub(crate) forced: bool,
     /// Processes that died, and disks that failed under them, so far.
     pub(crate) crashes: u64,
-    /// By volume: a whole copy was given up, or they never were the same. Bits that such a sync has cleared may come back with
-    /// a crash, since they reach the disk some time after it.
+    /// By volume: a whole copy was given up, nobody had counted, or they never were the same. Bits that such a sync has cleared may
+    /// come back with a crash, since they reach the disk some time after it.
     pub(crate) full_sync_was_due: Vec<bool>,
     /// By node: how often a disk has come there.
     pub(crate) attaches: [u64; 2],
@@ -332,7 +332,11 @@ impl World {
         self.lapse_if_split(volume);
         // The other one has gone on alone, and this one has not noticed yet.
         let is_left = !self.facts(1 - node, volume).is_some_and(|other| other.is_connected());
-        if is_left && self.oracle.copies[volume][1 - node].alone {
+        // Or the other way round, and it still answers writes.
+        let has_left = self.profile.is_asynchronous()
+            && !facts.is_connected()
+            && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
+        if has_left || (is_left && self.oracle.copies[volume][1 - node].alone) {
             self.lapse(volume);
         }
         let own_only = outstanding.own_disk_good && facts.disk == DiskState::UpToDate;
@@ -341,7 +345,8 @@ impl World {
                 continue;
             }
             let seen = look(sector, data.get(index * 512..index * 512 + 512));
-            if !(self.profile.promotes_both && self.oracle.was_written_since(volume, sector, outstanding.order)) {
+            let may_race = self.profile.peer.allow_two_primaries;
+            if !(may_race && self.oracle.was_written_since(volume, sector, outstanding.order)) {
                 self.histories[volume].see(sector, seen, outstanding.order, self.oracle.order);
             }
             if self.oracle.is_among(seen, &before[index][0]) {
@@ -514,6 +519,9 @@ impl World {
         if was_connected != new.is_connected() || new.requests == 0 {
             self.oracle.end_transit(volume, node);
         }
+        if was_connected && !new.is_connected() {
+            self.let_reads_miss_transit(node, volume);
+        }
         // Back in time: what was not confirmed is sent again as soon as all volumes are compared.
         if self.profile.is_managed && !was_connected && new.is_in_sync() && new.requests > 0 {
             self.oracle.send_again(volume, node);
@@ -651,7 +659,8 @@ impl World {
     fn check_no_excess(&mut self, node: usize, volume: usize) {
         // A write that fails half way may leave an activity log that tells nothing: then everything counts.
         let log_may_be_torn = self.profile.has_disk_errors();
-        let excused = self.watch.full_sync_was_due[volume] || self.watch.void || self.operator.gave_up_data;
+        self.watch.full_sync_was_due[volume] |= self.operator.gave_up_data;
+        let excused = self.watch.full_sync_was_due[volume] || self.watch.void;
         // A disk that is kept has what it failed to read marked.
         let marks_reads = self.profile.has(Fault::DiskDeath) && self.profile.volume.on_io_error == OnIoError::PassOn;
         if excused || log_may_be_torn || marks_reads {

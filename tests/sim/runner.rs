@@ -357,6 +357,18 @@ fn worlds_with_policies_for_split_brains_hold_every_law() {
     try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
 }
 
+/// A law whose exceptions have swallowed it fails nothing.
+#[test]
+fn laws_with_many_exceptions_are_still_judged_often() {
+    let totals = run_many(1, 60, Profile::of, 1);
+    for (judged, of, percent) in
+        [("checks: no excess", "resyncs", 4), ("sectors read and put in one order", "sectors read", 25)]
+    {
+        let (count, all) = (totals.count(judged), totals.count(of));
+        assert!(count * 100 > all * percent, "only {count} {judged} of {all} {of}");
+    }
+}
+
 #[test]
 fn one_seed() {
     if let Some(seed) = setting("SHIMAI_SIM_SEED") {

@@ -1,7 +1,7 @@
 //! A peer that means harm: before it has shown the secret, and after.
 
 use super::*;
-use crate::replica::connection::ANSWERS_BYTES_MAX;
+use crate::replica::connection::{ANSWERS_BYTES_MAX, FLOOD_BYTES, FLOOD_PACKETS};
 use crate::wire::auth::{HmacAlgorithm, hmac};
 
 const SECRET: &[u8] = b"sesame";
@@ -108,17 +108,52 @@ fn a_flood_of_requests_for_data_is_not_read_on() {
     let mut scene = Scene::begin();
     scene.become_source(&[0]);
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
-    let mut bytes = BytesMut::new();
     let request = BlockRequest { sector: Sector(0), block_id: BlockId::RESYNC, bytes: MIB };
-    Packet::ResyncDataRequest(request).encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);
-    let (socket, flood) = (scene.link[0], Bytes::from(bytes.repeat(1024)));
-    let mut thousands = 0;
-    while !scene.is_throttled {
-        assert!(thousands < 70, "they are read without end");
-        scene.event(Event::Received { socket, bytes: flood.clone() });
-        thousands += 1;
-    }
+    flood(&mut scene, &Packet::ResyncDataRequest(request), 1024, 70_000);
+    assert!(scene.is_throttled);
     assert!((1..=128).contains(&scene.held_back.len()), "{} MiB are being read", scene.held_back.len());
+}
+
+/// Says a packet `batch` times in each read, until nobody listens. Returns how often that was.
+fn flood(scene: &mut Scene, packet: &Packet, batch: u64, most: u64) -> u64 {
+    let mut bytes = BytesMut::new();
+    let payload = packet.encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);
+    bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
+    let (socket, bytes) = (scene.link[0], Bytes::from(bytes.repeat(batch as usize)));
+    let mut count = 0;
+    while !scene.is_throttled && is_open(scene, socket) {
+        assert!(count <= most, "it is read without end");
+        scene.event(Event::Received { socket, bytes: bytes.clone() });
+        count += batch;
+    }
+    count
+}
+
+#[test]
+fn barriers_behind_a_slow_write_are_not_read_on() {
+    let mut scene = Scene::begin();
+    scene.shake_hands(&EQUAL);
+    scene.holds_back = is_data_write;
+    scene.receive_write(3);
+    flood(&mut scene, &Packet::Barrier(BarrierId([1, 0, 0, 0])), 1024, 70_000);
+    assert!(scene.is_throttled);
+    scene.let_go();
+    assert_eq!((scene.is_throttled, scene.state().conn), (false, ConnectionState::Connected));
+}
+
+#[test]
+fn a_source_that_sends_on_and_never_names_its_resync_is_left() {
+    let (sector, block_id, flags) = (Sector(0), BlockId::from_u64(1), DataFlags::SEND_WRITE_ACK);
+    let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 1 << 20].into() };
+    let barrier = Packet::Barrier(BarrierId([1, 0, 0, 0]));
+    for (packet, batch, most) in [(Packet::Data(data), 1, FLOOD_BYTES >> 20), (barrier, 1024, FLOOD_PACKETS)] {
+        let mut scene = Scene::begin();
+        scene.become_target(&[0]);
+        scene.receive_write(3);
+        assert_eq!(flood(&mut scene, &packet, batch, most), most);
+        assert!(scene.state().conn < ConnectionState::Connected && scene.machine.is_drained(0));
+        assert_eq!([0, 3].map(|block| scene.block_on_disk(block)), [0; 2]);
+    }
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod handlers;
 mod hostile;
 mod options;
 mod patience;
+mod reads;
 mod requests;
 mod resize;
 mod resync;
@@ -56,8 +57,8 @@ use crate::wire::bitmap_rle::BitSource;
 use crate::wire::bitmap_transfer::{BitmapSender, WordSource};
 use crate::wire::framing::{Features, PacketReader, Stream};
 use crate::wire::packet::{
-    AfterSplitBrain, BarrierId, BlockAck, BlockId, BlockRequest, ConnectionFeatures, Data, Packet, Protocol, ReadReply,
-    ReplicationProtocol, Sizes, SyncParam, UuidFlags, Uuids,
+    AfterSplitBrain, BarrierId, BlockAck, BlockId, BlockRequest, ConnectionFeatures, Data, DataFlags, Packet, Protocol,
+    ReadReply, ReplicationProtocol, Sizes, SyncParam, UuidFlags, Uuids,
 };
 
 const DEVICE_BYTES: usize = 4 << 20;
@@ -610,13 +611,21 @@ impl Scene {
         self.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     }
 
+    /// The peer is Primary, and writes a block.
+    fn receive_write(&mut self, block: u64) {
+        let (sector, block_id, flags) =
+            (BlockIndex(block).sector(), BlockId::from_u64(block), DataFlags::SEND_WRITE_ACK);
+        let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 4096].into() };
+        self.say(Stream::Data, &Packet::Data(data));
+    }
+
     /// Primary with a peer that agrees.
     fn promote(&mut self) {
         let id = self.command(Command::Primary { force: false });
         if self.state().conn >= ConnectionState::Connected {
             self.say(Stream::Meta, &Packet::StateChangeReply(1));
         }
-        assert_eq!(self.answers.get(&id), Some(&true));
+        assert_eq!(self.answers.get(&id), Some(&true), "{:?}", self.refusals.get(&id));
     }
 
     /// A Primary that has written those blocks alone is the source of a peer that lacks them.

@@ -278,3 +278,24 @@ fn a_log_that_is_torn_while_it_is_emptied_marks_nothing() {
     scene.lose_power();
     assert!(scene.bits().is_empty());
 }
+
+/// `discard-zero-changes` would give up a write that the Primary's disk has failed.
+#[test]
+fn a_copy_that_outlives_the_primarys_disk_has_changes_before_it_has_a_generation() {
+    for (has_written, operations) in [(false, 9), (true, 0), (true, 1), (true, 2), (true, 9)] {
+        let mut settings = settings();
+        settings.peers[0].after_split_brain[0] = AfterSplitBrain::DiscardZeroChanges;
+        let mut scene = Scene::begin_with(settings);
+        scene.shake_hands(&EQUAL);
+        scene.ask_for_promotion();
+        if has_written {
+            scene.receive_write(3);
+        }
+        (scene.forgets_metadata, scene.operations_left) = (true, Some(operations));
+        let theirs = View { role: Role::Primary, peer: Role::Secondary, disk: DiskState::Failed, ..scene.state() };
+        scene.say(Stream::Data, &Packet::State(theirs.word()));
+        scene.lose_power();
+        let has_parted = !scene.generations().current.same_as(COMMON);
+        assert_eq!((has_parted, scene.bits() == [3]), (operations >= 2, has_written && operations >= 2));
+    }
+}

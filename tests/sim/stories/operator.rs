@@ -1,6 +1,6 @@
 //! What operators ask for, and what is true when they are answered.
 
-use shimai::model::state::{ConnectionState, DiskState, StateWord};
+use shimai::model::state::{ConnectionState, DiskState, Role, StateWord};
 use shimai::replica::event::Command;
 use shimai::wire::packet::{Packet, StateChange};
 
@@ -92,4 +92,26 @@ fn an_invalidation_that_was_answered_is_complete_whatever_comes() {
         story.world.connect(1);
         story.end();
     }
+}
+
+#[test]
+fn a_forced_promotion_does_not_count_the_superblocks_of_one_that_has_failed() {
+    let mut profile = Profile::plain(1, 2);
+    (profile.device_bytes, profile.born_in_sync) = (vec![2 << 20; 2], false);
+    let mut story = Story::begin_with(profile);
+    story.run_for(SECOND);
+    story.command(0, Command::Disconnect { force: true });
+    story.run_for(SECOND);
+    // The forced generation of the second volume waits behind a slow write of its superblock.
+    story.slow_down(0, 10 * SECOND);
+    story.world.command(0, Command::NewCurrentUuid { volume: 1, clear_bitmap: false });
+    story.speed_up(0);
+    story.world.command(0, Command::Primary { force: true });
+    story.world.command(0, Command::Detach { volume: 0, force: true });
+    story.run_for(SECOND);
+    story.world.attach(0, 0);
+    story.run_for(SECOND);
+    story.expect(story.facts(0).role == Role::Secondary, "the first promotion has failed");
+    story.promote(0, true);
+    story.run_for(SECOND);
 }
