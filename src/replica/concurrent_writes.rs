@@ -151,7 +151,8 @@ impl Resource {
     /// Whether a write of the peer's is being decided about. What comes behind it waits until the peer has acknowledged ours,
     /// which may wait for something of its own that we have not read.
     pub(super) fn is_contested(&self, peer: usize) -> bool {
-        self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
+        self.role == Role::Primary
+            && self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
     }
 
     /// A peer's write meets ours, and is not done here.

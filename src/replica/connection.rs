@@ -32,7 +32,7 @@ const WISHES_MAX: u64 = 1 << 16;
 const UNWRITTEN_MAX: u64 = 1 << 16;
 /// What may wait of each of those kinds where the stream cannot be left unread, since it may bring what ends the waiting.
 pub(super) const FLOOD_PACKETS: u64 = 1 << 20;
-/// The same in bytes of writes: twice what all applications of a peer can have under way, and twice the largest `max-buffers`.
+/// The same in bytes of writes: twice the largest `max-buffers`, and twice what applications can have under way with protocol C.
 pub(super) const FLOOD_BYTES: u64 = 1 << 30;
 
 /// What may wait to be sent on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
@@ -331,9 +331,9 @@ impl Resource {
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
         // Writes of a source that wait for the name of its resync wait for a packet behind them, and those of other volumes may
         // be in an epoch after theirs.
-        let mut volumes = self.volumes.iter().zip(&self.peers[peer].volumes);
-        let wait_for_name =
-            volumes.any(|(volume, at)| volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none());
+        let wait_for_name = self.volumes.iter().zip(&self.peers[peer].volumes).any(|(volume, at)| {
+            volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none() && !volume.gated_peer_writes.is_empty()
+        });
         let [unwritten, wishes] = self.waiting_packets(peer);
         let (received, unwritten) = if wait_for_name { (0, 0) } else { (self.peers[peer].received_bytes, unwritten) };
         let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (unwritten, UNWRITTEN_MAX), (wishes, WISHES_MAX)];

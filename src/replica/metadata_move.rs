@@ -50,6 +50,8 @@ pub(super) struct Move {
     old_superblock: u64,
     /// The disk's room until the move is over, sectors: data behind it could meet the blank for the old superblock.
     pub(super) room: u64,
+    /// Bits were set that the superblock must not overtake, perhaps in pages that are copied already.
+    pub(super) has_new_bits: bool,
     step: Step,
 }
 
@@ -139,7 +141,8 @@ impl Resource {
         let number = self.volumes[volume].settings.number;
         let disk = self.volumes[volume].disk.as_mut().expect("whose metadata moves");
         let (old_superblock, room) = (disk.layout.superblock, disk.room());
-        disk.writer.moving = Some(Box::new(Move { facts, layout, old_superblock, room, step: Step::Waiting }));
+        disk.writer.moving =
+            Some(Box::new(Move { facts, layout, old_superblock, room, has_new_bits: false, step: Step::Waiting }));
         let sentence = format!(
             "volume {number}: the disk has grown to {} bytes: its metadata moves from byte {old_superblock} to byte {}",
             facts.data_bytes, layout.superblock
@@ -152,7 +155,8 @@ impl Resource {
     pub(super) fn finish_earlier_move(&mut self, volume: usize, old_superblock: u64) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
-        let moving = Move { facts, layout, old_superblock, room: disk.room(), step: Step::BlankOld };
+        let moving =
+            Move { facts, layout, old_superblock, room: disk.room(), has_new_bits: false, step: Step::BlankOld };
         disk.writer.moving = Some(Box::new(moving));
         self.blank(volume, old_superblock);
     }
@@ -161,8 +165,14 @@ impl Resource {
     pub(super) fn remember_place(&mut self, volume: usize) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
-        let moving =
-            Move { facts, layout, old_superblock: layout.superblock, room: disk.room(), step: Step::RememberNew };
+        let moving = Move {
+            facts,
+            layout,
+            old_superblock: layout.superblock,
+            room: disk.room(),
+            has_new_bits: false,
+            step: Step::RememberNew,
+        };
         disk.writer.moving = Some(Box::new(moving));
         self.remember(volume, RememberedSizes::only(facts.data_bytes));
     }
@@ -298,6 +308,9 @@ impl Resource {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let version = disk.writer.version();
         let Some(moving) = disk.writer.moving.as_mut() else { return };
+        if std::mem::take(&mut moving.has_new_bits) {
+            return self.write_moved_pages(volume, 0);
+        }
         if !is_announced {
             moving.step = Step::Announcing;
             return;

@@ -195,6 +195,7 @@ impl Resource {
         self.mark_out_of_sync(volume, SectorRange { start, sectors: 1 });
         if let Some(disk) = self.volumes[volume].usable_disk() {
             disk.after_pages(Then::ChangesCounted);
+            disk.writer.moving.iter_mut().for_each(|moving| moving.has_new_bits = true);
         }
     }
 

@@ -62,6 +62,7 @@ pub(super) struct Read {
 #[derive(Debug)]
 pub(super) struct LateRead {
     id: RequestId,
+    volume: usize,
     bytes: Vec<Bytes>,
     /// Pieces of those writes.
     seen: Vec<usize>,
@@ -109,7 +110,8 @@ impl Resource {
 
     /// Reads of applications that are not answered.
     pub(super) fn reads_pending(&self, volume: usize) -> usize {
-        self.reads.iter().filter(|(_, read)| read.volume == volume).count()
+        let late = self.late_reads.iter().filter(|read| read.volume == volume).count();
+        late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
     /// Pieces of reads that the peer has been asked for.
@@ -342,7 +344,7 @@ impl Resource {
         let bytes = bytes.collect();
         match seen.is_empty() {
             true => self.reply(state.id, Ok(bytes)),
-            false => self.late_reads.push(LateRead { id: state.id, bytes, seen }),
+            false => self.late_reads.push(LateRead { id: state.id, volume: state.volume, bytes, seen }),
         }
     }
 
@@ -350,7 +352,7 @@ impl Resource {
     fn unanswered_writes(&self, volume: usize, range: SectorRange) -> Vec<usize> {
         let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
-        writes.filter(|write| self.writes[*write].local != Local::Waiting).collect()
+        writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_repeated).collect()
     }
 
     /// A piece of a write is answered. One that has failed may be on no copy that goes on, and is shown to nobody.
@@ -367,8 +369,9 @@ impl Resource {
         }
     }
 
-    /// A piece of a write is done anew: who waited for the first attempt waits for this one.
+    /// A piece of a write is done anew: who has seen the first attempt, or sees it yet, waits for this one.
     pub(super) fn hand_over_late_reads(&mut self, old: usize, new: usize) {
+        self.writes[new].is_repeated = true;
         let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }

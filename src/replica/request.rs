@@ -109,6 +109,8 @@ pub(super) struct Write {
     pub(super) frozen: bool,
     /// No copy that counts could take it, or the peer or the disk that has it was lost: unless our disk saves it, it is done anew.
     pub(super) starved: bool,
+    /// It is done anew: an earlier attempt may be on a disk.
+    pub(super) is_repeated: bool,
     /// The peer that has it, in a resync that counts it as in sync once it is written here too.
     pub(super) in_sync_with: Option<usize>,
     /// Writes of the peer that met this one and are not to be done here (see `concurrent_writes`).
@@ -132,6 +134,7 @@ impl Write {
             completed: false,
             frozen: false,
             starved: false,
+            is_repeated: false,
             in_sync_with: None,
             contenders: Vec::new(),
         }

@@ -2,6 +2,7 @@
 //! answers.
 
 use std::collections::BTreeMap;
+use std::ops::RangeBounds;
 
 use bytes::Bytes;
 use shimai::model::ids::RequestId;
@@ -193,12 +194,13 @@ impl World {
         self.ask(node, volume, Asked::Read { span, legal }, RequestKind::Read(range));
     }
 
-    /// What was on its way to the other copy when a read began may never arrive now.
-    pub(crate) fn let_reads_miss_transit(&mut self, node: usize, volume: usize) {
-        for request in self.client.outstanding.values_mut().filter(|it| (it.node, it.volume) == (node, volume)) {
+    /// A copy has lost writes, or will not get those that were on their way: reads that are under way may find what is legal there now,
+    /// whatever replaces that before they are answered.
+    pub(crate) fn let_reads_find(&mut self, node: usize, volume: usize, sectors: impl RangeBounds<u64>) {
+        for request in self.client.outstanding.values_mut().filter(|request| request.volume == volume) {
             if let Asked::Read { span, legal } = &mut request.asked {
-                for (sector, [_, there]) in (span.0..).zip(legal) {
-                    there.extend(self.oracle.legal(volume, 1 - node, sector));
+                for (sector, copies) in (span.0..).zip(legal).filter(|(sector, _)| sectors.contains(sector)) {
+                    copies[usize::from(node != request.node)].extend(self.oracle.legal(volume, node, sector));
                 }
             }
         }

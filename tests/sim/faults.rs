@@ -146,12 +146,13 @@ impl World {
         other_goes_on: bool,
     ) {
         let usable = self.layouts[volume].usable_sectors;
-        let [after, other] = [node, 1 - node].map(|on| &self.nodes[on].disks[volume].view);
         for sector in spans.into_iter().flat_map(|(from, to)| from..to).filter(|&sector| sector < usable) {
+            let [after, other] = [node, 1 - node].map(|on| &self.nodes[on].disks[volume].view);
             let [before, after, other] = [before, after, other].map(|view| look(sector, view.sector(sector)));
             if before != after {
                 self.histories[volume].revive(sector, after);
                 self.oracle.regress(volume, node, sector, [before, after], other_goes_on.then_some(other));
+                self.let_reads_find(node, volume, sector..=sector);
             }
         }
     }

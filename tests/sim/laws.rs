@@ -520,7 +520,7 @@ impl World {
             self.oracle.end_transit(volume, node);
         }
         if was_connected && !new.is_connected() {
-            self.let_reads_miss_transit(node, volume);
+            self.let_reads_find(1 - node, volume, ..);
         }
         // Back in time: what was not confirmed is sent again as soon as all volumes are compared.
         if self.profile.is_managed && !was_connected && new.is_in_sync() && new.requests > 0 {
@@ -661,8 +661,9 @@ impl World {
         let log_may_be_torn = self.profile.has_disk_errors();
         self.watch.full_sync_was_due[volume] |= self.operator.gave_up_data;
         let excused = self.watch.full_sync_was_due[volume] || self.watch.void;
-        // A disk that is kept has what it failed to read marked.
-        let marks_reads = self.profile.has(Fault::DiskDeath) && self.profile.volume.on_io_error == OnIoError::PassOn;
+        // A disk that is kept has what it failed to read marked, and so has any in a verify.
+        let marks_reads = self.profile.has(Fault::DiskDeath)
+            && (self.profile.volume.on_io_error == OnIoError::PassOn || !self.profile.peer.verify_alg.is_empty());
         if excused || log_may_be_torn || marks_reads {
             return;
         }

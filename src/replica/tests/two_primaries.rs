@@ -433,3 +433,17 @@ fn the_other_primary_may_have_gone_on_however_many_disks_have_failed() {
     assert!(scene.machine.has_gone_on_from(COMMON, &of_a_source));
     assert!(!scene.machine.has_gone_on_from(GenerationId(0x4000), &of_a_source));
 }
+
+#[test]
+fn a_read_waits_for_a_write_that_was_sent_back_and_is_not_done_anew_yet() {
+    let mut scene = two_primaries(false);
+    scene.write(4, 2);
+    scene.holds_back = is_data_write;
+    scene.say(Stream::Data, &theirs(1, 77, block(5), 8192));
+    scene.say(Stream::Meta, &Packet::RetryWrite(word_on(&scene, 2)));
+    let read = scene.read(4, 1);
+    scene.let_go();
+    assert_eq!((scene.replies.get(&read), scene.machine.reads_pending(0)), (None, 1));
+    scene.acknowledge();
+    assert_eq!(scene.replies.get(&read), Some(&true));
+}
