@@ -47,5 +47,7 @@ mod torture;
 mod wires;
 mod witness;
 mod writer;
+#[path = "../sim/zones.rs"]
+mod zones;
 
 use rack::{faketime, pause};

@@ -321,7 +321,7 @@ fn seeds_hold_every_law() {
     totals.report(processor_seconds() - before);
     let (open, new): (Vec<_>, Vec<_>) = totals.failures.iter().partition(|(seed, failure)| is_open(*seed, failure.law));
     println!("{} seeds break a law that is known to be open (tests/sim/open.rs)", open.len());
-    let range = base..base + seeds;
+    let range = base..base + totals.seeds;
     let holds = |seed: &u64| !open.iter().any(|(failed, _)| failed == seed);
     let settled: Vec<u64> =
         OPEN.iter().map(|(seed, _)| *seed).filter(|seed| range.contains(seed) && holds(seed)).collect();
