@@ -50,10 +50,12 @@ fn one_input() {
 fn random_scripts_hold_every_law() {
     let script = |seed: u64| {
         let mut rng = Rng::new(seed);
-        let input: Vec<u8> = seed.to_le_bytes().into_iter().chain((0..90).map(|_| rng.next() as u8)).collect();
+        // With longer waits most worlds would be over before their scripts.
+        let steps = (0..30).flat_map(|_| [256, 64, 256].map(|end| rng.below(end) as u8));
+        let input: Vec<u8> = seed.to_le_bytes().into_iter().chain(steps).collect();
         play(&input, false).expect("it has a seed")
     };
     let totals = crate::runner::run_each(1, crate::runner::setting("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
     assert!(totals.failures.is_empty(), "{:#?}", totals.failures);
-    assert!(totals.count("ambushes") > totals.seeds * 10, "faults have come");
+    assert!(totals.count("ambushes") > totals.seeds * 10, "only {} faults have come", totals.count("ambushes"));
 }
