@@ -1,18 +1,20 @@
 //! Performs the machine's disk operations on the ring.
 //!
 //! ```text
-//!   Write { preflush, fua }:  [sync, if preflush] ──ok──► write [linked sync, if fua] ──► Event::Disk
-//!                             (of metadata on a device of its own: first the data's sync, then its own)
-//!   Zero { fua }:             zero ──► [sync, if fua] ──► Event::Disk
+//!   [sync, if preflush or Flush] ──ok──► [read, write or zero] ──ok──► [sync, if fua] ──► Event::Disk
+//!   (of metadata on a device of its own: first the data's sync, then its own)
 //! ```
 //!
 //! At most [`JOBS_MAX`] jobs are with the ring, each with one step at a time; what is asked for beyond that waits here, first
 //! come, first served. A full ring is no error of a disk.
 //!
+//! A kernel tells of writes that it has lost only once, to whichever sync looks first; one beside it succeeds. So a device has
+//! one sync at a time, and those who come meanwhile share the next. A write that finds none has its own linked behind it.
+//!
 //! Invariants: a write begins only after its preflush has succeeded on both devices, because a record of the activity log
-//! says that what it forgets is stable; a failed step ends the job with that error; every
-//! job ends in exactly one event; payloads are given to the kernel by reference when they are aligned, else copied into
-//! aligned memory first.
+//! says that what it forgets is stable; a failed step ends the job with that error; a failed sync ends with it all but the
+//! reads that were asked of the volume before the machine has heard of it; every job ends in exactly one event;
+//! payloads are given to the kernel by reference when they are aligned, else copied into aligned memory first.
 //!
 //! Not here: order between jobs (the machine's), opening and locking (`backing`).
 
@@ -42,6 +44,8 @@ const JOBS_MAX: usize = OPERATIONS_MAX / 2;
 /// memory allows, and the next flush takes seconds; more often, and neighbours are written one by one.
 const DIRTY_BYTES_MAX: u64 = 32 << 20;
 
+const NO_DISK: &str = "there is no disk";
+
 /// The disks of a resource's volumes, and what they are doing.
 #[derive(Debug)]
 pub(super) struct LocalDisks {
@@ -50,6 +54,10 @@ pub(super) struct LocalDisks {
     /// Bytes written through the page cache since they were last sent on, by volume.
     dirty_bytes: Vec<u64>,
     jobs: Slab<Job>,
+    /// By volume, then [`Device`].
+    syncs: Vec<[Syncs; 2]>,
+    /// By volume: a sync has failed, and the machine has not come to that event yet.
+    unheard: Vec<Option<(Ticket, Reason)>>,
     /// What has not begun.
     waiting: VecDeque<Waiting>,
     /// Steps of jobs that the ring had no room for.
@@ -60,12 +68,43 @@ pub(super) struct LocalDisks {
     retired: Vec<Descriptor>,
 }
 
+/// Why something has failed, in words.
+type Reason = Box<str>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Device {
+    Data,
+    /// Only where the metadata has one of its own.
+    Metadata,
+}
+
+impl Device {
+    fn of(disk: &Opened, area: Area) -> Self {
+        if area == Area::Metadata && disk.metadata.is_some() { Self::Metadata } else { Self::Data }
+    }
+
+    fn file(self, disk: &Opened) -> &BlockFile {
+        disk.metadata.as_ref().filter(|_| self == Self::Metadata).unwrap_or(&disk.data)
+    }
+}
+
+/// Jobs that wait for a sync of one device.
+#[derive(Debug, Default)]
+struct Syncs {
+    /// For the one in flight, which is the step of the first of them.
+    running: Vec<usize>,
+    /// For one that begins after that.
+    next: Vec<usize>,
+}
+
 /// An operation that waits for a place.
 #[derive(Debug)]
 struct Waiting {
     volume: usize,
     ticket: Ticket,
     operation: DiskOperation,
+    /// A sync has failed that its asker did not know of.
+    doubt: Option<Reason>,
 }
 
 /// One operation of the machine that has begun.
@@ -76,18 +115,18 @@ struct Job {
     name: &'static str,
     offset: u64,
     bytes: u64,
-    then: Then,
+    is_read: bool,
+    /// As of [`Waiting`].
+    doubt: Option<Reason>,
+    steps: Steps,
 }
 
-/// What follows the step in flight.
-#[derive(Debug)]
-enum Then {
-    /// The event.
-    End,
-    /// The write for which the sync in flight had to come first.
-    Operation(Box<Operation>),
-    /// Another sync, and then that write.
-    Operations(Box<[Operation; 2]>),
+/// What a job has not begun yet, in this order.
+#[derive(Debug, Default)]
+struct Steps {
+    syncs_before: [Option<Device>; 2],
+    transfer: Option<Operation>,
+    sync_after: Option<Device>,
 }
 
 impl LocalDisks {
@@ -95,7 +134,8 @@ impl LocalDisks {
         let disks = (0..volumes).map(|_| None).collect();
         let (jobs, waiting, stalled) = (Slab::new(), VecDeque::new(), VecDeque::new());
         let (dirty_bytes, errors, retired) = (vec![0; volumes], Vec::new(), Vec::new());
-        Self { pool, disks, dirty_bytes, jobs, waiting, stalled, errors, retired }
+        let (syncs, unheard) = ((0..volumes).map(|_| Default::default()).collect(), vec![None; volumes]);
+        Self { pool, disks, dirty_bytes, jobs, syncs, unheard, waiting, stalled, errors, retired }
     }
 
     pub(super) fn has(&self, volume: usize) -> bool {
@@ -200,13 +240,21 @@ impl LocalDisks {
         ticket: Ticket,
         operation: DiskOperation,
         ring: &mut Ring,
-    ) -> Option<Event> {
-        let waiting = Waiting { volume, ticket, operation };
+        events: &mut VecDeque<Event>,
+    ) {
+        let doubt = self.unheard[volume].as_ref().map(|(_, reason)| reason.clone());
+        let waiting = Waiting { volume, ticket, operation, doubt };
         if self.may_begin() && self.waiting.is_empty() {
-            return self.begin(waiting, ring);
+            return self.begin(waiting, ring, events);
         }
         self.waiting.push_back(waiting);
-        None
+    }
+
+    /// The machine is being told that this operation has failed.
+    pub(super) fn on_failure_heard(&mut self, ticket: Ticket) {
+        for unheard in &mut self.unheard {
+            unheard.take_if(|(failed, _)| *failed == ticket);
+        }
     }
 
     /// Begins what there is room for by now.
@@ -214,12 +262,12 @@ impl LocalDisks {
         while !ring.is_full()
             && let Some((key, step)) = self.stalled.pop_front()
         {
-            events.extend(self.push(key, step, ring));
+            self.push(key, step, ring, events);
         }
         while self.may_begin()
             && let Some(waiting) = self.waiting.pop_front()
         {
-            events.extend(self.begin(waiting, ring));
+            self.begin(waiting, ring, events);
         }
         self.retire(ring);
     }
@@ -228,57 +276,119 @@ impl LocalDisks {
         self.jobs.len() < JOBS_MAX && self.stalled.is_empty()
     }
 
-    fn begin(&mut self, waiting: Waiting, ring: &mut Ring) -> Option<Event> {
+    fn begin(&mut self, waiting: Waiting, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Some(disk) = self.disks.get(waiting.volume).and_then(Option::as_ref) else {
-            return Some(without_disk(waiting));
+            return events.push_back(without_disk(waiting));
         };
-        let Waiting { volume, ticket, operation } = waiting;
+        let Waiting { volume, ticket, operation, doubt } = waiting;
         let (name, offset, bytes) = describe(&operation);
         let writes = matches!(operation, DiskOperation::Write { .. });
-        let (first, then) = plan(disk, operation, &self.pool);
-        let job = Job { volume, ticket, name, offset, bytes, then };
-        let key = self.jobs.insert(job);
-        let event = self.push(key, first, ring);
+        let is_read = matches!(operation, DiskOperation::Read { .. });
+        let steps = plan(disk, operation, &self.pool);
+        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
+        self.advance(key, Ok(Bytes::new()), ring, events);
         if writes {
             self.gather(volume, bytes, ring);
         }
-        event
     }
 
     /// A step of a job ended.
-    pub(super) fn on_completion(&mut self, job: u64, completion: Completion, ring: &mut Ring) -> Option<Event> {
-        let key = usize::try_from(job).ok().filter(|key| self.jobs.contains(*key))?;
-        if let Err(error) = &completion.result {
-            return Some(self.fail(key, error));
-        }
-        match std::mem::replace(&mut self.jobs[key].then, Then::End) {
-            Then::Operation(next) => self.push(key, *next, ring),
-            Then::Operations(operations) => {
-                let [next, last] = *operations;
-                self.jobs[key].then = Then::Operation(Box::new(last));
-                self.push(key, next, ring)
+    pub(super) fn on_completion(
+        &mut self,
+        job: u64,
+        completion: Completion,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        if let Some(key) = usize::try_from(job).ok().filter(|key| self.jobs.contains(*key)) {
+            if let (Err(error @ RingError::NotDurable(_)), _) | (Err(error), Operation::Fsync { .. }) =
+                (&completion.result, &completion.operation)
+            {
+                self.doubt(key, &error.to_string().into());
             }
-            Then::End => {
-                let ticket = self.jobs.remove(key).ticket;
-                Some(Event::Disk { ticket, result: Ok(what_was_read(completion)) })
-            }
+            self.on_step(key, result_of(completion), ring, events);
         }
     }
 
-    fn push(&mut self, key: usize, operation: Operation, ring: &mut Ring) -> Option<Event> {
+    fn on_step(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let volume = self.jobs[key].volume;
+        let leads = |device: &Device| self.syncs[volume][*device as usize].running.first() == Some(&key);
+        let Some(device) = [Device::Data, Device::Metadata].into_iter().find(leads) else {
+            return self.advance(key, result, ring, events);
+        };
+        let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+        let mut over = std::mem::take(running);
+        over.extend(next.extract_if(.., |key| self.jobs[*key].doubt.is_some()));
+        for key in over {
+            self.advance(key, result.clone(), ring, events);
+        }
+        self.begin_sync(volume, device, ring, events);
+    }
+
+    /// This job's sync has failed. What is under way may be among what it has lost, or count on that.
+    fn doubt(&mut self, key: usize, reason: &Reason) {
+        let Job { volume, ticket, .. } = self.jobs[key];
+        let begun = self.jobs.iter_mut().map(|(_, job)| (job.volume, &mut job.doubt));
+        let waiting = self.waiting.iter_mut().map(|waiting| (waiting.volume, &mut waiting.doubt));
+        for (_, doubt) in begun.chain(waiting).filter(|(of, _)| *of == volume) {
+            *doubt = Some(reason.clone());
+        }
+        self.unheard[volume] = Some((ticket, reason.clone()));
+    }
+
+    /// The job's next step after one that has come to this, or its end.
+    fn advance(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let Job { volume, is_read, ref mut doubt, ref mut steps, .. } = self.jobs[key];
+        let read = match (result, doubt.take().filter(|_| !is_read)) {
+            (Err(reason), _) | (_, Some(reason)) => return events.push_back(self.fail(key, reason)),
+            (Ok(read), None) => read,
+        };
+        if let Some(device) = steps.syncs_before.iter_mut().find_map(Option::take) {
+            self.await_sync(key, device, ring, events);
+        } else if let Some(mut transfer) = steps.transfer.take() {
+            if let (Operation::WriteAt { durable, .. }, Some(device)) = (&mut transfer, steps.sync_after) {
+                let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+                if running.is_empty() && next.is_empty() {
+                    (*durable, steps.sync_after) = (true, None);
+                    running.push(key);
+                }
+            }
+            self.push(key, transfer, ring, events);
+        } else if let Some(device) = steps.sync_after.take() {
+            self.await_sync(key, device, ring, events);
+        } else {
+            events.push_back(Event::Disk { ticket: self.jobs.remove(key).ticket, result: Ok(read) });
+        }
+    }
+
+    fn await_sync(&mut self, key: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let volume = self.jobs[key].volume;
+        self.syncs[volume][device as usize].next.push(key);
+        self.begin_sync(volume, device, ring, events);
+    }
+
+    /// If somebody waits for one, and none is in flight.
+    fn begin_sync(&mut self, volume: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+        let Some(&first) = next.first().filter(|_| running.is_empty()) else { return };
+        std::mem::swap(running, next);
+        match self.disks[volume].as_ref().map(|disk| device.file(disk).descriptor().clone()) {
+            Some(file) => self.push(first, Operation::Fsync { file, data_only: true }, ring, events),
+            None => self.on_step(first, Err(NO_DISK.into()), ring, events),
+        }
+    }
+
+    fn push(&mut self, key: usize, operation: Operation, ring: &mut Ring, events: &mut VecDeque<Event>) {
         match ring.push_tagged(operation, Tag::Disk(key as u64).encode()) {
-            Ok(_) => None,
-            Err(Refused { reason: RingError::Full { .. }, operation }) => {
-                self.stalled.push_back((key, *operation));
-                None
-            }
-            Err(refused) => Some(self.fail(key, &refused.reason)),
+            Ok(_) => {}
+            Err(Refused { reason: RingError::Full { .. }, operation }) => self.stalled.push_back((key, *operation)),
+            Err(refused) => self.on_step(key, Err(refused.reason.to_string().into()), ring, events),
         }
     }
 
-    fn fail(&mut self, key: usize, error: &RingError) -> Event {
+    fn fail(&mut self, key: usize, reason: Reason) -> Event {
         let Job { volume, ticket, name, offset, bytes, .. } = self.jobs.remove(key);
-        let error = DiskError { operation: name, offset, bytes, reason: error.to_string() };
+        let error = DiskError { operation: name, offset, bytes, reason: reason.into() };
         tracing::debug!(%error, "disk");
         self.errors.push((volume, error.to_string()));
         Event::Disk { ticket, result: Err(error) }
@@ -287,7 +397,7 @@ impl LocalDisks {
 
 fn without_disk(Waiting { ticket, operation, .. }: Waiting) -> Event {
     let (operation, offset, bytes) = describe(&operation);
-    let reason = "there is no disk".to_owned();
+    let reason = NO_DISK.to_owned();
     Event::Disk { ticket, result: Err(DiskError { operation, offset, bytes, reason }) }
 }
 
@@ -301,40 +411,33 @@ fn describe(operation: &DiskOperation) -> (&'static str, u64, u64) {
     }
 }
 
-/// The first step, and what follows it.
-fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> (Operation, Then) {
-    let file = |area| match (area, &disk.metadata) {
-        (Area::Metadata, Some(metadata)) => metadata,
-        (Area::Metadata, None) | (Area::Data, _) => &disk.data,
-    };
+fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
+    use DiskOperation::{Flush, Read, Write, Zero};
+    let (Read { area, .. } | Write { area, .. } | Zero { area, .. } | Flush { area }) = operation;
+    let device = Device::of(disk, area);
+    let file = device.file(disk).descriptor().clone();
     match operation {
-        DiskOperation::Read { area, offset, bytes } => {
+        Read { offset, bytes, .. } => {
             let buffer = pool.take(usize::try_from(bytes).unwrap_or(usize::MAX));
-            (Operation::ReadAt { file: file(area).descriptor().clone(), offset, buffer }, Then::End)
+            Steps { transfer: Some(Operation::ReadAt { file, offset, buffer }), ..Steps::default() }
         }
-        DiskOperation::Write { area, offset, payload, preflush, fua } => {
-            let other = (area == Area::Metadata && disk.metadata.is_some()).then_some(&disk.data);
-            let file = file(area);
-            let pieces = aligned(payload, file, pool).into();
-            let write = Operation::WriteAt { file: file.descriptor().clone(), offset, pieces, durable: fua };
-            match other {
-                _ if !preflush => (write, Then::End),
-                None => (sync(file), Then::Operation(Box::new(write))),
-                Some(data) => (sync(data), Then::Operations(Box::new([sync(file), write]))),
+        Write { offset, payload, preflush, fua, .. } => {
+            let pieces = aligned(payload, device.file(disk), pool).into();
+            Steps {
+                syncs_before: [
+                    (preflush && device != Device::Data).then_some(Device::Data),
+                    preflush.then_some(device),
+                ],
+                transfer: Some(Operation::WriteAt { file, offset, pieces, durable: false }),
+                sync_after: fua.then_some(device),
             }
         }
-        DiskOperation::Zero { area, offset, bytes, unmap, fua } => {
-            let file = file(area);
-            let descriptor = file.descriptor().clone();
-            let zero = Operation::WriteZeroes { file: descriptor, offset, len: bytes, may_unmap: unmap };
-            (zero, if fua { Then::Operation(Box::new(sync(file))) } else { Then::End })
+        Zero { offset, bytes, unmap, fua, .. } => {
+            let zero = Operation::WriteZeroes { file, offset, len: bytes, may_unmap: unmap };
+            Steps { transfer: Some(zero), sync_after: fua.then_some(device), ..Steps::default() }
         }
-        DiskOperation::Flush { area } => (sync(file(area)), Then::End),
+        Flush { .. } => Steps { sync_after: Some(device), ..Steps::default() },
     }
-}
-
-fn sync(file: &BlockFile) -> Operation {
-    Operation::Fsync { file: file.descriptor().clone(), data_only: true }
 }
 
 /// The payload itself if its address suits the file, else a copy.
@@ -345,9 +448,11 @@ fn aligned(payload: Bytes, file: &BlockFile, pool: &BufferPool) -> Bytes {
     pool.copy_of(&payload).freeze()
 }
 
-fn what_was_read(completion: Completion) -> Bytes {
+/// What was read, if anything.
+fn result_of(completion: Completion) -> Result<Bytes, Reason> {
     match (completion.result, completion.operation) {
-        (Ok(Outcome::Transferred(_)), Operation::ReadAt { buffer, .. }) => buffer.freeze(),
-        _ => Bytes::new(),
+        (Ok(Outcome::Transferred(_)), Operation::ReadAt { buffer, .. }) => Ok(buffer.freeze()),
+        (Ok(_), _) => Ok(Bytes::new()),
+        (Err(error), _) => Err(error.to_string().into()),
     }
 }

@@ -187,7 +187,7 @@ impl ResourceLoop {
             Tag::Mailbox => self.on_mail(),
             Tag::Alarm(number) => self.alarm.on_ended(number),
             Tag::Disk(job) => {
-                events.extend(self.disks.on_completion(job, completion, ring));
+                self.disks.on_completion(job, completion, ring, events);
                 for (volume, error) in self.disks.take_errors() {
                     let disk = self.resource.volume_facts(volume).disk;
                     self.reasons.failed(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
@@ -268,6 +268,9 @@ impl ResourceLoop {
             Event::Closed { socket, .. } => Some(*socket),
             _ => None,
         };
+        if let Event::Disk { ticket, result: Err(_) } = event {
+            self.disks.on_failure_heard(ticket);
+        }
         let mut actions = std::mem::take(&mut self.actions);
         self.resource.handle(self.now, event, &mut actions);
         if let Some(socket) = ended {
@@ -282,7 +285,7 @@ impl ResourceLoop {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Disk { volume, ticket, operation } => {
-                self.events.extend(self.disks.submit(volume, ticket, operation, &mut self.ring));
+                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
             }
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.perform_store(volume, ticket, snapshot, operation);

@@ -208,6 +208,9 @@ pub enum DiskOperation {
         fua: bool,
     },
     /// Everything completed before is stable before the operation ends.
+    ///
+    /// If it fails, any of that may be lost; so it is with the flushes of `preflush` and `fua`. Then all but the reads fail, too,
+    /// that were asked of the volume before the machine has heard of it.
     Flush {
         /// Which device.
         area: Area,

@@ -7,10 +7,20 @@ use super::*;
 use crate::engine::specification::BackingPaths;
 
 const DISK_BYTES: u64 = 1 << 20;
+const FLUSH: DiskOperation = DiskOperation::Flush { area: Area::Data };
+
+/// Of ones, in that block.
+fn write(block: u64, preflush: bool, fua: bool) -> DiskOperation {
+    DiskOperation::Write { area: Area::Data, offset: block * 4096, payload: vec![1; 4096].into(), preflush, fua }
+}
+
+fn refusal() -> RingError {
+    RingError::System { operation: "it", source: std::io::ErrorKind::StorageFull.into() }
+}
 
 /// A disk of one volume, its ring, and what has been heard of it.
 struct Bench {
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
     ring: Ring,
     disks: LocalDisks,
     events: VecDeque<Event>,
@@ -25,38 +35,123 @@ impl Bench {
         let mut ring = Ring::new(64).unwrap();
         let mut disks = LocalDisks::new(1, BufferPool::new());
         disks.place(0, opened, &mut ring);
-        Self { _directory: directory, ring, disks, events: VecDeque::new() }
+        Self { directory, ring, disks, events: VecDeque::new() }
     }
 
     fn read(&mut self, ticket: u64) {
         let operation = DiskOperation::Read { area: Area::Data, offset: ticket % 2048 * 512, bytes: 512 };
-        self.events.extend(self.disks.submit(0, Ticket(ticket), operation, &mut self.ring));
+        self.submit(ticket, operation);
     }
 
     fn write(&mut self, ticket: u64, payload: Bytes) {
         let operation = DiskOperation::Write { area: Area::Data, offset: 0, payload, preflush: false, fua: false };
-        self.events.extend(self.disks.submit(0, Ticket(ticket), operation, &mut self.ring));
+        self.submit(ticket, operation);
+    }
+
+    fn submit(&mut self, ticket: u64, operation: DiskOperation) {
+        self.disks.submit(0, Ticket(ticket), operation, &mut self.ring, &mut self.events);
+    }
+
+    /// All steps that are with the ring end, and nobody hears of it yet. In the order of their jobs.
+    fn reap(&mut self) -> Vec<(u64, Completion)> {
+        let mut completions = Vec::new();
+        while !self.ring.is_empty() {
+            self.ring.submit_and_wait(Some(Duration::from_secs(1))).unwrap();
+            self.ring.completions(&mut completions);
+        }
+        completions.sort_by_key(|completion| completion.tag);
+        let steps = completions.into_iter().filter_map(|completion| match Tag::decode(completion.tag) {
+            Tag::Disk(job) => Some((job, completion)),
+            _ => None,
+        });
+        steps.collect()
+    }
+
+    fn tell(&mut self, steps: Vec<(u64, Completion)>) {
+        for (job, completion) in steps {
+            self.disks.on_completion(job, completion, &mut self.ring, &mut self.events);
+        }
+        self.disks.pump(&mut self.ring, &mut self.events);
+    }
+
+    /// All steps in flight end, that of the first job badly.
+    fn fail_first(&mut self, error: RingError) {
+        let mut steps = self.reap();
+        steps[0].1.result = Err(error);
+        self.tell(steps);
+    }
+
+    /// The tickets of what has succeeded since this was last asked.
+    fn succeeded(&mut self) -> BTreeSet<u64> {
+        let tickets = self.events.drain(..).filter_map(|event| match event {
+            Event::Disk { ticket, result } => result.is_ok().then_some(ticket.0),
+            event => panic!("{event:?}"),
+        });
+        tickets.collect()
     }
 
     /// Goes round until nothing is left to do; the tickets of what succeeded.
     fn finish(&mut self) -> BTreeSet<u64> {
-        let mut completions = Vec::new();
         while !self.disks.is_idle() {
             assert!(self.disks.jobs.len() <= JOBS_MAX);
-            self.ring.submit_and_wait(Some(Duration::from_secs(1))).unwrap();
-            self.ring.completions(&mut completions);
-            for completion in completions.drain(..) {
-                if let Tag::Disk(job) = Tag::decode(completion.tag) {
-                    self.events.extend(self.disks.on_completion(job, completion, &mut self.ring));
-                }
-            }
-            self.disks.pump(&mut self.ring, &mut self.events);
+            let steps = self.reap();
+            self.tell(steps);
         }
-        let tickets = self.events.drain(..).map(|event| match event {
-            Event::Disk { ticket, result } => (ticket.0, result.unwrap()).0,
-            event => panic!("{event:?}"),
-        });
-        tickets.collect()
+        self.succeeded()
+    }
+}
+
+#[test]
+fn those_who_come_during_a_sync_share_the_next() {
+    let mut bench = Bench::new(true);
+    for (ticket, operation) in (0..).zip([write(0, false, true), FLUSH, FLUSH, write(1, false, true)]) {
+        bench.submit(ticket, operation);
+    }
+    let syncs = |(_, step): &&(u64, Completion)| {
+        matches!(step.operation, Operation::Fsync { .. } | Operation::WriteAt { durable: true, .. })
+    };
+    // The last write is heard of when the second sync has begun.
+    for ended in [vec![0], vec![1, 2], vec![3]] {
+        let steps = bench.reap();
+        assert_eq!(steps.iter().filter(syncs).count(), 1);
+        bench.tell(steps);
+        assert_eq!(Vec::from_iter(bench.succeeded()), ended);
+    }
+}
+
+#[test]
+fn nothing_is_called_stable_beside_a_sync_that_fails() {
+    let mut bench = Bench::new(true);
+    let operations = [FLUSH, FLUSH, write(0, true, true), write(1, false, true), write(2, false, false)];
+    for (ticket, operation) in (0..).zip(operations) {
+        bench.submit(ticket, operation);
+    }
+    bench.read(5);
+    bench.fail_first(refusal());
+    assert_eq!((bench.events.len(), bench.finish()), (6, [5].into()));
+    assert_eq!(std::fs::read(bench.directory.path().join("disk")).unwrap()[0], 0, "its preflush has failed");
+}
+
+#[test]
+fn syncs_succeed_again_only_for_a_machine_that_knows_of_the_loss() {
+    let mut bench = Bench::new(true);
+    bench.submit(0, FLUSH);
+    bench.fail_first(refusal());
+    bench.submit(1, FLUSH);
+    bench.disks.on_failure_heard(Ticket(0));
+    bench.submit(2, FLUSH);
+    assert_eq!(bench.finish(), [2].into());
+}
+
+#[test]
+fn a_write_fails_alone_unless_it_is_its_sync_that_fails() {
+    let of_sync = RingError::NotDurable(std::io::ErrorKind::StorageFull.into());
+    for (fua, error, spared) in [(false, refusal(), 1), (true, refusal(), 1), (true, of_sync, 0)] {
+        let mut bench = Bench::new(true);
+        bench.submit(0, write(0, false, fua));
+        bench.submit(1, FLUSH);
+        bench.fail_first(error);
+        assert_eq!(bench.finish().len(), spared);
     }
 }
 

@@ -15,6 +15,12 @@ const RETRIES_MAX: u32 = 64;
 impl Flight {
     /// Decides after the last completion of a stage.
     pub(super) fn judge(&mut self) -> Step {
+        let has_failed = |result: &i32| *result < 0 && !is_passing(-result) && *result != -libc::ECANCELED;
+        let sync = if matches!(self.stage, Stage::Sync) { self.main } else { self.linked };
+        if let (Operation::WriteAt { .. }, Some(result)) = (&self.operation, sync.filter(has_failed)) {
+            // Whatever has become of the write: the kernel does not say it a second time.
+            return Step::Finished(Err(RingError::NotDurable(io::Error::from_raw_os_error(-result))));
+        }
         let result = self.main.unwrap_or(-libc::EIO);
         let Ok(count) = usize::try_from(result) else { return self.on_error(-result) };
         self.retries = 0;
@@ -101,9 +107,6 @@ impl Flight {
     fn on_written_durably(&mut self) -> Step {
         match self.linked {
             Some(0) if self.linked_in_order => Step::Finished(Ok(Outcome::Transferred(self.done))),
-            Some(result) if result < 0 && !is_passing(-result) && result != -libc::ECANCELED => {
-                Step::Finished(Err(self.system(-result)))
-            }
             // The link was broken or the sync did not come after the write: sync now.
             _ => {
                 self.stage = Stage::Sync;

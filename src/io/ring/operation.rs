@@ -319,6 +319,9 @@ pub enum RingError {
         /// Why.
         source: io::Error,
     },
+    /// The sync of a durable write failed: it may have lost earlier writes, too.
+    #[error("sync of a durable write: {0}")]
+    NotDurable(#[source] io::Error),
     /// A file ended, or took less than it was given and then nothing.
     #[error("{operation} ended after {done} of {wanted} bytes")]
     ShortTransfer {
@@ -362,7 +365,9 @@ impl RingError {
     #[must_use]
     pub fn errno(&self) -> Option<i32> {
         match self {
-            Self::Setup(source) | Self::Enter(source) | Self::System { source, .. } => source.raw_os_error(),
+            Self::Setup(source) | Self::Enter(source) | Self::NotDurable(source) | Self::System { source, .. } => {
+                source.raw_os_error()
+            }
             _ => None,
         }
     }

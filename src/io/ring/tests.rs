@@ -592,8 +592,12 @@ fn a_durable_write_ends_only_after_a_sync_that_followed_all_of_it() {
     );
     assert!(matches!(judge_durable([(false, 60), (true, 0)]), Step::Again));
     assert!(matches!(judge_durable([(false, 100), (true, -libc::ECANCELED)]), Step::Again));
-    assert!(matches!(judge_durable([(false, 100), (true, -libc::EIO)]), Step::Finished(Err(_))));
-    assert!(matches!(judge_durable([(false, -libc::EIO), (true, -libc::ECANCELED)]), Step::Finished(Err(_))));
+    for written in [100, 60] {
+        let step = judge_durable([(false, written), (true, -libc::EIO)]);
+        assert!(matches!(step, Step::Finished(Err(RingError::NotDurable(_)))));
+    }
+    let step = judge_durable([(false, -libc::EIO), (true, -libc::ECANCELED)]);
+    assert!(matches!(step, Step::Finished(Err(RingError::System { .. }))));
 }
 
 #[test]
