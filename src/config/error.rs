@@ -141,6 +141,14 @@ pub enum ConfigErrorKind {
         /// What it takes.
         allowed: String,
     },
+    /// A secret that cannot be taken. No part of it is repeated, since errors are logged.
+    #[error("{option} takes {allowed}, as one word or in double quotes, and then ';'")]
+    BadSecret {
+        /// The option.
+        option: String,
+        /// What it takes.
+        allowed: String,
+    },
     /// Not a number.
     #[error("{option} cannot be {value:?}; it takes a number from {range}")]
     NotANumber {

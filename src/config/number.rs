@@ -68,8 +68,18 @@ fn check_number(spec: &OptionSpec, value: &str, unit: Unit, min: u64, max: u64) 
     }
 }
 
+/// All that is said of a wrong value of this option, if it is a secret.
+pub(super) fn bad_secret(spec: &OptionSpec) -> Option<ConfigErrorKind> {
+    (spec.name == "shared-secret")
+        .then(|| ConfigErrorKind::BadSecret { option: spec.name.to_owned(), allowed: spec.allowed() })
+}
+
 fn not_allowed(spec: &OptionSpec, value: &str) -> ConfigErrorKind {
-    ConfigErrorKind::NotAllowed { option: spec.name.to_owned(), value: value.to_owned(), allowed: spec.allowed() }
+    bad_secret(spec).unwrap_or_else(|| ConfigErrorKind::NotAllowed {
+        option: spec.name.to_owned(),
+        value: value.to_owned(),
+        allowed: spec.allowed(),
+    })
 }
 
 #[cfg(test)]

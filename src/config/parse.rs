@@ -376,7 +376,8 @@ impl Cursor {
     /// An option whose name is taken, in the first of `sections` that has it.
     pub(super) fn option(&mut self, sections: &[Section], word: &str, place: Place) -> Result<OptionLine, ConfigError> {
         if let Some(spec) = sections.iter().find_map(|section| options::find(*section, word)) {
-            return self.option_value(spec, false, place);
+            let line = self.option_value(spec, false, place.clone());
+            return line.map_err(|error| number::bad_secret(spec).map_or(error, |kind| ConfigError::new(&place, kind)));
         }
         let positive = word.strip_prefix("no-").unwrap_or(word);
         let negated = sections.iter().find_map(|section| options::find(*section, positive));

@@ -40,6 +40,15 @@ fn node(number: u8) -> NodeId {
 }
 
 #[test]
+fn no_error_repeats_a_part_of_the_secret() {
+    for secret in [&"sesame".repeat(11), "open sesame", "open%sesame", "\"open\"sesame\"\"", "\"sesame"] {
+        let errors = load(&format!("resource r {{ net {{ shared-secret {secret}; }} {TWO} }}")).expect_err(secret);
+        let said = messages(&errors);
+        assert!(said.contains("shared-secret takes") && !said.contains("sesame") && !said.contains('%'), "{said}");
+    }
+}
+
+#[test]
 fn a_two_node_resource_resolves_to_defaults_and_what_is_written() {
     let config = good(&format!("resource r {{ protocol B; net {{ timeout 70; }} disk {{ size 1M; }} {TWO} }}"));
     let resource = config.resolve("r", "alice").expect("alice is named");
