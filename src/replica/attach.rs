@@ -542,6 +542,11 @@ impl Resource {
         let sectors = shown.unwrap_or(own);
         fits(sectors, disk.layout.usable_sectors.min(disk.facts.data_bytes / SECTOR_BYTES))?;
         if sectors < own && state.remembered >= DiskState::Outdated && !data_is_reachable && !is_primary {
+            if let Some(peer) = (0..self.peers.len()).find(|peer| self.could_grow_there(volume, *peer, own)) {
+                let reason = "a disk has come that has grown without it: sizes are agreed on anew";
+                self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+                return self.settle_size(volume, false);
+            }
             // Only the peer's disk is smaller, and nothing is on it that would count.
             let sentence = format!("this disk holds a device of {own} sectors, the peer has room for {sectors}");
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
@@ -551,6 +556,11 @@ impl Resource {
             self.set_size_of_disk(volume, sectors, true);
         }
         Ok(())
+    }
+
+    fn could_grow_there(&self, volume: usize, peer: usize, sectors: u64) -> bool {
+        let sizes = self.peers[peer].link().and(self.peers[peer].volumes[volume].sizes.as_ref());
+        sizes.is_some_and(|sizes| super::resize::stricter(sizes.d_size, sizes.u_size) >= sectors)
     }
 
     /// v09 tables name nodes; a fresh one learns them here. A peer without a slot of the bitmap gets one that nobody has:
@@ -639,7 +649,7 @@ impl Resource {
     /// Bits may still be set while a disk is closed: they go out before it does.
     fn writes_late_bits(&mut self, volume: usize) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
-        let late = disk.bitmap.dirty_pages().next().is_some();
+        let late = disk.restores_pages() || disk.bitmap.dirty_pages().next().is_some();
         if late {
             disk.after_pages(Then::ClosePages);
         }

@@ -33,7 +33,12 @@ impl Resource {
     pub(super) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
         let pending = self.pending.remove(ticket.0 as usize).pending;
         let volume = self.volume_of_pending(&pending);
-        self.volumes[volume].in_flight -= 1;
+        let state = &mut self.volumes[volume];
+        state.in_flight -= 1;
+        if let Some(disk) = state.disk.as_mut().filter(|_| result.is_err() && state.disk_state == DiskState::Failed) {
+            // Nobody may be left to ask whether it was a flush, and superblocks are still written.
+            disk.writer.may_have_lost = true;
+        }
         self.conclude(pending, result);
         self.release_if_drained(volume);
     }
@@ -110,6 +115,7 @@ impl Resource {
                 self.log(LogLevel::Error, format!("metadata: {error}"));
                 // It is written behind a flush of the data.
                 self.doubt_cached_writes(volume);
+                self.doubt_unflushed(volume);
                 self.fail_disk(volume);
             }
         }
@@ -148,24 +154,26 @@ impl Resource {
 
     /// What the disk has taken since its last flush may be gone. A kernel says so once, and the next flush succeeds without
     /// it: all that may have been written meanwhile counts as different. Returns the peers that must not hear from a later
-    /// flush that what they sent is stable.
+    /// flush that what they sent is stable, and those that are Behind: only a handshake tells them of these marks.
     fn doubt_unflushed(&mut self, volume: usize) -> Vec<usize> {
-        // Those that the peer has not confirmed are owed to it, even if this disk is back before the connection ends.
+        // Those that wait for their answer cannot have it from this disk. Those that the peer has not confirmed are owed to it,
+        // even if this disk is back before the connection ends.
         let cached = self.writes.iter_mut().map(|(_, write)| write);
-        for write in cached.filter(|write| write.volume == volume && write.completed && !write.fua) {
+        for write in cached.filter(|write| write.volume == volume && !write.fua) {
             write.local = if write.local == Local::Done { Local::Failed } else { write.local };
         }
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             let extents: Vec<_> = disk.log.named_extents().collect();
             disk.mark_extents(extents);
-            // Pages of the bitmap may have been among it.
-            disk.bitmap.mark_all_dirty();
+            disk.writer.may_have_lost = true;
         }
         let sends = |peer: &usize| {
             let resync = self.peers[*peer].volumes[volume].resync.as_ref();
             !self.peers[*peer].receive.is_idle() || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
         };
-        (0..self.peers.len()).filter(sends).collect()
+        (0..self.peers.len())
+            .filter(|peer| sends(peer) || self.view(volume, *peer).conn == ConnectionState::Ahead)
+            .collect()
     }
 
     fn apply_error_policy(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {

@@ -242,8 +242,7 @@ impl Resource {
 
     fn take_step(&mut self, volume: usize, bytes: Bytes) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        let (old, old_bytes) = (disk.layout, disk.facts.data_bytes);
-        let ring_bytes = u64::from(old.striping.ring_blocks()) * BLOCK;
+        let old_bytes = disk.facts.data_bytes;
         let Some(moving) = disk.writer.moving.as_mut() else { return };
         let (new, new_bytes) = (moving.layout, moving.facts.data_bytes);
         match std::mem::replace(&mut moving.step, Step::Waiting) {
@@ -252,11 +251,7 @@ impl Resource {
                 moving.step = Step::RememberBoth;
                 self.remember(volume, RememberedSizes { newest: new_bytes, older: Some(old_bytes) });
             }
-            Step::RememberBoth => {
-                moving.step = Step::ReadLog;
-                let read = DiskOperation::Read { area: Area::Metadata, offset: old.activity_log, bytes: ring_bytes };
-                self.disk_operation(volume, Pending::Move(volume), read);
-            }
+            Step::RememberBoth => self.begin_copy(volume),
             Step::ReadLog => {
                 moving.step = Step::WriteLog;
                 self.metadata_write(volume, new.activity_log, bytes, false, Pending::Move(volume));
@@ -285,6 +280,15 @@ impl Resource {
         }
     }
 
+    /// Step 4; once more if a flush has failed during it.
+    fn begin_copy(&mut self, volume: usize) {
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        let Some(moving) = disk.writer.moving.as_mut() else { return };
+        (moving.step, disk.writer.may_have_lost) = (Step::ReadLog, false);
+        let (offset, bytes) = (disk.layout.activity_log, u64::from(disk.layout.striping.ring_blocks()) * BLOCK);
+        self.disk_operation(volume, Pending::Move(volume), DiskOperation::Read { area: Area::Metadata, offset, bytes });
+    }
+
     /// The bitmap as it is in memory now, piece by piece; what changes after that is dirty again.
     fn write_moved_pages(&mut self, volume: usize, first: usize) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -308,6 +312,9 @@ impl Resource {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let version = disk.writer.version();
         let Some(moving) = disk.writer.moving.as_mut() else { return };
+        if disk.writer.may_have_lost {
+            return self.begin_copy(volume);
+        }
         if std::mem::take(&mut moving.has_new_bits) {
             return self.write_moved_pages(volume, 0);
         }

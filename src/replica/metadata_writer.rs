@@ -8,7 +8,7 @@
 //! has been written.
 //!
 //! Invariants: no two writes of the same page, superblock or log block are in flight at once; a record is begun only when
-//! every page it depends on has been written.
+//! every page it depends on has been written; after a failed flush neither it nor a superblock before all pages have been anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,6 +69,8 @@ pub(super) enum Then {
     Closed,
     /// The bits that a new generation begins with are out: the superblock, which has waited, may name it.
     ChangesCounted,
+    /// The pages that a failed flush may have lost are out again: superblock and record, which have waited, may count on them.
+    PagesRestored,
     /// The new generation is durable: tell the peer of it.
     TellPeers,
     /// The bits of what was added are out: the superblock may say that the device has so many sectors.
@@ -108,6 +110,8 @@ pub(super) struct MetadataWriter {
     submissions: u64,
     page_waiters: Vec<(PagesNeeded, Then)>,
     record: Option<RecordInFlight>,
+    /// A flush has failed, and what had been written before is not on its way again yet.
+    pub(super) may_have_lost: bool,
     role_over: RoleOver,
     role_overs: u64,
     /// The metadata is on its way to another place of its device: nothing else of it is written meanwhile.
@@ -135,6 +139,10 @@ impl MetadataWriter {
     /// `then` follows when the superblock as it is now is durable.
     pub(super) fn after_superblock(&mut self, then: Then) {
         self.superblock_waiters.push((self.wanted, then));
+    }
+
+    fn waits_for(&self, pages_of: Then) -> bool {
+        self.page_waiters.iter().any(|(_, then)| *then == pages_of)
     }
 
     /// The bitmap has become shorter: nobody waits for what it does not have any more.
@@ -211,6 +219,15 @@ impl Disk {
         let dirty: Vec<usize> = self.bitmap.dirty_pages().collect();
         let needed = self.need_pages(dirty.into_iter(), true);
         self.writer.page_waiters.push((needed, then));
+    }
+
+    /// Whether pages may be missing that were written once. They are written again.
+    pub(super) fn restores_pages(&mut self) -> bool {
+        if std::mem::take(&mut self.writer.may_have_lost) {
+            self.bitmap.mark_all_dirty();
+            self.after_pages(Then::PagesRestored);
+        }
+        self.writer.waits_for(Then::PagesRestored)
     }
 
     /// What PRIMARY_IND says: the truth, except that it stays until the bits are on the disk, because the activity log
@@ -308,7 +325,7 @@ impl Resource {
         if disk.writer.writing.is_some() || disk.writer.wanted == disk.writer.durable || disk.writer.is_held() {
             return;
         }
-        let waits_for_bits = disk.writer.page_waiters.iter().any(|(_, then)| *then == Then::ChangesCounted);
+        let waits_for_bits = disk.restores_pages() || disk.writer.waits_for(Then::ChangesCounted);
         if waits_for_bits || !self.snapshot_knows_superblock(volume) {
             return;
         }
@@ -348,7 +365,7 @@ impl Resource {
             let (record, number) = (encode_record(&plan), plan.number);
             disk.writer.record = Some(RecordInFlight { record, number, needed, writing: false });
         }
-        let is_held = disk.writer.is_held();
+        let is_held = disk.writer.is_held() || disk.restores_pages();
         let record = disk.writer.record.as_mut().expect("just made");
         if record.writing || !record.needed.is_empty() || is_held {
             return;
@@ -480,7 +497,7 @@ impl Resource {
             // `promotion_lost_disk` has seen to these.
             Then::Promoted | Then::Forced => {}
             Then::Attached | Then::ClosePages | Then::Closed | Then::RoleOver(_) => {}
-            Then::ChangesCounted | Then::TellPeers => {}
+            Then::ChangesCounted | Then::PagesRestored | Then::TellPeers => {}
             // `abandon_resize` has seen to these.
             Then::SizePages(_) | Then::SizeDurable(_) => {}
             Then::SourcePages(_) | Then::SourceReady(_) => {}
@@ -506,7 +523,7 @@ impl Resource {
             Then::TargetFinished(peer) => self.target_is_finished(volume, peer),
             Then::ClosePages => self.close_with_superblock(volume),
             Then::Closed => self.disk_is_closed(volume),
-            Then::ChangesCounted => self.begin_superblock(volume),
+            Then::ChangesCounted | Then::PagesRestored => self.settle_disk(volume),
             Then::TellPeers => self.tell_generation(volume),
             Then::SizePages(sectors) => self.size_pages_are_out(volume, sectors),
             Then::SizeDurable(sectors) => self.size_is_durable(volume, sectors),

@@ -425,17 +425,17 @@ impl Resource {
     }
 
     pub(super) fn on_snapshot_flushed(&mut self, volume: usize, number: u64, result: Result<(), DiskError>) {
-        let Some(making) = self.volumes[volume].snapshots.making(number) else { return };
-        match result {
-            Ok(()) => {
+        match (self.volumes[volume].snapshots.making(number), &result) {
+            (Some(making), Ok(())) => {
                 making.stage = Stage::Sealing;
                 let mark = making.mark;
                 self.store(volume, number, StorePending::Seal { volume, number }, StoreOperation::Seal(mark));
             }
-            Err(error) => {
-                self.fail_snapshot(volume, &error.to_string());
-                self.on_data_error(volume, &error, Attempt::Flush);
-            }
+            (Some(_), Err(error)) => self.fail_snapshot(volume, &error.to_string()),
+            (None, _) => {}
+        }
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Flush);
         }
     }
 

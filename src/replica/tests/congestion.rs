@@ -376,3 +376,20 @@ fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
     assert!(generations.history[..2].iter().any(|id| id.same_as(COMMON)), "{generations:?}");
     assert!(generations.bitmap[0].same_as(name));
 }
+
+/// Writes to what is marked are not announced, and the target would end its resync without them.
+#[test]
+fn what_a_failed_flush_marks_while_ahead_is_told_by_a_handshake() {
+    let mut settings = impatient();
+    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    let mut scene = Scene::begin_with(settings);
+    scene.shake_hands(&EQUAL);
+    scene.promote();
+    scene.write(1, 1);
+    scene.write(2, 1);
+    assert_eq!(scene.state().conn, ConnectionState::Ahead);
+    scene.holds_back = is_data_flush;
+    scene.flush();
+    scene.fail_held();
+    assert!(scene.state().conn < ConnectionState::Connected && scene.bits().contains(&9));
+}

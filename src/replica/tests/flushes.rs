@@ -102,6 +102,46 @@ fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_b
     assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::Diskless, None), "it waits for the peer");
 }
 
+/// It has waited for the new generation.
+#[test]
+fn a_write_that_a_failed_flush_may_have_lost_is_not_answered_well_afterwards() {
+    let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
+    let write = scene.write(3, 1);
+    scene.holds_back = |_| true;
+    scene.cut();
+    let superblock = std::mem::take(&mut scene.held_back);
+    scene.flush();
+    scene.fail_held();
+    assert_eq!(scene.replies.get(&write), None);
+    scene.held_back = superblock;
+    scene.let_go();
+    assert_eq!(scene.replies.get(&write), Some(&false));
+}
+
+#[test]
+fn no_superblock_counts_on_pages_that_a_failed_flush_may_have_lost() {
+    for command in [Command::NewCurrentUuid { volume: 0, clear_bitmap: false }, Command::Secondary] {
+        let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
+        scene.cut();
+        scene.write(3, 1);
+        // The second time no bit changes.
+        for _ in 0..2 {
+            scene.pass(Duration::from_secs(60));
+            scene.holds_back = is_data_flush;
+            scene.flush();
+            scene.fail_held();
+        }
+        scene.holds_back = |_| true;
+        let id = scene.command(command);
+        assert!(
+            matches!(scene.held_back[..], [(_, DiskOperation::Write { preflush: false, .. })]),
+            "the page comes first"
+        );
+        scene.let_go();
+        assert_eq!(scene.answers.get(&id), Some(&true));
+    }
+}
+
 /// The Primary would answer by that disk what it has kept waiting.
 #[test]
 fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {

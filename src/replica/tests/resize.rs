@@ -557,6 +557,28 @@ fn a_disk_that_fails_at_any_step_of_a_move_can_be_attached() {
 }
 
 #[test]
+fn a_move_copies_anew_what_a_failed_flush_may_have_lost() {
+    let mut settings = settings();
+    settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
+    let mut scene = Scene::begin_with(settings);
+    scene.promote();
+    scene.grow_disk(GROWN);
+    let is_read: fn(&DiskOperation) -> bool = |it| matches!(it, DiskOperation::Read { .. });
+    scene.holds_back = is_read;
+    scene.command(resize_alone());
+    let (ticket, log) = scene.held_back.remove(0);
+    scene.holds_back = is_data_flush;
+    scene.flush();
+    scene.fail_held();
+    scene.holds_back = is_read;
+    let event = scene.end(ticket, &log);
+    scene.event(event);
+    assert_eq!((scene.held_back.len(), scene.found(GROWN)), (1, None));
+    scene.let_go();
+    assert_eq!(scene.size(), new_size());
+}
+
+#[test]
 fn a_verify_does_not_go_on_in_a_volume_that_has_shrunk() {
     let mut settings = settings();
     settings.peers[0].verify_alg = "crc32c".into();
@@ -653,5 +675,20 @@ fn a_secondary_that_has_asked_to_shrink_does_as_its_peer_unless_it_was_primary_s
         let (limit, size) = if was_heard { (800, 800) } else { (0, old_size()) };
         scene.say_sizes(old_size(), limit, size, 0);
         assert_eq!((scene.size(), scene.state().conn), expected, "heard: {was_heard}, Primary: {was_primary}");
+    }
+}
+
+#[test]
+fn a_disk_that_has_grown_alone_is_attached_beside_an_old_one_that_has_room() {
+    for (room, is_attached) in [(old_size(), true), (800, false)] {
+        let mut scene = Scene::begin();
+        scene.order(Command::Detach { volume: 0, force: false });
+        scene.agree_on_terms(&EQUAL);
+        scene.say_sizes(room, 0, 800, 0);
+        scene.say_uuids(&EQUAL);
+        scene.say_state(ConnectionState::WfReportParams, DiskState::Outdated, DiskState::Unknown);
+        assert_eq!((scene.state().conn, scene.size()), (ConnectionState::Connected, 800));
+        let id = scene.command(Command::Attach { volume: 0, facts: scene.device() });
+        assert_eq!((scene.answers[&id], scene.size()), (is_attached, room));
     }
 }

@@ -313,3 +313,16 @@ fn a_disk_that_cannot_be_read_for_a_snapshot_goes_under_a_manager() {
         );
     }
 }
+
+#[test]
+fn a_flush_that_fails_for_a_snapshot_that_is_given_up_is_an_error_of_the_disk() {
+    let mut scene = Scene::begin();
+    scene.write_alone();
+    scene.holds_back = is_data_flush;
+    scene.meet_again(false);
+    assert_eq!(scene.held_back.len(), 1);
+    scene.cut();
+    scene.held_back.truncate(1);
+    scene.fail_held();
+    assert!(scene.state().disk <= DiskState::Failed);
+}
