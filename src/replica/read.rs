@@ -19,7 +19,7 @@ use super::settings::ReadBalancing;
 use super::state::View;
 use super::volume::{Owner, Pending};
 use crate::model::ids::RequestId;
-use crate::model::state::{ConnectionState, DiskState};
+use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::wire::framing::Stream;
@@ -187,6 +187,10 @@ impl Resource {
 
     fn start_piece(&mut self, read: usize, piece: usize) {
         let Some(state) = self.reads.get(read) else { return };
+        if self.role != Role::Primary {
+            // A demotion does not wait for reads, and a Secondary's disk may call itself UpToDate and be old.
+            return self.end_piece(read, piece, Err(RequestError::NotPrimary));
+        }
         let volume = state.volume;
         let (range, _, local_failed, remote_failed) = state.pieces[piece].clone();
         let balanced = !local_failed && !remote_failed && self.prefers_peer(volume, range);

@@ -50,3 +50,14 @@ fn a_disk_that_was_kept_after_an_error_is_not_read_where_the_peer_may_have_writt
     assert_eq!(scene.replies.get(&read), None);
     assert!(matches!(scene.said.last(), Some(Packet::DataRequest(_))));
 }
+
+#[test]
+fn a_read_that_outlives_the_role_is_not_tried_on_a_disk_that_has_been_away() {
+    let mut scene = primary(settings());
+    scene.lose_disk();
+    let read = scene.read(3, 1);
+    scene.attach();
+    scene.order(Command::Secondary);
+    scene.cut();
+    assert_eq!(scene.replies.get(&read), Some(&false));
+}
