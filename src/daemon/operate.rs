@@ -20,6 +20,8 @@ use crate::replica::refusal::{Code, Refusal};
 
 /// How often to say how far something that is waited for has come.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// Ten seconds of them: two nodes that part on purpose meet again within a fraction of one.
+const PARTING_RETRIES: u32 = 20;
 /// How long a resource may take to end in order before it is ended as it stands.
 const STOP_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -130,6 +132,7 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
     let running = node.need(name)?;
     tenure::refuse_by_hand(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
+    let is_managed = node.has_grants(name) == Some(true);
     let alone = |status: &ResourceStatus| alone(status).filter(|_| !request.options.wait_after_sb);
     match request.verb {
         Verb::Attach => {
@@ -139,8 +142,8 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
             Ok(())
         }
         Verb::Resize => {
-            for volume in volumes {
-                resize(node, &running, volume, request, out).await?;
+            for (place, volume) in volumes.into_iter().enumerate() {
+                across_parting(place > 0 && is_managed, || resize(node, &running, volume, request, out)).await?;
             }
             Ok(())
         }
@@ -154,12 +157,27 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
             Ok(())
         }
         _ => {
-            for command in commands(request, &volumes) {
-                running.command(command).await?;
+            let parts = matches!(request.verb, Verb::Invalidate | Verb::InvalidateRemote) && is_managed;
+            for (place, command) in commands(request, &volumes).into_iter().enumerate() {
+                across_parting(place > 0 && parts, || running.command(command.clone())).await?;
             }
             Ok(())
         }
     }
+}
+
+/// Under the manager the resync of an earlier volume begins with a new connection. What is refused meanwhile is tried again.
+async fn across_parting<F: Future<Output = Result<(), Problem>>>(
+    may_part: bool,
+    attempt: impl Fn() -> F,
+) -> Result<(), Problem> {
+    for _ in 0..if may_part { PARTING_RETRIES } else { 0 } {
+        if attempt().await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    }
+    attempt().await
 }
 
 /// Without a size of its own the configured one counts, as it stands in the file now.

@@ -166,8 +166,16 @@ impl Resource {
     /// A peer's copy does not count, as the manager says: while it is away, it is old.
     pub(super) fn on_struck_off(&mut self, peer: usize) {
         self.stop_keeping(peer);
-        self.peers[peer].loss_told = false;
+        let was_told = std::mem::take(&mut self.peers[peer].loss_told);
         self.stirred = true;
+        if was_told && (0..self.volumes.len()).any(|volume| self.begins_without_handshake(volume, peer)) {
+            // It was only about to count, so the record has not gone on, which would have ended the connection.
+            self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "its copy does not count any more, and can be resynced",
+            );
+        }
         if self.peers[peer].link().is_none() {
             self.follow_verdict(peer, Verdict::Peer(DiskState::Outdated));
         }

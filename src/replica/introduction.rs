@@ -225,6 +225,9 @@ impl Resource {
 
     /// Why the record forbids that the peer's volume becomes our target. The peer would say so itself, but its log may lag.
     pub(super) fn objection_to_source(&self, peer: usize, peer_role: Role, theirs: &Tuple) -> Option<&'static str> {
+        if self.role == Role::Primary && self.is_secondary_counted_alone(peer) && !theirs.inconsistent {
+            return Some(AGAINST_OUR_RECORD);
+        }
         let is_candidate = self.role != Role::Primary && peer_role != Role::Primary && !theirs.inconsistent;
         match self.expected.get(peer).filter(|_| is_candidate)?.precedence {
             Precedence::Theirs => Some(AGAINST_OUR_RECORD),

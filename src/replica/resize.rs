@@ -141,6 +141,9 @@ impl Resource {
                     Refusal::configuration(C::ResizeDuringResync, sentence).next(format!("wait-sync {name}/{number}"))
                 );
             }
+            if self.is_secondary_counted_alone(peer) && !wanted.assume_clean {
+                return transient("only the Secondary's copy counts, and would be resynced; try again when both count");
+            }
             if view.role == Role::Secondary && view.peer == Role::Secondary {
                 let sentence = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
                 return Err(Refusal::configuration(C::ResizeWithoutPrimary, sentence).next(format!("primary {name}")));

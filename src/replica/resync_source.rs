@@ -16,7 +16,7 @@ use super::state::View;
 use super::volume::{Owner, Pending};
 use super::{Resource, mutant};
 use crate::generation;
-use crate::model::state::{ConnectionState, DiskState};
+use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::model::zeroes::is_zero;
@@ -57,6 +57,13 @@ impl Resource {
         if !self.is_about_to_be_source(volume, peer) {
             return;
         }
+        let both_count = self.role == Role::Primary && self.door.counts_own() && self.door.counts(peer);
+        if both_count && self.begins_without_handshake(volume, peer) {
+            // If our disk failed during the resync, the record would go on with one that is Inconsistent. So that is struck off
+            // first, which ends the connection, and the next handshake begins the resync.
+            self.on_replica_lost(peer);
+            return;
+        }
         if self.part_from_target(volume, peer) {
             // The target hears of the generation that it is going to have before it hears of the resync.
             return self.after_superblock(volume, Then::SourcePages(peer));
@@ -76,6 +83,13 @@ impl Resource {
         generation::resync_started_source(generations, index, target, rules);
         self.peers[peer].volumes[volume].unheard_equal_start |= equal;
         self.after_superblock(volume, Then::SourceReady(peer));
+    }
+
+    /// Whether a resync from here is due for a resize or an invalidation.
+    pub(super) fn begins_without_handshake(&self, volume: usize, peer: usize) -> bool {
+        let conn = self.view(volume, peer).conn;
+        matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS)
+            && self.is_about_to_be_source(volume, peer)
     }
 
     /// Whether it has been decided that we are the source, and nothing has come between.

@@ -143,13 +143,18 @@ impl Resource {
         self.is_counted = Some(counts);
     }
 
-    /// Called after each event: a node that is alone goes by what the manager has said, and nobody would promote an old disk.
+    /// Called after each event: a disk that has none to be compared with goes by what the manager has said, and nobody would promote an old disk.
     pub(super) fn settle_standing(&mut self) {
         let Some(counts) = self.is_counted.filter(|_| self.role == Role::Secondary) else { return };
-        if self.peers.iter().any(|peer| peer.link().is_some()) {
-            return;
-        }
         for volume in 0..self.volumes.len() {
+            let has_no_say = |peer: usize| {
+                let View { conn, peer: role, pdsk, .. } = self.view(volume, peer);
+                let is_bare = (conn, role, pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::Diskless);
+                self.peers[peer].link().is_none() || counts && is_bare
+            };
+            if !(0..self.peers.len()).all(has_no_say) {
+                continue;
+            }
             match (self.volumes[volume].disk_state, counts) {
                 // The word that it counts may come after the loss of the peer, which made it old for us.
                 (DiskState::Consistent | DiskState::Outdated, true) => self.set_disk_state(volume, DiskState::UpToDate),
@@ -230,6 +235,17 @@ impl Resource {
         };
         let refusal = || Refusal::state(StateRefusal::InTransientState, "that copy has fallen behind again");
         has_everything.then_some(()).ok_or_else(refusal)
+    }
+
+    /// Whether a Primary serves by the other node's copy, as far as this node knows the record.
+    pub(super) fn is_secondary_counted_alone(&self, peer: usize) -> bool {
+        match self.role {
+            Role::Primary => self.door.counts(peer) && !self.door.counts_own(),
+            _ => {
+                self.peers[peer].role == Role::Primary
+                    && self.expected.get(peer).is_some_and(|it| it.precedence == Precedence::Own)
+            }
+        }
     }
 
     /// Whether the manager has yet to say that a lost copy does not count.

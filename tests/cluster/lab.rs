@@ -106,16 +106,24 @@ impl Lab {
 
     /// Files and namespaces; nothing runs.
     pub(crate) fn apart() -> Self {
+        Self::with_volumes(1)
+    }
+
+    /// The same. Clients use the first.
+    pub(crate) fn with_volumes(volumes: u16) -> Self {
         assert_root();
         let network = Network::of(3);
         let folder = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
         // Resyncs are not held back by the clients that write all the time.
-        let options = Options { disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() };
+        let options = Options { volumes, disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() };
         let files = NODES.map(|name| {
-            let disk = folder.path().join(name).join("disk.img");
             fs::create_dir_all(folder.path().join(name)).expect("the folder is ours");
-            make_sparse(&disk, options.disk_mib << 20);
-            vec![Files { metadata: disk.clone(), disk }]
+            let files = (0..volumes).map(|volume| {
+                let disk = folder.path().join(name).join(format!("disk{volume}.img"));
+                make_sparse(&disk, options.disk_mib << 20);
+                Files { metadata: disk.clone(), disk }
+            });
+            files.collect::<Vec<_>>()
         });
         let text = options.text(&files);
         let node = |side: usize| {

@@ -15,6 +15,7 @@ mod crashes;
 mod cuts;
 mod drills;
 mod failover;
+mod growth;
 mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]

@@ -24,9 +24,9 @@ fn nodes_are_adjusted_together_or_not_at_all() {
     assert_refused(&lab, "adjust --all-nodes data", "disagree about protocol; nothing was changed");
     assert_refused(&lab, "adjust --trial 5 data", "adjust --all-nodes data");
     alpha.edit_config("protocol B", "protocol C");
-    bravo.edit_config("disk.img", "other.img");
+    bravo.edit_config("disk0.img", "other.img");
     assert_refused(&lab, "adjust --all-nodes data", "bravo answers: data belongs to the cluster");
-    bravo.edit_config("other.img", "disk.img");
+    bravo.edit_config("other.img", "disk0.img");
     assert_eq!(lab.types(1, "adjust --all-nodes --plan data"), "");
 
     alpha.edit_config(&port(0), &port(1));

@@ -631,3 +631,56 @@ fn a_peer_that_is_still_primary_is_looked_for_again() {
     let conn = scene.state().conn;
     assert!(ConnectionState::Disconnecting < conn && conn < ConnectionState::Connected, "{conn}");
 }
+
+#[test]
+fn a_copy_is_struck_off_before_it_is_the_target_of_what_was_added() {
+    for record_goes_on in [true, false] {
+        let mut scene = primary();
+        scene.view.resize(2 * DEVICE_BYTES, 0);
+        scene.stable.resize(2 * DEVICE_BYTES, 0);
+        scene.say(Stream::Data, &Packet::Sizes(Sizes { d_size: 16_000, c_size: 0, ..scene.heard(sizes_of) }));
+        assert_eq!((scene.machine.device_sectors(0), scene.state().conn), (16_000, ConnectionState::Connected));
+        assert_eq!(scene.lost, [LostCopy::Peer(0)]);
+        if record_goes_on {
+            scene.event(Event::Advance(vec![NEXT]));
+        }
+        permit(&mut scene, true, false);
+        assert!(scene.state().conn < ConnectionState::Connected && scene.bits().contains(&1999));
+        assert_ne!(current(&scene), COMMON.masked());
+    }
+}
+
+#[test]
+fn a_volume_does_not_grow_while_only_the_secondarys_copy_counts() {
+    let mut scene = primary();
+    permit(&mut scene, false, true);
+    let id =
+        scene.command(Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false });
+    assert_eq!(scene.answers.get(&id), Some(&false));
+}
+
+/// Both disks have gone at once, so the peer's has begun no generation.
+#[test]
+fn a_primarys_disk_that_does_not_count_is_no_source_for_the_one_that_does() {
+    let mut scene = primary();
+    scene.holds_back = is_data_write;
+    scene.write(3, 1);
+    scene.acknowledge();
+    scene.fail_held();
+    permit(&mut scene, false, true);
+    scene.attach();
+    scene.say_uuids(&EQUAL);
+    scene.say_state(ConnectionState::WfBitMapT, DiskState::Outdated, DiskState::UpToDate);
+    assert!(scene.state().conn < ConnectionState::Connected, "{:?}", scene.state());
+}
+
+#[test]
+fn a_disk_that_counts_is_current_beside_a_secondary_without_one() {
+    let mut scene = Scene::begin_with(managed());
+    scene.order(Command::Outdate { volume: 0 });
+    scene.open_streams(&EQUAL);
+    scene.say_state(ConnectionState::WfReportParams, DiskState::Diskless, DiskState::Unknown);
+    assert_eq!((scene.state().conn, scene.state().disk), (ConnectionState::Connected, DiskState::Outdated));
+    scene.event(Event::Standing(true));
+    assert_eq!(scene.state().disk, DiskState::UpToDate);
+}
