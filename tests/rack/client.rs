@@ -87,7 +87,10 @@ impl Client {
 
     fn read(&mut self, nbd: &mut Nbd, sectors: Range<u64>) -> Result<(), String> {
         let (offset, length) = bytes(&sectors);
-        nbd.read(offset, length).map(|found| self.judge(sectors, &found))
+        let found = nbd.read(offset, length)?;
+        self.judge(sectors.clone(), &found);
+        sectors.zip(found.chunks(SECTOR)).for_each(|(sector, found)| self.promises.witness(sector, number_in(found)));
+        Ok(())
     }
 
     /// One copy by itself, whatever a resync would make of it.
@@ -100,11 +103,14 @@ impl Client {
 
     fn judge(&mut self, sectors: Range<u64>, found: &[u8]) {
         for (sector, found) in sectors.zip(found.chunks(SECTOR)) {
-            let number = u64::from_le_bytes(found[..8].try_into().expect("a sector has eight bytes"));
-            let number = Some(number).filter(|number| contents(sector, *number) == found);
+            let number = Some(number_in(found)).filter(|number| contents(sector, *number) == found);
             self.promises.judge(sector, number).expect("nothing that was acknowledged is lost");
         }
     }
+}
+
+fn number_in(sector: &[u8]) -> u64 {
+    u64::from_le_bytes(sector[..8].try_into().expect("a sector has eight bytes"))
 }
 
 fn places() -> impl Iterator<Item = Range<u64>> {

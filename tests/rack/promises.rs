@@ -1,4 +1,4 @@
-//! What each sector may hold, by what a client was told. Writes have numbers; zeroes are number 0.
+//! What each sector may hold, by what a client was told and has read. Writes have numbers; zeroes are number 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -9,6 +9,8 @@ pub(crate) struct Promises {
     legal: BTreeMap<u64, BTreeSet<u64>>,
     /// What was replaced by writes that nobody has flushed.
     replaced: BTreeMap<u64, BTreeSet<u64>>,
+    /// What was acknowledged or read last.
+    latest: BTreeMap<u64, u64>,
 }
 
 impl Promises {
@@ -23,6 +25,7 @@ impl Promises {
     /// No other write of these sectors is under way.
     pub(crate) fn acknowledge(&mut self, sectors: Range<u64>, number: u64, is_durable: bool) {
         for sector in sectors {
+            self.latest.insert(sector, number);
             let former = std::mem::replace(self.legal(sector), [number].into());
             match is_durable {
                 true => _ = self.replaced.remove(&sector),
@@ -38,7 +41,16 @@ impl Promises {
 
     /// Every copy has lost its power at once. The loss of one excuses nothing.
     pub(crate) fn excuse_unflushed(&mut self) {
+        self.latest.clear();
         std::mem::take(&mut self.replaced).into_iter().for_each(|(sector, former)| self.legal(sector).extend(former));
+    }
+
+    /// A client has read this: what was there before does not come back. But zeroes may, as those of another write.
+    pub(crate) fn witness(&mut self, sector: u64, found: u64) {
+        if let Some(former) = self.latest.insert(sector, found).filter(|former| ![0, found].contains(former)) {
+            self.legal(sector).remove(&former);
+            self.replaced.entry(sector).or_default().insert(former);
+        }
     }
 
     /// `found`: `None` if it is nobody's.
@@ -67,4 +79,15 @@ fn only_what_was_not_flushed_may_go_back_and_only_if_all_copies_lose_power() {
     promises.acknowledge(0..1, 4, true);
     promises.excuse_unflushed();
     assert_eq!(legal(&mut promises), [4]);
+}
+
+#[test]
+fn a_write_in_doubt_that_was_read_stays() {
+    let mut promises = Promises::default();
+    promises.acknowledge(0..1, 1, true);
+    promises.begin(0..1, 2);
+    promises.witness(0, 1);
+    assert_eq!([1, 2].map(|it| promises.judge(0, Some(it)).is_ok()), [true, true]);
+    promises.witness(0, 2);
+    assert_eq!([1, 2].map(|it| promises.judge(0, Some(it)).is_ok()), [false, true]);
 }

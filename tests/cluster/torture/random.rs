@@ -8,7 +8,9 @@ use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
-use crate::lab::Lab;
+use crate::harness::tools::tool;
+use crate::harness::wait::until;
+use crate::lab::{Lab, PATIENCE};
 use crate::pause;
 use crate::rack::client::Client;
 use crate::rack::disk::{Disk, Health};
@@ -20,6 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 const REST: Duration = Duration::from_millis(3);
+
+/// What fio does before a fault that its connection would not survive, and after it.
+const WRITING: &[&str] = &["--rw=randwrite", "--do_verify=0", "--end_fsync=1"];
+const VERIFYING: &[&str] = &["--rw=read", "--verify_fatal=1"];
 
 struct Rack {
     disks: [Disk; 2],
@@ -63,20 +69,41 @@ impl Rack {
         let length = faults::draw_length(&mut self.dice);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
-        // It does not connect a second time, so it works where the Primary has to stay.
+        // It does not connect a second time, so it works where the Primary has to stay; elsewhere before and after.
         let is_unnoticed = matches!(fault, Fault::Disk(_) | Fault::PowerLoss | Fault::Kill) && side != primary;
         let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
         let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
+        let pattern = (!is_unnoticed).then(|| self.dice.below(1 << 32));
+        pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, WRITING));
         pause(Duration::from_millis(self.dice.below(400)));
         self.strike(fault, side, length);
         faketime::sweep();
         self.lab.recover_while(|| held(&self.client).acknowledged);
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
+        pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, VERIFYING));
         let mut client = held(&self.client);
         self.lab.check_copies();
         // If the volume is about to move, the client's next session reads it.
         let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
         let _ = nbd.and_then(|mut nbd| client.read_all(&mut nbd));
+    }
+
+    /// Over the first MiB, wherever the volume is served; again if it has moved meanwhile.
+    fn fio_pass(&self, pattern: u64, task: &[&str]) {
+        until("fio comes to its end", PATIENCE, || {
+            let mut fio = tool("fio");
+            fio.current_dir(self.lab.scratch())
+                .args(["--name=pass", "--ioengine=nbd", "--size=1m", "--bs=32k"])
+                .args(task);
+            fio.arg(format!("--uri={}", self.lab.nodes[self.lab.serving()].nbd_uri(0)));
+            let output = fio
+                .args(["--verify=pattern", &format!("--verify_pattern={pattern:#010x}%o")])
+                .output()
+                .expect("fio runs");
+            let said = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(!said.contains("verify failed"), "fio does not find what it has flushed: {said}");
+            if output.status.success() { Ok(()) } else { Err(said) }
+        });
     }
 
     fn strike(&mut self, fault: Fault, side: usize, length: Duration) {
