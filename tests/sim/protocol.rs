@@ -79,9 +79,11 @@ struct State {
     acknowledged: Blocks,
     faults: u64,
     has_swapped: bool,
+    /// For the laws only: a source has taken back a resync that its target had begun, which costs a full one.
+    took_back: bool,
     /// The last step was a handshake that was refused.
     refusal: Option<Refusal>,
-    /// A law that a handshake has broken.
+    /// A law that a step has broken.
     broken: Option<&'static str>,
 }
 
@@ -227,6 +229,10 @@ impl State {
             true => self.nodes[1 - node].data |= block,
             false => self.nodes[node].dirty |= block,
         }
+        let [own, peer] = [node, 1 - node].map(|side| self.nodes[side]);
+        if self.link == Link::Apart && peer.is_consistent && own.ids[0].same_as(peer.ids[0]) && !self.has_swapped {
+            self.broken = Some("G1");
+        }
     }
 
     fn crash(&mut self, node: usize, reached: Option<usize>) {
@@ -249,6 +255,7 @@ impl State {
                 && source == node
             {
                 if is_unheard {
+                    self.took_back |= stage == Stage::Running;
                     self.nodes[node].rotate(|set| generation::resync_finished_source(set, 0, RULES));
                 }
                 self.nodes[node].target_may_be_done |= stage >= Stage::Named;
@@ -282,6 +289,11 @@ impl State {
     }
 
     fn connect(&mut self, loser: Option<usize>) {
+        let has_its_own = |side: usize| {
+            self.nodes[side].is_consistent
+                && self.nodes[side].data & !self.nodes[1 - side].data & self.acknowledged != 0
+        };
+        let have_diverged = (0..2).all(has_its_own) && loser.is_none() && !self.has_swapped;
         let decisions = [0, 1].map(|side| self.decision(side, loser));
         match decisions.map(|decision| decision.outcome) {
             _ if !decisions[0].agrees_with(&decisions[1]) => self.broken = Some("G3"),
@@ -293,6 +305,9 @@ impl State {
             [Outcome::Refuse(RefuseReason::SplitBrain), _] => self.refusal = Some(Refusal::SplitBrain),
             _ => self.refusal = Some(Refusal::Other),
         }
+        if have_diverged && self.refusal != Some(Refusal::SplitBrain) {
+            self.broken = Some("G2");
+        }
     }
 
     fn begin_resync(&mut self, source: usize, full: bool, decisions: [Decision; 2], loser: Option<usize>) {
@@ -300,6 +315,12 @@ impl State {
         let lost = before[target].data & !before[source].data & self.acknowledged;
         if lost != 0 && before[target].is_consistent && loser != Some(target) {
             self.broken = Some("G4");
+        }
+        // Without a swap, only a resync that was cut off leaves a disk inconsistent.
+        if !self.has_swapped
+            && (!before[source].is_consistent || !before[target].is_consistent && full && !self.took_back)
+        {
+            self.broken = Some("G6");
         }
         self.acknowledged &= !lost;
         let mut heard = [1, 0].map(|peer: usize| tuple(before[peer].ids));
@@ -325,6 +346,9 @@ impl State {
         let [source, target] = self.nodes.get_disjoint_mut([resync.source, 1 - resync.source]).expect("they are two");
         self.link =
             resync.advance(source, target).map_or(Link::Equal, |stage| Link::Syncing(Resync { stage, ..resync }));
+        if self.link == Link::Equal && [source, target].iter().any(|node| node.dirty != 0 || !node.ids[1].is_none()) {
+            self.broken = Some("G5");
+        }
     }
 
     /// What an operator comes to who demotes both, connects them, and gives one side up if there is a split brain.
@@ -400,6 +424,7 @@ impl Model for Protocol {
             acknowledged: 0,
             faults: 0,
             has_swapped: false,
+            took_back: false,
             refusal: None,
             broken: None,
         }]
@@ -436,6 +461,8 @@ impl Model for Protocol {
             always("D8 only a good disk serves", |_, it| {
                 it.nodes.iter().all(|node| !node.is_primary || node.is_consistent && !node.is_outdated)
             }),
+            always("G1 lonely writes have a generation of their own", |_, it| it.broken != Some("G1")),
+            always("G2 a split brain is told when both have written", |_, it| it.broken != Some("G2")),
             // A node that returns may have been forgotten: the history is short.
             always("G2 no false split brain", |_, it| {
                 it.refusal != Some(Refusal::SplitBrain)
@@ -447,6 +474,8 @@ impl Model for Protocol {
             always("G5 in sync is of one generation", |_, State { link, nodes: [one, other, _], .. }| {
                 *link != Link::Equal || !one.is_consistent || one.ids[0].same_as(other.ids[0])
             }),
+            always("G5 a resync leaves neither bits nor its id", |_, it| it.broken != Some("G5")),
+            always("G6 a resync that was cut off goes on from its bitmap", |_, it| it.broken != Some("G6")),
             always("L1 there is a way out", |_, it| it.has_swapped || it.healed().link == Link::Equal),
             Property::sometimes("a split brain is found", |_, it: &State| it.refusal == Some(Refusal::SplitBrain)),
             Property::sometimes("all writes are on both", |_, it: &State| {
