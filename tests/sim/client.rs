@@ -11,8 +11,10 @@ use shimai::model::units::{Sector, SectorRange};
 use shimai::replica::action::RequestError;
 use shimai::replica::event::{Event, Request, RequestKind};
 
+use crate::contents::SECTOR;
 use crate::disk::Span;
 use crate::nbd::Connection;
+use crate::operator::GROWTH_MAX;
 use crate::oracle::stamp;
 use crate::profile::name;
 use crate::world::{Happening, World};
@@ -121,6 +123,16 @@ impl World {
             self.open(node, volume);
             self.ask_something(node, volume);
         }
+        if self.profile.is_restless && self.rng.nbd.chance(100) {
+            self.hang_up(node, volume);
+        }
+    }
+
+    /// What is under way meets what the next connection asks, or a demotion. Its answers are still judged, though nobody hears them.
+    fn hang_up(&mut self, node: usize, volume: usize) {
+        self.count("clients that hung up");
+        self.nodes[node].process.iter_mut().for_each(|process| _ = process.connections.remove(&volume));
+        self.close_volume(volume);
     }
 
     pub(crate) fn open(&mut self, node: usize, volume: usize) {
@@ -240,7 +252,8 @@ impl World {
         if process.connections.get(&volume).is_some_and(Connection::is_idle) && rng.chance(50) {
             process.connections.remove(&volume);
         }
-        let open = || Connection::open(self.layouts[volume].usable_sectors, rng);
+        // As large as the volume can become.
+        let open = || Connection::open(self.layouts[volume].usable_sectors + GROWTH_MAX / SECTOR, rng);
         process.connections.entry(volume).or_insert_with(open).ask(id, &kind, &mut self.rng.nbd)
     }
 
@@ -257,8 +270,8 @@ impl World {
         self.client.answered += 1;
         let process = self.nodes[node].process.as_mut();
         let result = match process.and_then(|process| process.connections.get_mut(&outstanding.volume)) {
-            Some(connection) => connection.answer(id.0, result, &mut self.rng.nbd),
-            None => result,
+            Some(connection) if connection.awaits(id.0) => connection.answer(id.0, result, &mut self.rng.nbd),
+            _ => result,
         };
         match result {
             Ok(parts) => self.check_reply(id.0, &outstanding, &parts),

@@ -3,7 +3,8 @@
 //! A write that has ended is in the *view* (what reads return) and in the cache; it is *stable* once a flush that began
 //! after its end has ended, or at its end if it had FUA. Power loss keeps, loses or tears (by sectors) everything that is
 //! not stable, each write for itself, in any mixture; what is under way fares the same. A write with preflush that left
-//! any trace proves that its preflush had happened, on the other device of the volume too.
+//! any trace proves that its preflush had happened, on the other device of the volume too. A flush that fails, also that of a write,
+//! takes along all that is under way but reads, as the engine has it.
 //!
 //! Invariant: no two operations in flight change the same sector (the machine promises that). A read beside a write sees the
 //! old or the new contents.
@@ -61,6 +62,10 @@ struct InFlight {
     /// The same for the other device of the volume.
     other_ended_before: u64,
     fails: bool,
+    /// It fails for another one's flush.
+    is_taken_along: bool,
+    /// It never gets to write.
+    preflush_fails: bool,
     read_early: Option<Bytes>,
 }
 
@@ -89,6 +94,10 @@ pub(crate) struct Loss {
 pub(crate) type Span = (u64, u64);
 
 impl InFlight {
+    fn change(&self) -> Option<Change> {
+        change_of(&self.operation).filter(|_| !self.preflush_fails)
+    }
+
     fn proves(&self) -> u64 {
         match self.operation {
             DiskOperation::Write { preflush: true, .. } => self.other_ended_before,
@@ -164,6 +173,13 @@ impl Disk {
         self.stable.write(offset / SECTOR, bytes);
     }
 
+    /// As if nothing had ever been written there.
+    pub(crate) fn blank(&mut self, (start, end): Span) {
+        self.cache = std::mem::take(&mut self.cache).into_iter().flat_map(|old| old.without(start, end)).collect();
+        self.view.zero(start, end - start);
+        self.stable.zero(start, end - start);
+    }
+
     /// It takes another one's place, whose operations may still be heard of; it is in good order.
     pub(crate) fn follow(&mut self, old: &Self) {
         (self.begun, self.dead) = (old.begun, false);
@@ -222,15 +238,25 @@ impl Disk {
         self.begun += 1;
         let fails = fails || bad || self.dead;
         let ended_before = self.ended;
-        let flight = InFlight { incarnation, ticket, operation, ended_before, other_ended_before, fails, read_early };
+        let flight = InFlight {
+            incarnation,
+            ticket,
+            operation,
+            ended_before,
+            other_ended_before,
+            fails,
+            is_taken_along: false,
+            preflush_fails: false,
+            read_early,
+        };
         self.in_flight.insert(self.begun, flight);
         Ok(self.begun)
     }
 
     /// The operation ends now. `None` if power loss ended it before.
     pub(crate) fn end(&mut self, number: u64, rng: &mut Rng) -> Option<Ended> {
-        let flight = self.in_flight.remove(&number)?;
-        let lost = self.lose_unflushed(&flight, rng);
+        let mut flight = self.in_flight.remove(&number)?;
+        let lost = self.lose_unflushed(&mut flight, rng);
         let changes_before = self.ended;
         let result = if flight.fails { self.end_failed(&flight, rng) } else { Ok(self.end_well(&flight)) };
         let changed = span_of(&flight.operation).filter(|(_, changes)| *changes).map(|(span, _)| span);
@@ -264,9 +290,16 @@ impl Disk {
     }
 
     /// A kernel says once that it could not store what it had taken, and forgets any part of it.
-    fn lose_unflushed(&mut self, flight: &InFlight, rng: &mut Rng) -> Option<(Contents, Vec<Span>)> {
-        if !flight.fails || self.dead || !matches!(flight.operation, DiskOperation::Flush { .. }) {
+    fn lose_unflushed(&mut self, flight: &mut InFlight, rng: &mut Rng) -> Option<(Contents, Vec<Span>)> {
+        if !flight.fails || self.dead || flight.is_taken_along {
             return None;
+        }
+        match flight.operation {
+            DiskOperation::Flush { .. } => {}
+            DiskOperation::Write { preflush: true, .. } if rng.coin() => flight.preflush_fails = true,
+            DiskOperation::Write { preflush: false, fua: true, .. } | DiskOperation::Zero { fua: true, .. }
+                if rng.coin() => {}
+            _ => return None,
         }
         let before = self.view.clone();
         let cache = std::mem::take(&mut self.cache).into_iter();
@@ -277,9 +310,17 @@ impl Disk {
         Some((before, lost.into_iter().map(|change| (change.start, change.start + change.sectors)).collect()))
     }
 
+    /// A flush of the volume has failed.
+    pub(crate) fn take_along(&mut self) {
+        for flight in self.in_flight.values_mut().filter(|it| !matches!(it.operation, DiskOperation::Read { .. })) {
+            (flight.fails, flight.is_taken_along) = (true, true);
+            flight.preflush_fails = matches!(flight.operation, DiskOperation::Write { preflush: true, .. });
+        }
+    }
+
     /// A failed write may have reached any of its sectors; a failed flush has stored nothing.
     fn end_failed(&mut self, flight: &InFlight, rng: &mut Rng) -> Result<Bytes, DiskError> {
-        if let Some(mut change) = change_of(&flight.operation)
+        if let Some(mut change) = flight.change()
             && !self.dead
         {
             if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
@@ -363,7 +404,7 @@ impl Disk {
         let mut survivors: Vec<(Change, Fate)> = Vec::new();
         let (mut proven, mut proves) = (0, 0);
         for flight in std::mem::take(&mut self.in_flight).into_values() {
-            let Some(change) = change_of(&flight.operation) else { continue };
+            let Some(change) = flight.change() else { continue };
             let fate = Self::fate(keep, rng);
             if fate != Fate::Lost && matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
                 proven = proven.max(flight.ended_before);

@@ -114,6 +114,12 @@ impl World {
             let data = device - self.volumes();
             self.nodes[node].disks[data].stabilise(ended.proves);
         }
+        if ended.lost.is_some() {
+            let volume = device % self.volumes();
+            for device in [volume, self.profile.metadata_device(volume)] {
+                self.nodes[node].disks[device].take_along();
+            }
+        }
         if let Some((before, spans)) = ended.lost.filter(|_| device < self.volumes()) {
             self.watch.losses += 1;
             // Under the manager it may be sent again.

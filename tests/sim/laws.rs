@@ -17,6 +17,7 @@ use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
 use shimai::replica::settings::{OnCongestion, OnIoError};
+use shimai::wire::framing::Features;
 
 use crate::client::{Asked, Outstanding};
 use crate::contents::SECTOR;
@@ -505,8 +506,13 @@ impl World {
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
         let is_whole = &mut self.watch.is_invalidated_whole[volume][node];
-        *is_whole = matches!(new.connection, ConnectionState::StartingSyncT | ConnectionState::WfSyncUuid)
-            && (*is_whole || old.is_some_and(|old| old.is_in_sync()));
+        *is_whole = match new.connection {
+            ConnectionState::StartingSyncT | ConnectionState::WfSyncUuid => {
+                *is_whole || old.is_some_and(|old| old.is_in_sync())
+            }
+            ConnectionState::SyncTarget | ConnectionState::PausedSyncT => *is_whole,
+            _ => false,
+        };
         let is_called_off = !new.is_target()
             && old.is_some_and(|old| match old.connection {
                 ConnectionState::WfSyncUuid => !new.is_in_sync(),
@@ -763,7 +769,11 @@ impl World {
         let lacks_data = |volume| self.facts(node, volume).is_some_and(|it| it.disk <= DiskState::Inconsistent);
         let disturbed = self.watch.disturbed || self.operator.gave_up_data || (0..self.volumes()).any(lacks_data);
         let real = (0..self.volumes()).any(|volume| self.oracle.copies[volume].iter().all(|copy| copy.alone));
-        if !real && !disturbed && !self.watch.void {
+        // Promoted as a target, and left before the resync: it has begun no generation, and only rule 41 could tell the two apart.
+        let is_stranded = |it: Facts| (it.role, it.disk) == (Role::Primary, DiskState::Outdated);
+        let lacks_rule = self.profile.features & Features::WSAME.0 == 0
+            && (0..self.volumes()).any(|volume| (0..2).any(|on| self.facts(on, volume).is_some_and(is_stranded)));
+        if !real && !disturbed && !lacks_rule && !self.watch.void {
             self.fail("G2", format!("{} stops connecting although no split brain has happened", name(node)));
         }
     }

@@ -71,6 +71,10 @@ impl Connection {
         self.slots.is_empty()
     }
 
+    pub(crate) fn awaits(&self, cookie: u64) -> bool {
+        self.slots.contains_key(&cookie)
+    }
+
     fn send(&mut self, bytes: Bytes, rng: &mut Rng) -> Vec<Output> {
         let mut outputs = Vec::new();
         for piece in pieces(bytes, rng) {

@@ -5,7 +5,7 @@
 //! the machine or the world draws it anew and looks at what came.
 
 /// Seed and law.
-pub(crate) const OPEN: &[(u64, &str)] = &[(304_027, "G4"), (407_700, "G2"), (800_730, "D4")];
+pub(crate) const OPEN: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
 pub(crate) fn is_open(seed: u64, law: &str) -> bool {

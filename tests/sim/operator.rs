@@ -11,12 +11,14 @@ use shimai::replica::event::{Command, DeviceFacts};
 use shimai::replica::mutant;
 use shimai::replica::settings::Settings;
 
+use crate::contents::BLOCK;
+use crate::host::Node;
 use crate::machine::Facts;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_pace, name};
 use crate::world::{Happening, World};
 
 /// Bytes by which disks grow at most.
-const GROWTH_MAX: u64 = 8 << 20;
+pub(crate) const GROWTH_MAX: u64 = 8 << 20;
 
 /// Sectors that one verify compares.
 const VERIFIED_SECTORS: u64 = 2000;
@@ -278,8 +280,11 @@ impl World {
     }
 
     /// The disks grow, each at its own time; either node is asked, in whatever state it is. At the end the volume has all of it.
-    fn grow_now_and_then(&mut self) {
+    pub(crate) fn grow_now_and_then(&mut self) {
         let Some(every) = self.profile.grows else { return };
+        if self.profile.is_restless && !self.healing {
+            (0..self.volumes()).for_each(|volume| self.use_addition(volume));
+        }
         if self.now < self.operator.grow_at {
             return;
         }
@@ -309,6 +314,30 @@ impl World {
         self.count("resizes");
         let assume_clean = false;
         self.command(node, Command::Resize { volume, sectors: None, assume_peer_has_space: false, assume_clean });
+    }
+
+    /// What both have added counts from now on: for the laws, and for what is written, most of all where the metadata was.
+    fn use_addition(&mut self, volume: usize) {
+        let size = |node| self.facts(node, volume).filter(Facts::is_in_sync).filter(|it| it.dirty == Some(0));
+        let [one, other] = [0, 1].map(|node| size(node).map_or(0, |facts| facts.device_sectors));
+        let old = self.layouts[volume].usable_sectors;
+        let has_no_snapshot = |node: &Node| node.process.iter().all(|it| it.resource.snapshot(volume).is_none());
+        if one == other
+            && one > old
+            && self.nodes.iter().all(|it| it.is_idle(&self.profile, volume) && has_no_snapshot(it))
+        {
+            self.count("additions taken into use");
+            let [here, there] = [0, 1].map(|node| &self.nodes[node].disks[volume].view);
+            if let Some(block) =
+                here.differing_blocks(there, one).into_iter().find(|block| *block >= old.div_ceil(BLOCK))
+            {
+                return self.fail("D5", format!("block {block} was added to volume {volume}, and differs"));
+            }
+            // To the oracle what nobody has written is zeroes, and not old metadata.
+            self.nodes.iter_mut().for_each(|node| node.disks[volume].blank((old, one)));
+            self.layouts[volume].usable_sectors = one;
+            self.profile.load.hot.extend([old, old + self.rng.operator.below(80), one - 1]);
+        }
     }
 
     /// Applications are told to close a volume, and open it again when they like.
@@ -548,13 +577,20 @@ impl World {
         }
     }
 
+    fn may_invalidate(&self, node: usize) -> bool {
+        let Some(own) = self.facts(node, 0) else { return false };
+        let is_spare = |volume: usize| {
+            let [own, other] = [node, 1 - node].map(|on| &self.oracle.copies[volume][on]);
+            let is_good = self.facts(1 - node, volume).is_some_and(|facts| facts.disk == DiskState::UpToDate);
+            is_good && !own.has_its_own() && !other.given_up
+        };
+        own.role == Role::Secondary
+            && (own.is_in_sync() || self.profile.is_restless && (0..self.volumes()).all(is_spare))
+    }
+
     fn invalidate(&mut self) {
         self.operator.plan = None;
-        let Some(node) = (0..2)
-            .find(|&node| self.facts(node, 0).is_some_and(|facts| facts.is_in_sync() && facts.role == Role::Secondary))
-        else {
-            return;
-        };
+        let Some(node) = (0..2).find(|&node| self.may_invalidate(node)) else { return };
         let volume = self.rng.operator.below(self.volumes() as u64) as usize;
         let remotely = self.rng.operator.coin();
         let (on, command) = match remotely {

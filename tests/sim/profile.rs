@@ -26,8 +26,10 @@ const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// In all from this one to the next kind both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
 pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
-/// In all from this one on split brains are frequent, and need no refusal to end: see [`Profile::invite_split_brains`].
+/// In all from this one to the next kind split brains are frequent, and need no refusal to end: see [`Profile::invite_split_brains`].
 pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
+/// In all from this one on nobody waits for a good moment: see [`Profile::make_restless`].
+pub(crate) const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -207,6 +209,8 @@ pub(crate) struct Profile {
     pub(crate) promotes_both: bool,
     /// The operator often connects with `--discard-my-data`, whatever the node has.
     pub(crate) discards_blindly: bool,
+    /// See [`Self::make_restless`].
+    pub(crate) is_restless: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -219,11 +223,26 @@ impl Profile {
         let is_storm = seed.is_multiple_of(2) || (FIRST_STORM..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
         let mut profile = Self::of_kind(seed, is_storm);
         match seed {
+            FIRST_RESTLESS.. => profile.make_restless(),
             FIRST_WITH_SPLIT_BRAINS.. => profile.invite_split_brains(),
             FIRST_WITH_TWO_PRIMARIES.. => profile.allow_two_primaries(),
             _ => {}
         }
         profile
+    }
+
+    /// Volumes grow often, and applications write what was added at once; they hang up with requests under way, and connect anew. The
+    /// operator invalidates a copy in whatever state the pair is.
+    fn make_restless(&mut self) {
+        let rng = &mut Rng::new(mix(self.seed ^ 0x7e57_1e55));
+        (self.is_restless, self.speaks_nbd) = (true, true);
+        if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX {
+            self.draw_some(0x7e57_1e56, &[(Fault::Invalidate, 600)]);
+            if self.external.is_none() && rng.coin() {
+                self.faults.retain(|fault, _| ![Fault::Replace, Fault::Restore, Fault::Force].contains(fault));
+                self.grows = Some(rng.spread(self.horizon / 10, self.horizon / 2));
+            }
+        }
     }
 
     /// Nodes are parted and promoted often. Policies decide, but none that changes data under applications; and in every second
@@ -321,6 +340,7 @@ impl Profile {
             speaks_nbd: false,
             promotes_both: false,
             discards_blindly: false,
+            is_restless: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),

@@ -14,7 +14,9 @@ use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
-use crate::profile::{FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name};
+use crate::profile::{
+    FIRST_RESTLESS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name,
+};
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
 
@@ -355,6 +357,11 @@ fn worlds_with_two_primaries_hold_every_law() {
 #[test]
 fn worlds_with_policies_for_split_brains_hold_every_law() {
     try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
+}
+
+#[test]
+fn restless_worlds_hold_every_law() {
+    try_kind(FIRST_RESTLESS, "additions taken into use", 10);
 }
 
 /// A law whose exceptions have swallowed it fails nothing.

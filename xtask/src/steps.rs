@@ -46,6 +46,9 @@ const TWO_PRIMARIES_HELD: u64 = 50_000;
 /// Likewise of pairs with many split brains, and policies for them.
 const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
 const SPLIT_BRAINS_HELD: u64 = 50_000;
+/// Likewise of pairs whose people wait for no good moment.
+const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
+const RESTLESS_HELD: u64 = 20_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -171,6 +174,11 @@ pub(crate) const FULL: &[Step] = &[
         name: "policies",
         heading: "worlds in which after-sb-… and --discard-my-data end split brains (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
         work: Work::Function(|| run(&mut seeds(FIRST_WITH_SPLIT_BRAINS, SPLIT_BRAINS_HELD))),
+    },
+    Step {
+        name: "restless",
+        heading: "worlds in which volumes grow, copies are invalidated and clients hang up at any time (SHIMAI_SIM_SEEDS)",
+        work: Work::Function(|| run(&mut seeds(FIRST_RESTLESS, RESTLESS_HELD))),
     },
     Step {
         name: "replay",

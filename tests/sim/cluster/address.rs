@@ -1,7 +1,12 @@
-//! The one service beside the volume: an address that follows its promotion, and that the kernel forgets unless it is prolonged.
+//! The one service beside the volume: an address that follows its promotion. The product's machine holds it, in a kernel that forgets
+//! it unless it is prolonged, on a segment where nobody answers when asked who has it: leases alone keep two holders apart.
 //!
-//! Not here: the product's own keeper of addresses, with its probes on the wire (`tests/address`).
+//! Not here: frames and interfaces (`tests/address`).
 
+use std::time::Duration;
+
+use shimai::cluster::address::holder::{self, Action, Holder};
+use shimai::cluster::address::{Lease, Link};
 use shimai::cluster::agent::{Answer, Call};
 use shimai::cluster::controller::Event;
 use shimai::cluster::status::code;
@@ -11,50 +16,107 @@ use super::process::{Input, Process};
 use super::world::{NAMES, World};
 use crate::profile::MILLISECOND;
 
+/// For so long a start is tried again.
+const LINGER: Duration = Duration::from_secs(4);
+
+/// An address that was started. Once it has lapsed after that, it is not lent again.
+pub(crate) struct Loan {
+    /// `None` between two attempts.
+    holder: Option<Holder>,
+    until: Instant,
+    /// The call that starts it, and since when; until that has ended.
+    start: Option<(i64, Instant)>,
+}
+
 impl Process {
     pub(crate) fn run_address(&mut self, world: &mut World, number: i64, call: &Call) {
-        let (host, now) = (self.host, world.now);
-        let mut answer = Answer::of(code::OK);
+        let is_there = world.hosts[self.host].address_until > world.now;
         match call.operation.as_str() {
-            "start" if !world.laws.has_served[host] => {
-                world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[host]));
+            "start" if !world.laws.has_served[self.host] => {
+                world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[self.host]));
             }
             "start" => {
-                if world.hosts[1 - host].address_until > now && world.is_reliable(1 - host) {
-                    world.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
+                self.address = Some(Loan { holder: None, until: self.clock, start: Some((number, self.clock)) });
+                self.prolong_address(world);
+            }
+            "monitor" if is_there && self.address.is_some() => self.end_call(world, number, Answer::of(code::OK)),
+            operation => {
+                (self.address, world.hosts[self.host].address_until) = (None, world.now);
+                self.end_call(
+                    world,
+                    number,
+                    Answer::of(if operation == "stop" { code::OK } else { code::NOT_RUNNING }),
+                );
+            }
+        }
+    }
+
+    pub(crate) fn prolong_address(&mut self, world: &mut World) {
+        let lasts = |loan: &&Loan| loan.until > self.clock || loan.start.is_some();
+        let until = self.address.as_ref().filter(lasts).and_then(|_| self.lent_until(world));
+        let event = self.address.as_mut().zip(until).map_or(holder::Event::Timer, |(loan, until)| {
+            loan.until = until.max(loan.until);
+            holder::Event::Extended(loan.until)
+        });
+        self.tell_holder(world, event);
+    }
+
+    fn tell_holder(&mut self, world: &mut World, event: holder::Event) {
+        let Some(loan) = &mut self.address else { return };
+        let mut actions = Vec::new();
+        if let Some(holder) = &mut loan.holder {
+            holder.handle(self.clock, event, &mut actions);
+        } else if loan.start.is_some() {
+            let (address, lease) = ([192, 0, 2, 1].into(), Lease::Until(loan.until));
+            let is_there = world.hosts[self.host].address_until > world.now;
+            loan.holder = Some(Holder::start(self.clock, address, lease, Link::Up, (true, is_there), &mut actions));
+        }
+        self.perform_for_address(world, actions);
+    }
+
+    fn perform_for_address(&mut self, world: &mut World, actions: Vec<Action>) {
+        let host = self.host;
+        for action in actions {
+            match action {
+                Action::Put { seconds, .. } => {
+                    if world.hosts[1 - host].address_until > world.now && (0..2).all(|it| world.is_reliable(it)) {
+                        world
+                            .fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
+                    }
+                    let valid = Duration::from_secs(seconds.expect("it is lent").into());
+                    world.hosts[host].address_until = world.when(host, self.clock + valid);
+                    self.tell_holder(world, holder::Event::Put(Ok(())));
                 }
-                world.hosts[host].address_until = self.lent_until(world).unwrap_or(now);
-                self.holds_address = true;
+                Action::Remove => world.hosts[host].address_until = world.now,
+                Action::Started(result) => self.on_attempt(world, result),
+                Action::Warn(words) => world.tell(|| format!("{}: {words}", NAMES[host])),
+                Action::Ask | Action::Announce => {}
             }
-            "stop" => world.hosts[host].address_until = now,
-            _ if world.hosts[host].address_until <= now || !self.holds_address => {
-                world.hosts[host].address_until = now;
-                answer = Answer::of(code::NOT_RUNNING);
-            }
-            _ => {}
         }
+    }
+
+    fn on_attempt(&mut self, world: &mut World, result: Result<(), String>) {
+        let Some(loan) = &mut self.address else { return };
+        loan.holder.take_if(|_| result.is_err());
+        if let Some((call, _)) = loan.start.take_if(|(_, since)| result.is_ok() || self.clock.since(*since) >= LINGER) {
+            let answer = result.map_or_else(|why| Answer::because(code::FAILED, why), |()| Answer::of(code::OK));
+            self.end_call(world, call, answer);
+        }
+    }
+
+    fn end_call(&self, world: &mut World, number: i64, answer: Answer) {
         let delay = world.rng.spread(MILLISECOND, 100 * MILLISECOND);
-        world.send_input(host, delay, Input::Event(Event::Ended { number, answer }));
+        world.send_input(self.host, delay, Input::Event(Event::Ended { number, answer }));
     }
 
-    pub(crate) fn prolong_address(&self, world: &mut World) {
-        if self.holds_address
-            && world.hosts[self.host].address_until > world.now
-            && let Some(until) = self.lent_until(world)
-        {
-            world.hosts[self.host].address_until = until;
-        }
-    }
-
-    /// By the world's clock; `None` without a majority.
-    fn lent_until(&self, world: &World) -> Option<u64> {
+    /// `None` without a majority.
+    fn lent_until(&self, world: &World) -> Option<Instant> {
         let heard = match self.freezes(world) {
             true => Some(self.clock),
             false => {
                 self.raft.majority_heard(self.clock.as_nanos()).filter(|_| self.has_quorum).map(Instant::from_nanos)
             }
         };
-        let left = self.controller.addresses_until("address", self.clock, heard?).since(self.clock);
-        Some(world.now + left.as_nanos() as u64)
+        Some(self.controller.addresses_until("address", self.clock, heard?))
     }
 }

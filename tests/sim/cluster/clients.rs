@@ -8,6 +8,7 @@ use shimai::model::state::Role;
 use super::history::Kind;
 use super::world::{DATA, Happening, HostId, NAMES, World};
 use crate::contents::BLOCK;
+use crate::host::Node;
 use crate::oracle::{Seen, look};
 use crate::profile::MILLISECOND;
 
@@ -82,5 +83,10 @@ pub(crate) fn on_reply(world: &mut World, host: HostId, request: RequestId, part
         Seen::Zeroes | Seen::Garbage => 0,
     };
     world.clients[client].answered_at = world.now;
-    world.history.end(pending.operation, value, world.order, world.is_reliable(host));
+    // What a disk has taken of a write that it has failed may go with the next flush that it fails.
+    let is_stable =
+        |node: &Node| look(pending.sector, node.disks[0].stable.sector(pending.sector)) == Seen::Write(value);
+    let has_failed = world.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);
+    let may_vanish = has_failed && world.pair.operator.weak == Some(host) && !world.pair.nodes.iter().any(is_stable);
+    world.history.end(pending.operation, value, world.order, world.is_reliable(host) && !may_vanish);
 }

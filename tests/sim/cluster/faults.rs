@@ -10,7 +10,7 @@ use super::process::Input;
 use super::raft::Store;
 use super::world::{DATA, Happening, Host, HostId, Mend, NAMES, Shot, World};
 use crate::contents::BLOCK;
-use crate::profile::{self, MILLISECOND, SECOND};
+use crate::profile::{self, MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +65,14 @@ const ORDINARY: [Fault; 20] = [
     Fault::RollBack,
 ];
 
+/// Only where they are asked for.
+const OTHERS: [Fault; 4] = [
+    Fault::Force,
+    Fault::Pair(profile::Fault::DiskFull),
+    Fault::Pair(profile::Fault::Stall),
+    Fault::Pair(profile::Fault::PauseSync),
+];
+
 /// What a world is like.
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
@@ -84,6 +92,10 @@ pub(crate) struct Profile {
     pub(crate) patience: u64,
     /// The longest time that something stays broken.
     pub(crate) duration: u64,
+    /// So many faults more follow a change of a replica's tenure or of the record within 20 ms.
+    pub(crate) ambushes: u64,
+    /// The volumes grow so often.
+    pub(crate) grows: Option<u64>,
 }
 
 impl Profile {
@@ -107,6 +119,8 @@ impl Profile {
             gap: rng.spread(40 * MILLISECOND, 200 * MILLISECOND),
             patience: rng.spread(200 * MILLISECOND, 4 * SECOND),
             duration: rng.spread(100 * MILLISECOND, 5 * SECOND),
+            ambushes: 0,
+            grows: None,
         }
     }
 
@@ -114,7 +128,7 @@ impl Profile {
     pub(crate) fn with_faults(self, words: &str) -> Self {
         let parse = |word: &str| {
             let (name, gap) = word.split_once(':')?;
-            let fault = ORDINARY.into_iter().chain([Fault::Force]).find(|fault| format!("{fault:?}") == name)?;
+            let fault = ORDINARY.into_iter().chain(OTHERS).find(|fault| format!("{fault:?}") == name)?;
             Some((fault, gap.parse::<u64>().ok()? * MILLISECOND))
         };
         let parse = |word| parse(word).unwrap_or_else(|| panic!("{word:?} is not a fault like Kill:500"));
@@ -151,6 +165,17 @@ impl Profile {
         Self { duration: SECOND, ..Self::draw(seed).with_faults(&faults) }
     }
 
+    /// Faults lie in ambush while the resource moves; disks fill up and grow, links stall, resyncs are paused.
+    pub(crate) fn stormy(seed: u64) -> Self {
+        let (mut profile, mut rng) = (Self::draw(seed), Rng::new(seed).fork(2));
+        profile.faults.retain(|(fault, _)| *fault != Fault::Move);
+        profile.faults.push((Fault::Move, 3 * SECOND));
+        for fault in OTHERS.into_iter().filter(|fault| *fault != Fault::Force) {
+            profile.faults.extend(rng.chance(300).then(|| (fault, rng.spread(SECOND, 12 * SECOND))));
+        }
+        Self { ambushes: 8, grows: rng.chance(300).then(|| rng.spread(SECOND, 5 * SECOND)), ..profile }
+    }
+
     /// An operator forces a resource to wherever it is not.
     pub(crate) fn forced(seed: u64) -> Self {
         Self { duration: 5 * SECOND, ..Self::draw(seed).with_faults("Isolate:3000,CutData:2000,Kill:4000,Force:1000") }
@@ -167,7 +192,7 @@ impl Profile {
             protocol: ReplicationProtocol::C,
             features: u32::MAX,
             is_managed: true,
-            grows: None,
+            grows: self.grows.filter(|_| drawn.external.is_none()),
             ambush: 0,
             ..drawn
         };
@@ -191,14 +216,27 @@ pub(crate) fn begin(world: &mut World) {
     }
 }
 
-pub(crate) fn strike(world: &mut World, fault: Fault) {
-    if !world.is_troubled {
-        return;
+/// Something has changed that others do not know yet.
+pub(crate) fn lie_in_wait(world: &mut World) {
+    if world.is_troubled && world.profile.ambushes > 0 && !world.profile.faults.is_empty() && world.rng.chance(150) {
+        world.profile.ambushes -= 1;
+        let (fault, _) = *world.rng.pick(&world.profile.faults);
+        let at = world.now + world.rng.spread(MICROSECOND, 20 * MILLISECOND);
+        world.pair.count("ambushes laid");
+        world.schedule(at, Happening::Ambush(fault));
     }
-    world.pair.count(&format!("{fault:?}"));
+}
+
+/// A fault whose time has come, and will again.
+pub(crate) fn strike(world: &mut World, fault: Fault) {
     let gap = world.profile.faults.iter().find(|(other, _)| *other == fault).map_or(SECOND, |(_, gap)| *gap);
     let next = world.now + 1 + world.rng.below(2 * gap);
     world.schedule(next, Happening::Fault(fault));
+    inflict(world, fault);
+}
+
+pub(crate) fn inflict(world: &mut World, fault: Fault) {
+    world.pair.count(&format!("{fault:?}"));
     // Short ones are as frequent as long ones in proportion, and some are just long.
     let shortest = if world.rng.below(2) == 0 { MILLISECOND } else { world.profile.duration / 2 };
     let end = world.now + world.rng.spread(shortest, world.profile.duration);
@@ -229,7 +267,7 @@ pub(crate) fn strike(world: &mut World, fault: Fault) {
             world.kill(any, fault == Fault::PowerLoss);
             world.schedule(end, Happening::Mend(Mend::Start(any)));
         }
-        Fault::Pair(_) => unreachable!("the pair has its own clocks for these"),
+        Fault::Pair(fault) => world.pair.on_ambush(fault),
         Fault::Lag => {
             world.tell(|| format!("{} does not follow the log until {end}", NAMES[any]));
             if let Some(process) = &mut world.hosts[any].process {

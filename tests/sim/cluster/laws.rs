@@ -114,7 +114,10 @@ impl World {
                 {
                     self.fail("C1", "a takeover rests on the clock of a leader that knows nothing of later renewals");
                 }
-                Entry::Grant { .. } => self.check_record(&before),
+                Entry::Grant { .. } => {
+                    self.check_record(&before);
+                    super::faults::lie_in_wait(self);
+                }
                 _ => {}
             }
         }
@@ -221,6 +224,7 @@ impl World {
             (!serves(1 - holder), "both are Primary"),
             (self.clients.iter().all(|it| self.now < it.answered_at + 2 * SECOND), "clients wait"),
             ((0..self.pair.volumes()).all(is_in_sync), "the copies are not in sync"),
+            (self.pair.operator.to_grow.is_empty(), "a volume does not grow"),
             (record.counted.len() == DATA, "not everybody counts"),
             (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
             (self.wishes.hold(self.laws.state()) && self.hosts.iter().all(is_idle), "plans do not end"),

@@ -57,6 +57,9 @@ pub(crate) fn visit(world: &mut World) {
         return force(world, 0);
     }
     type_wishes(world);
+    if world.is_troubled || world.pair.healing {
+        world.pair.grow_now_and_then();
+    }
     for host in 0..DATA {
         if !world.is_paused(host) && !world.hosts[host].replica.is_stopping() {
             (0..world.pair.volumes()).for_each(|volume| world.pair.attach(host, volume));

@@ -9,6 +9,7 @@ use shimai::cluster::grants::{Mark, Means, Pair, PairEvent, Timing};
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai::model::time::Instant;
 
+use super::address::Loan;
 use super::duel;
 use super::power::Power;
 use super::raft::{Message, Payload, Raft};
@@ -77,7 +78,7 @@ pub(crate) struct Process {
     is_stirred: bool,
     pub(crate) has_quorum: bool,
     /// This process has started the address. One that an earlier process has left is not prolonged.
-    pub(crate) holds_address: bool,
+    pub(crate) address: Option<Loan>,
     pub(crate) contacts: BTreeMap<HostId, Contact>,
     pub(crate) reign: Option<LeaderId>,
     reigns: u64,
@@ -123,7 +124,7 @@ impl Process {
             controller: Controller::new(node.clone(), incarnation, Timing::ORDINARY, !world.hosts[host].is_touched),
             is_stirred: true,
             has_quorum: false,
-            holds_address: false,
+            address: None,
             contacts: BTreeMap::new(),
             reign: None,
             reigns: 0,

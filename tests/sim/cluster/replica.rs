@@ -169,6 +169,7 @@ impl World {
                 self.laws.has_served[host] |= facts.is_primary;
                 self.say(host, Word::Facts { resource: RESOURCE.into(), facts: self.places(host).facts(&facts) });
                 self.hosts[host].replica.told = Some(facts);
+                super::faults::lie_in_wait(self);
             }
         }
     }

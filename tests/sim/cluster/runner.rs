@@ -51,32 +51,44 @@ fn come_to_rest(world: &mut World, calm: u64) {
     }
 }
 
-/// Prints the timeline of a world; if it fails, also which faults are enough for that.
-fn explain(mut profile: Profile) {
+/// Prints the timeline of a world; whether it fails.
+fn show(profile: &Profile) -> bool {
     let outcome = run(profile.clone(), true);
     outcome.timeline.iter().for_each(|line| println!("{line}"));
     println!("{profile:?}\n{:?}", outcome.failure);
-    if outcome.failure.is_some() {
-        for (fault, _) in profile.faults.clone() {
-            let mut smaller = profile.clone();
-            smaller.faults.retain(|(other, _)| *other != fault);
-            profile = if run(smaller.clone(), false).failure.is_some() { smaller } else { profile };
-        }
-        panic!("it still fails with these faults only: {:?}", profile.faults);
+    outcome.failure.is_some()
+}
+
+/// As few faults, for as short a time, as still break a law.
+fn shrink(mut profile: Profile) -> Profile {
+    let failing = |profile: Profile| run(profile.clone(), false).failure.map(|_| profile);
+    for (fault, _) in profile.faults.clone() {
+        let mut smaller = profile.clone();
+        smaller.faults.retain(|(other, _)| *other != fault);
+        profile = failing(smaller).unwrap_or(profile);
     }
+    while profile.horizon > SECOND / 2
+        && let Some(shorter) = failing(Profile { horizon: profile.horizon * 2 / 3, ..profile.clone() })
+    {
+        profile = shorter;
+    }
+    profile
 }
 
 /// As many worlds as the environment says. What `matters` there happens in every tenth at least.
 fn try_many(test: &str, draw: fn(u64) -> Profile, matters: &str) {
     if let Some(seed) = setting("SHIMAI_GRANTS_SEED") {
-        return explain(draw(seed));
+        return assert!(!show(&draw(seed)), "seed {seed} breaks a law");
     }
     let (base, seeds) = (setting("SHIMAI_SIM_BASE").unwrap_or(1), setting("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS));
     let before = processor_seconds();
     let totals = run_each(base, seeds, |seed| run(draw(seed), false), 20);
     totals.report(processor_seconds() - before);
     if let Some((seed, _)) = totals.failures.first() {
-        panic!("to see it: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture");
+        show(&shrink(draw(*seed)));
+        panic!(
+            "that is shrunk; to see it whole: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture"
+        );
     }
     // A few worlds may be quiet ones.
     let is_busy = totals.count("requests answered") > seeds * 50 && totals.count(matters) * 10 >= seeds;
@@ -97,6 +109,11 @@ fn no_law_is_broken_by_disks_that_come_and_go() {
 #[test]
 fn no_law_is_broken_by_peers_that_are_back_in_time() {
     try_many("back_in_time", Profile::flapping, "peers back in time");
+}
+
+#[test]
+fn no_law_is_broken_by_faults_in_ambush() {
+    try_many("in_ambush", Profile::stormy, "ambushes laid");
 }
 
 #[test]

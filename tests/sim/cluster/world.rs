@@ -47,6 +47,7 @@ pub(crate) enum Happening {
     Client(usize),
     Visit,
     Fault(Fault),
+    Ambush(Fault),
     Mend(Mend),
     /// A call of a fence agent reaches the power switch.
     Switch {
@@ -213,6 +214,8 @@ impl World {
             Happening::Client(client) => clients::act(self, client),
             Happening::Switch { host, start, call } => power::switch(self, host, start, &call),
             Happening::Visit => operator::visit(self),
+            Happening::Fault(_) | Happening::Ambush(_) if !self.is_troubled => {}
+            Happening::Ambush(fault) => faults::inflict(self, fault),
             Happening::Fault(fault) => faults::strike(self, fault),
             Happening::Mend(mend) => faults::mend(self, mend),
             Happening::Mark { host, start, mark } => {
