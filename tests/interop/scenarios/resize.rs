@@ -110,6 +110,13 @@ pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
     pair.write(actor.other(), 3 * MIB, &bytes(1, MIB as usize));
     pair.wait_in_sync();
     pair.act(actor, "down data");
+    if actor == Side::Ours {
+        // It writes its superblock as it parts, and complains if that is no longer at the end of the disk.
+        until("the kernel has seen us go", SHORT, || {
+            let state = pair.kernel().sh("drbdadm cstate data");
+            if ["WFConnection", "StandAlone"].contains(&state.trim()) { Ok(()) } else { Err(state) }
+        });
+    }
     pair.set_disk_sizes(GROWN_MIB);
     if actor == Side::Kernels {
         // `up` does it too, where the file of the last size is.
