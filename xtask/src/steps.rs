@@ -116,12 +116,12 @@ pub(crate) const TEST: &[Step] = &[
     },
     target("replay", "a kernel's words, changed at random", true),
     INTEROP,
+    target("e2e", "real daemons, real clients", true),
     Step {
         name: "sim",
         heading: "seeded worlds and their laws, without the manager and with it",
         work: Work::Beside { from: "interop", command: || Ok(optimised(&["--test", "sim"])) },
     },
-    target("e2e", "real daemons, real clients", true),
     Step {
         name: "seeds",
         heading: "eight minutes of worlds that the commit picks",
