@@ -34,7 +34,7 @@ const fn target(name: &'static str, heading: &'static str, release: bool) -> Ste
     Step { name, heading, work: Work::Target { target: name, release, environment: &[] } }
 }
 
-/// The simulator's seeds from 1 to this one hold every law, or are listed as open (docs/simulator.md).
+/// The simulator's seeds from 1 to this one must hold every law; docs/simulator.md has the last run.
 const SEEDS: u64 = 1_000_000;
 /// About what two processors try in eight minutes.
 const SEEDS_OF_A_COMMIT: u64 = 100_000;
