@@ -27,6 +27,7 @@ pub mod picture;
 pub mod plan;
 pub mod policy;
 pub mod quorum;
+mod remedy;
 mod round;
 pub mod rule;
 pub mod score;
@@ -72,6 +73,8 @@ pub fn why(configuration: &Configuration, status: &Status, now: Moment, service:
         lines.push(format!("{service}: Stopped"));
     }
     lines.push(account);
+    let remedy = parts.iter().find_map(|part| remedy::remedy(configuration, status, &plan, part));
+    lines.extend(remedy.map(|command| format!("  next: {command}")));
     Some(lines.join("\n"))
 }
 

@@ -35,6 +35,9 @@ pub struct ResourceStatus {
     /// Who may write.
     #[serde(with = "names")]
     pub role: Role,
+    /// Whether the cluster's grants say who is Primary.
+    #[serde(default)]
+    pub is_granted: bool,
     /// Whether the application's requests are held, and why.
     #[serde(default)]
     pub suspended: Suspended,

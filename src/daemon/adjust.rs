@@ -427,6 +427,7 @@ mod tests {
             node_id: 0,
             role: Role::Secondary,
             suspended: Default::default(),
+            is_granted: false,
             write_ordering: "flush".into(),
             volumes: vec![volume],
             peers: vec![peer],

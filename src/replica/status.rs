@@ -35,6 +35,7 @@ impl Resource {
                 no_data: self.suspended_no_data,
                 fencing: self.door.is_frozen(),
             },
+            is_granted: self.door.is_managed(),
             write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {
                 "flush"
             } else {

@@ -84,7 +84,13 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             data_back(status),
         ));
     }
-    if status.suspended.fencing {
+    if status.suspended.fencing && status.is_granted {
+        found.push(explanation(
+            "requests of applications are held: a copy is lost, and the cluster still counts it",
+            "what is answered is on every copy that counts, and it takes a quorum to strike one off",
+            "shimai quorum explain".to_owned(),
+        ));
+    } else if status.suspended.fencing {
         let other = status.peers.first().map_or("the peer", |peer| &peer.name);
         found.push(explanation(
             format!("requests of applications are held: it is not known whether {other} is in use"),
@@ -244,7 +250,7 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
         return Some(explanation(format!("{other} answers, and the connection ends{because}"), rule, command));
     }
     match peer.connection {
-        ConnectionState::StandAlone => Some(stand_alone(name, peer)),
+        ConnectionState::StandAlone => Some(stand_alone(status, peer)),
         ConnectionState::Disconnecting | ConnectionState::TearDown => Some(explanation(
             format!("the connection to {other} is being closed{because}"),
             "a connection that ends is cleaned up before a new one begins",
@@ -326,8 +332,9 @@ fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
 }
 
 /// What the reason for being alone reads like, the rule, and the way out.
-fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
-    let other = &peer.name;
+fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
+    let (name, other) = (&status.name, &peer.name);
+    let demote = if status.is_granted { "resource restart" } else { "secondary" };
     let reason = peer.reason.as_deref().unwrap_or("nobody asked for a connection, or it was ended by disconnect");
     let fact = format!("not connected to {other}, and not looking for it: {reason}");
     let lower = reason.to_lowercase();
@@ -337,7 +344,7 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             fact,
             "after-sb-… gives up this node's changes, whatever --discard-my-data says, and no data is replaced under applications",
             format!(
-                "shimai secondary {name} && shimai connect --discard-my-data {name}    (here; to keep this node's changes \
+                "shimai {demote} {name} && shimai connect --discard-my-data {name}    (here; to keep this node's changes \
                  instead, set after-sb-… to disconnect on both first)"
             ),
         );
@@ -364,7 +371,7 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             fact,
             "neither disk is whole, and one that is Inconsistent is no source until somebody says that it counts",
             format!(
-                "shimai secondary {name} && shimai primary --force {name}    (on the node whose data is to count; then on both: \
+                "shimai {demote} {name} && shimai primary --force {name}    (on the node whose data is to count; then on both: \
                  shimai connect {name})"
             ),
         );
@@ -374,7 +381,7 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
             fact,
             "two Primaries do not connect without allow-two-primaries",
             format!(
-                "shimai secondary {name}    (on the node that is not to serve; then on both: shimai connect {name})"
+                "shimai {demote} {name}    (on the node that is not to serve; then on both: shimai connect {name})"
             ),
         );
     }
@@ -382,14 +389,14 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
         return explanation(
             fact,
             "the data under a Primary is not replaced, and this comparison cannot be settled while there is one",
-            format!("shimai secondary {name}    (on the Primary; then on both: shimai connect {name})"),
+            format!("shimai {demote} {name}    (on the Primary; then on both: shimai connect {name})"),
         );
     }
     if has(&["can only connect to data"]) {
         return explanation(
             fact,
             "a Primary without a disk takes only the generation that its applications know: another may have been written to",
-            format!("shimai secondary {name} && shimai connect {name}"),
+            format!("shimai {demote} {name} && shimai connect {name}"),
         );
     }
     if let Some((rule, command)) = disagreement(name, reason) {
@@ -409,7 +416,7 @@ fn stand_alone(name: &str, peer: &PeerStatus) -> Explanation {
 /// Secondaries none is newer, and they would connect again without a resync.
 fn repair(status: &ResourceStatus, peer: &PeerStatus) -> String {
     let name = &status.name;
-    if status.role == Role::Primary || peer.role == Role::Primary {
+    if status.is_granted || status.role == Role::Primary || peer.role == Role::Primary {
         return format!("shimai disconnect {name} && shimai connect {name}");
     }
     noted(
@@ -517,6 +524,13 @@ fn paused(peer: &PeerStatus, volume: &PeerVolumeStatus, direction: &str, target:
 fn role(status: &ResourceStatus) -> Option<Explanation> {
     if status.role == Role::Primary || status.peers.iter().any(|peer| peer.role == Role::Primary) {
         return None;
+    }
+    if status.is_granted {
+        return Some(explanation(
+            "no node in sight is Primary: an application that opens the volume for writing is refused",
+            "the cluster promotes a node whose copy counts; `why` of the volume's service says what keeps it from that",
+            "shimai status".to_owned(),
+        ));
     }
     let is_good = status.volumes.iter().all(|volume| volume.disk >= DiskState::Consistent);
     let has_good_peer = status.peers.iter().any(|peer| {

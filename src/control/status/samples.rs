@@ -14,6 +14,7 @@ pub(super) fn pair() -> ResourceStatus {
         node_id: 0,
         role: Role::Primary,
         suspended: Suspended::default(),
+        is_granted: false,
         write_ordering: "flush".into(),
         volumes: vec![VolumeStatus {
             number: 0,

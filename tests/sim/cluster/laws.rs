@@ -28,6 +28,8 @@ pub(crate) struct Laws {
     served: BTreeMap<u64, (HostId, u64)>,
     /// Whether each replica has been Primary since it was last granted the volume.
     pub(crate) has_served: [bool; DATA],
+    /// How long the log was when `why` was last asked.
+    pub(crate) explained: usize,
 }
 
 impl Laws {

@@ -12,6 +12,7 @@
 #![expect(clippy::large_enum_variant, reason = "worlds are small, and their letters are moved")]
 
 mod address;
+mod advice;
 mod clients;
 mod duel;
 pub(crate) mod faults;

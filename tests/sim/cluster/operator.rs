@@ -53,6 +53,7 @@ impl Wishes {
 pub(crate) fn visit(world: &mut World) {
     let next = world.now + world.rng.spread(20 * MILLISECOND, 1000 * MILLISECOND);
     world.schedule(next, Happening::Visit);
+    world.check_why();
     if world.laws.record().is_none() {
         return force(world, 0);
     }

@@ -1,0 +1,71 @@
+//! What an operator can type about a service that the plan does not bring up.
+//!
+//! Invariant: a service that is to run nowhere, and a granted volume that nobody is to serve, have a remedy.
+//!
+//! Not here: why it is so (`round::account`), and what is wrong with a replica (`replica::why`).
+
+use super::configuration::{Configuration, Role};
+use super::effective::{self, LACKING};
+use super::plan::{Fate, Plan, Reason, Task};
+use super::status::{NodeStatus, Status};
+
+/// For a primitive; `None` if the plan does what is wanted.
+pub(super) fn remedy(configuration: &Configuration, status: &Status, plan: &Plan, service: &str) -> Option<String> {
+    let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| fate.service == service).collect();
+    let volume = effective::granted_volumes(configuration).remove(service);
+    let is_up = |fate: &&Fate| !fate.after.nodes.is_empty() && (volume.is_none() || fate.after.role == Role::Promoted);
+    if !status.has_quorum && (volume.is_some() || !fates.iter().any(is_up)) {
+        return Some("shimai quorum explain    (it says who is missing, and how to go on without)".into());
+    }
+    if fates.iter().any(is_up) {
+        let fenced = plan.actions.iter().find(|action| action.task == Task::Fence);
+        return fenced.filter(|_| fates.iter().any(|fate| fate.before != fate.after)).map(|it| confirm(&it.node));
+    }
+    let cleanup = || format!("shimai resource cleanup {service}    (after what made it fail is gone)");
+    let otherwise = || match status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service) {
+        true => cleanup(),
+        false => format!("shimai constraint ref {service}    (what a move has left: shimai resource clear {service})"),
+    };
+    Some(match fates.iter().find_map(|fate| fate.reason.as_ref()) {
+        Some(Reason::Disabled) => format!("shimai resource enable {service}"),
+        Some(Reason::FailedTooOften | Reason::Blocked | Reason::FailedForGood) => cleanup(),
+        Some(Reason::Unmanaged) => format!("shimai resource manage {service}    (or end the maintenance)"),
+        Some(Reason::NotWith(other) | Reason::NotBeside(other) | Reason::Waits(other)) => format!("shimai why {other}"),
+        Some(Reason::MayRun(node)) => confirm(node),
+        Some(Reason::Leftover) => return None,
+        _ if configuration.options.is_locked => "shimai service unlock".into(),
+        Some(Reason::NoNode | Reason::EnoughInstances | Reason::NoQuorum) | None => match volume {
+            Some(volume) => counted_copy(status, plan, service, &volume).unwrap_or_else(otherwise),
+            None => plan.nodes.iter().find_map(|(name, state)| node_back(name, state)).unwrap_or_else(otherwise),
+        },
+    })
+}
+
+/// How a copy that counts comes into use; `None` if there is one on a node that could serve it.
+fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
+    let key = format!("master-{service}");
+    let force = format!("shimai primary --force {volume}");
+    if !status.nodes.values().any(|node| node.attributes.contains_key(&key)) {
+        return Some(format!("{force}    (once, on the node whose disk is to count)"));
+    }
+    let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != LACKING);
+    let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
+    let ways: Vec<String> = fit.map(|(name, state)| node_back(name, state)).collect::<Option<_>>()?;
+    let way = ways.into_iter().next();
+    let way = way.unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` says counts)"));
+    Some(format!("{way}    (that copy is lost for good: {force})"))
+}
+
+/// How a node comes to run services again; `None` if it does.
+fn node_back(name: &str, state: &str) -> Option<String> {
+    match state {
+        "online" => None,
+        "standby" => Some(format!("shimai node unstandby {name}")),
+        "maintenance" => Some(format!("shimai node unmaintenance {name}")),
+        _ => Some(format!("shimai cluster status    ({name} is {state}: start shimaid there)")),
+    }
+}
+
+fn confirm(node: &str) -> String {
+    format!("shimai stonith confirm {node}    (only if it is off for certain)")
+}

@@ -1,0 +1,49 @@
+//! Law W1 under the manager: where nobody is to serve, `why` names a way out, and it is one that the cluster takes.
+
+use shimai::cluster::configuration::Role;
+use shimai::cluster::{effective, schedule, why};
+
+use super::world::{DATA, NAMES, World};
+
+/// What a daemon refuses for a volume that the cluster grants.
+const BY_HAND: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];
+
+impl World {
+    /// Of the log as it is, seen with a quorum and without. Once for each state that an operator comes upon.
+    pub(crate) fn check_why(&mut self) {
+        for command in (0..DATA).flat_map(|host| self.pair.advice(host)).collect::<Vec<_>>() {
+            let promotes = command.replace("primary --force", "").contains("shimai primary ");
+            if promotes || BY_HAND.iter().any(|verb| command.contains(verb)) {
+                self.fail("W1", format_args!("`why` says `{command}`, which is not for a volume of the cluster"));
+            }
+        }
+        let committed = self.laws.committed();
+        if std::mem::replace(&mut self.laws.explained, committed) == committed || self.unrest().is_none() {
+            return;
+        }
+        let state = self.laws.after(committed - 1).0;
+        let configuration = effective::configuration(&state);
+        let has_quorum = !committed.is_multiple_of(8);
+        let status = effective::status(&state, has_quorum);
+        let fates = schedule(&configuration, &status, self.date()).fates;
+        if has_quorum && fates.iter().any(|fate| fate.after.role == Role::Promoted && !fate.after.nodes.is_empty()) {
+            return;
+        }
+        self.pair.count("checks: the manager's way out");
+        let text = why(&configuration, &status, self.date(), "data").unwrap_or_default();
+        let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
+        // No rule of these worlds keeps a volume from being served, so a look at the rules is no way out.
+        let ways = match self.laws.record() {
+            _ if !has_quorum => &["quorum explain"][..],
+            None => &["primary --force"],
+            Some(_) => &["primary --force", "resource cleanup", "stonith confirm"],
+        };
+        let is_in_vain = |host: usize| {
+            next.contains(&format!("unstandby {}", NAMES[host]))
+                && (self.wishes.standby != Some(host) && self.wishes.hold(&state) || !self.laws.counts(host))
+        };
+        if !ways.iter().any(|way| next.contains(way)) || (0..DATA).any(is_in_vain) {
+            self.fail("W1", format_args!("nobody is to serve, the way out is one of {ways:?}, and `why` says\n{text}"));
+        }
+    }
+}
