@@ -28,6 +28,7 @@ mod exports;
 mod framing;
 pub mod handle;
 mod handlers;
+mod handshakes;
 mod inbox;
 mod local_disk;
 mod nbd_client;

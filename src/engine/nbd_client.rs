@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::access::{Guarded, NbdTls};
 use super::exports::Exports;
 use super::framing::Framing;
+use super::handshakes::{Handshakes, Shaken};
 use super::inbox::Inbox;
 use super::stream::Stream;
 use super::tag::Tag;
@@ -41,6 +42,8 @@ pub(super) struct NbdClient {
     tls: Option<NbdTls>,
     /// From `STARTTLS` on.
     tunnel: Option<Box<Tunnel>>,
+    /// The tunnel is with the thread for handshakes.
+    is_shaking: bool,
     /// The open volume.
     pub(super) volume: Option<usize>,
     /// The volume of whose snapshot the image is open.
@@ -75,6 +78,7 @@ impl NbdClient {
             session: Session::with_tls(Limits::default(), offer),
             tls,
             tunnel: None,
+            is_shaking: false,
             volume: None,
             undo: None,
             negotiate_by,
@@ -104,22 +108,41 @@ impl NbdClient {
     }
 
     /// Takes what a receive brought, for `step`.
-    pub(super) fn on_received(&mut self, completion: Completion) -> Result<(), String> {
+    pub(super) fn on_received(
+        &mut self,
+        completion: Completion,
+        handshakes: Option<&Handshakes>,
+    ) -> Result<(), String> {
         let mut pieces = Vec::new();
         let has_said_all = matches!(completion.result, Ok(Outcome::Transferred(0)));
         let result = self.stream.on_received(completion, &mut pieces);
-        if !self.is_closing {
+        if let Some(handshakes) = handshakes.filter(|_| !self.is_closing && !pieces.is_empty())
+            && let Some(tunnel) = self.tunnel.take_if(|tunnel| tunnel.is_handshaking())
+        {
+            self.is_shaking = true;
+            handshakes.submit(self.id, tunnel, pieces.concat());
+        } else if !self.is_closing {
             for piece in pieces {
-                match self.tunnel.as_mut().map(|tunnel| tunnel.decrypt(&piece)).unwrap_or(Ok(piece)) {
-                    Ok(plain) => self.session.push(plain),
-                    Err(error) => self.close_for(&format!("TLS: {error}")),
-                }
+                let plain = self.tunnel.as_mut().map(|tunnel| tunnel.decrypt(&piece)).unwrap_or(Ok(piece));
+                self.take(plain);
             }
-            self.is_stalled = true;
         }
         // It may have closed its own half only, and wait for what it has asked for. If not, a send finds that out.
         self.is_closing |= has_said_all;
         if has_said_all { Ok(()) } else { result }
+    }
+
+    pub(super) fn on_shaken(&mut self, Shaken { tunnel, plain, .. }: Shaken) {
+        (self.tunnel, self.is_shaking) = (Some(tunnel), false);
+        self.take(plain);
+    }
+
+    fn take(&mut self, plain: std::io::Result<Bytes>) {
+        self.is_stalled = true;
+        match plain {
+            Ok(plain) => self.session.push(plain),
+            Err(error) => self.close_for(&format!("TLS: {error}")),
+        }
     }
 
     /// Parses what is there, if it may.
@@ -238,7 +261,7 @@ impl NbdClient {
 
     /// Whether it may be forgotten.
     pub(super) fn is_over(&self) -> bool {
-        self.stream.is_over() && self.session.in_flight() == 0
+        self.stream.is_over() && self.session.in_flight() == 0 && !self.is_shaking
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -253,7 +276,7 @@ impl NbdClient {
     }
 
     fn may_take(&self) -> bool {
-        !self.is_closing && self.reply_bytes() < REPLY_BYTES_MAX
+        !self.is_closing && !self.is_shaking && self.reply_bytes() < REPLY_BYTES_MAX
     }
 }
 

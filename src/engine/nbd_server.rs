@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::access::NbdTls;
 use super::block_status::{BlockStatus, Question};
 use super::exports::{Exports, volume_named};
+use super::handshakes::Handshakes;
 use super::nbd_client::{NbdClient, parts, request_id};
 use super::specification::NbdListen;
 use super::stream;
@@ -92,6 +93,8 @@ pub(super) struct NbdServer {
     pool: BufferPool,
     listeners: Vec<Listener>,
     tls: Option<NbdTls>,
+    /// From the first client on that asks for TLS.
+    handshakes: Option<Handshakes>,
     is_accepting: bool,
     next_client: u64,
     clients: BTreeMap<u64, NbdClient>,
@@ -107,6 +110,7 @@ impl NbdServer {
             pool,
             listeners: Vec::new(),
             tls,
+            handshakes: None,
             is_accepting: true,
             next_client: 0,
             clients: BTreeMap::new(),
@@ -211,8 +215,17 @@ impl NbdServer {
 
     pub(super) fn on_received(&mut self, id: u64, completion: Completion, now: Instant, ring: &mut Ring) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        if let Err(reason) = client.on_received(completion) {
+        if let Err(reason) = client.on_received(completion, self.handshakes.as_ref()) {
             client.on_broken(&reason, now, ring);
+        }
+    }
+
+    pub(super) fn on_shaken(&mut self) {
+        for shaken in self.handshakes.iter_mut().flat_map(Handshakes::take) {
+            self.clients
+                .get_mut(&shaken.connection)
+                .expect("a client lives until its tunnel is back")
+                .on_shaken(shaken);
         }
     }
 
@@ -252,7 +265,13 @@ impl NbdServer {
         let Some(client) = self.clients.get_mut(&id) else { return };
         match output {
             Output::Send(bytes) => client.send(bytes),
-            Output::StartTls => client.start_tls(),
+            Output::StartTls => match self.handshakes.take().map_or_else(Handshakes::start, Ok) {
+                Ok(handshakes) => {
+                    self.handshakes = Some(handshakes);
+                    client.start_tls();
+                }
+                Err(error) => client.close_for(&format!("no thread for TLS: {error}")),
+            },
             Output::Close(reason) => client.close(&reason),
             Output::Opened(export) => {
                 client.undo = exports.undo_named(&export.name);
@@ -365,6 +384,9 @@ impl NbdServer {
             !is_over
         });
         self.listen(ring);
+        if let Some(handshakes) = &mut self.handshakes {
+            handshakes.poll(Tag::NbdHandshakes, ring);
+        }
         for volume in closed {
             self.count_openers(Some(volume), events);
         }

@@ -206,6 +206,7 @@ impl ResourceLoop {
                 }
             }
             Tag::Holes => self.nbd.status.on_found(completion),
+            Tag::NbdHandshakes => self.nbd.on_shaken(),
             Tag::NbdAccept(listener) => self.nbd.on_accepted(listener, completion, *now, ring),
             Tag::NbdReceive(client) => self.nbd.on_received(client, completion, *now, ring),
             Tag::NbdSend(client) => self.nbd.on_sent(client, &completion, *now, ring),

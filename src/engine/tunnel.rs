@@ -38,6 +38,10 @@ impl Tunnel {
         Ok(Self { connection, outbox: Outbox::default(), has_heard_all: false, close_by: None })
     }
 
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
     /// The plain text that received bytes complete. After an error all that is left to do is `close`, which tells the client why.
     pub(super) fn decrypt(&mut self, mut received: &[u8]) -> io::Result<Bytes> {
         let mut plain = Vec::with_capacity(received.len());

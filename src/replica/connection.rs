@@ -144,7 +144,9 @@ impl Resource {
         let jitter = self.random.next_u64();
         let now = self.now;
         if matches!(self.peers[peer].connection, Connection::Establishing(_)) {
-            self.peers[peer].reason = Some(format!("cannot reach {}: {reason}", self.peers[peer].settings.name));
+            let state = &mut self.peers[peer];
+            let before = state.turned_away.as_ref().map(|why| format!(" (last caller: {why})")).unwrap_or_default();
+            state.reason = Some(format!("cannot reach {}: {reason}{before}", state.settings.name));
         }
         self.establish(peer, |establish, _| establish.on_dial_failed(now, jitter));
     }
@@ -187,7 +189,7 @@ impl Resource {
     fn begin_link(&mut self, peer: usize, pair: Pair) {
         let now = self.now;
         let state = &mut self.peers[peer];
-        state.reason = None;
+        (state.reason, state.turned_away) = (None, None);
         state.receive = ReceiveEpochs::new();
         state.flushes_pending = 0;
         (state.received_bytes, state.serving_bytes) = (0, 0);
@@ -258,7 +260,7 @@ impl Resource {
                 }
                 Ok(None) => return,
                 Err(error) if error.is_final() => {
-                    return self.stand_alone(peer, &error.to_string());
+                    return self.refuse_caller(peer, &error.to_string());
                 }
                 Err(error) => return self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
             }
@@ -428,6 +430,21 @@ impl Resource {
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
         self.peers[peer].reason = Some(reason.to_owned());
+    }
+
+    /// As `stand_alone`, unless it has yet to show the secret: nothing that a stranger says ends the search for the peer.
+    pub(super) fn refuse_caller(&mut self, peer: usize, reason: &str) {
+        let state = &self.peers[peer];
+        let is_stranger = state.link().is_some_and(|link| match link.phase {
+            Phase::Features => state.settings.authentication.is_some(),
+            Phase::Challenge(_) | Phase::Response(_) => true,
+            Phase::Protocol | Phase::Introduction | Phase::Up => false,
+        });
+        self.stand_alone(peer, reason);
+        if is_stranger && !self.going_down {
+            self.peers[peer].turned_away = Some(reason.to_owned());
+            self.start_connecting(peer, self.peers[peer].settings.connect_interval);
+        }
     }
 
     /// Ends whatever there is of a connection. `state` says why; Disconnecting ends in StandAlone.

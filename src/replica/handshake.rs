@@ -71,7 +71,7 @@ impl Resource {
             }
             (Phase::Challenge(_), other) => {
                 let reason = format!("expected AuthChallenge packet, received: {}", name(&other));
-                self.refuse_terms(peer, &format!("{reason}; is cram-hmac-alg set on both nodes?"));
+                self.refuse_caller(peer, &format!("{reason}; is cram-hmac-alg set on both nodes?"));
             }
             (Phase::Response(_), other) => {
                 let reason = format!("expected AuthResponse packet, received: {}", name(&other));
@@ -90,7 +90,7 @@ impl Resource {
     fn on_features(&mut self, peer: usize, theirs: &ConnectionFeatures) {
         let (version, features) = match self.own_features(peer).agree(theirs) {
             Ok(agreed) => agreed,
-            Err(error) => return self.stand_alone(peer, &error.to_string()),
+            Err(error) => return self.refuse_caller(peer, &error.to_string()),
         };
         let authentication = self.peers[peer].settings.authentication.is_some();
         let challenge = self.random.challenge();
@@ -102,25 +102,20 @@ impl Resource {
         if version < 100 && self.volumes.len() > 1 {
             let reason =
                 format!("version {version} of the protocol knows one volume, this resource has {}", self.volumes.len());
-            return self.stand_alone(peer, &reason);
-        }
-        if !features.contains(Features::WSAME) && self.begin_due_generations(peer) {
-            let reason = "a peer of this version can follow a frozen Primary only under a new generation";
-            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
+            return self.refuse_caller(peer, &reason);
         }
         let link = self.peers[peer].link_mut().expect("still there");
         if authentication {
             link.phase = Phase::Challenge(challenge);
             self.send_connection(peer, Stream::Data, &Packet::AuthChallenge(Bytes::copy_from_slice(&challenge)));
         } else {
-            link.phase = Phase::Protocol;
-            self.send_configuration(peer);
+            self.let_in(peer);
         }
     }
 
     fn on_challenge(&mut self, peer: usize, own: [u8; 64], theirs: &Bytes) {
         if equal(&own, theirs) {
-            return self.stand_alone(peer, "Peer presented the same challenge!");
+            return self.refuse_caller(peer, "Peer presented the same challenge!");
         }
         let (algorithm, secret) =
             self.peers[peer].settings.authentication.clone().expect("or no challenge is expected");
@@ -137,7 +132,16 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         }
         if !equal(&expected, theirs) {
-            return self.refuse_terms(peer, "Authentication of peer failed: is shared-secret the same on both nodes?");
+            return self.refuse_caller(peer, "Authentication of peer failed: is shared-secret the same on both nodes?");
+        }
+        self.let_in(peer);
+    }
+
+    /// It has shown the secret, if there is one.
+    fn let_in(&mut self, peer: usize) {
+        if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
+            let reason = "a peer of this version can follow a frozen Primary only under a new generation";
+            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
         }
         self.peers[peer].link_mut().expect("a packet came from it").phase = Phase::Protocol;
         self.send_configuration(peer);

@@ -320,6 +320,8 @@ pub(super) struct Peer {
     pub(super) volumes: Vec<PeerVolume>,
     /// Why we are StandAlone, or why the last attempt failed.
     pub(super) reason: Option<String>,
+    /// Why the last caller was turned away. If it was the peer, it may have given up since.
+    pub(super) turned_away: Option<String>,
     /// Its last sign of life on a connection that has ended.
     pub(super) last_seen: Option<Instant>,
     pub(super) discard_my_data: bool,
@@ -366,6 +368,7 @@ impl Peer {
             role: Role::Unknown,
             volumes: (0..volumes).map(|_| PeerVolume::new()).collect(),
             reason: None,
+            turned_away: None,
             last_seen: None,
             discard_my_data: false,
             has_new_terms: false,

@@ -22,7 +22,9 @@ fn refusal(options: Options, from: &str, to: &str) -> String {
         let logs = cluster.nodes().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default()).concat();
         assert!(!logs.contains("sesame") && !format!("{statuses:?}").contains("sesame"), "the secret is told");
         let reasons: Vec<String> = statuses.iter().filter_map(|status| peer(status).reason.clone()).collect();
-        if statuses.iter().any(is_stand_alone) { Ok(reasons.join("\n")) } else { Err(reasons.join("\n")) }
+        // Who cannot show the secret makes nobody give up the search.
+        let has_failed = reasons.iter().any(|reason| reason.contains("Authentication of peer failed"));
+        if has_failed || statuses.iter().any(is_stand_alone) { Ok(reasons.join("\n")) } else { Err(reasons.join("\n")) }
     })
 }
 

@@ -231,7 +231,7 @@ const ROWS: &[Row] = &[
     Row { name: "split brain", begin: split_brain,
         asked: Bravo, fact: "plit", command: "connect --discard-my-data data", before: nothing, after: connect_alpha_if_alone },
     Row { name: "the secrets differ", begin: |c| bravo_comes_with(c, "sesame", "mustard"),
-        asked: Bravo, fact: "not looking for it", command: "adjust data",
+        asked: Bravo, fact: "answers, and the connection ends", command: "adjust data",
         before: |c| c.b.edit_config("mustard", "sesame"), after: connect_alpha_if_alone },
     Row { name: "the protocols differ", begin: |c| bravo_comes_with(c, "protocol C", "protocol A"),
         asked: Bravo, fact: "not looking for it", command: "adjust data",

@@ -164,6 +164,25 @@ fn a_graceful_stop_lets_clients_go_and_leaves_clean_metadata() {
 }
 
 #[test]
+fn clients_that_close_during_a_stop_do_not_hold_it_up() {
+    let node = primary();
+    let [mut asking, mut half, writing] = [(); 3].map(|()| node.open("data").unwrap());
+    let negotiating = UnixStream::connect(node.socket()).unwrap();
+    for client in [&mut asking, &mut half] {
+        client.ask_without_listening(16, 256 << 10);
+        assert_eq!(client.listen(1), 1);
+    }
+    writing.vanish_in_a_write();
+    let (sender, stopped) = mpsc::channel();
+    node.handle.stop_gracefully(Box::new(move |result| drop(sender.send(result)))).unwrap();
+    assert!(node.status().volumes[0].open, "the stop has begun, and waits for them");
+    drop((asking, negotiating));
+    half.close_own_half();
+    assert_eq!(half.listen(15), 15);
+    assert_eq!(stopped.recv().unwrap(), Ok(()));
+}
+
+#[test]
 fn what_was_acknowledged_is_there_after_a_crash() {
     let mut node = primary();
     let mut client = node.open("data").unwrap();

@@ -406,7 +406,7 @@ fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
 }
 
 #[test]
-fn a_host_that_calls_and_says_nothing_keeps_no_other_out() {
+fn hosts_that_call_and_say_nothing_keep_no_other_out() {
     let nodes = cluster(&PAIR[..1]);
     let address = nodes[0].address;
     let call = async |host: u8| {
@@ -419,14 +419,48 @@ fn a_host_that_calls_and_says_nothing_keeps_no_other_out() {
     };
     block_on(async {
         let mut silent = Vec::new();
-        for _ in 0..300 {
-            silent.push(call(2).await.unwrap());
+        for host in (10..20).cycle().take(400) {
+            silent.push(call(host).await.unwrap());
         }
         // More than it may have at a time: places are given back.
         for _ in 0..40 {
             greet(3).await.expect("there is room");
         }
     });
+}
+
+#[test]
+fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
+    use openraft::Vote;
+    use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+
+    let mut nodes = cluster(&TRIO);
+    let first = leader_of(&nodes);
+    let old = nodes[first].run().inner().raft.metrics().borrow().vote;
+    nodes[first].kill();
+    let second = leader_of(&nodes);
+    nodes[second].say("later");
+    nodes[first].start();
+    nodes[first].wait_to_hear("later");
+    let former = nodes[first].run().inner();
+    let ask = |topic: &str, body: Vec<u8>| {
+        let once = || block_on(former.transport.ask(nodes[second].name, lane_for(&body), topic, body.clone(), LONG));
+        let deadline = Deadline::now() + LONG;
+        std::iter::repeat_with(once).find(|answer| answer.is_ok() || Deadline::now() > deadline).unwrap().unwrap()
+    };
+
+    let request = AppendEntriesRequest { vote: old, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let heartbeat = network::Append { request, has_majority: true, is_unheard: false };
+    let answer: AppendEntriesResponse<u64> =
+        serde_json::from_slice(&ask("append", serde_json::to_vec(&heartbeat).unwrap())).unwrap();
+    assert!(matches!(answer, AppendEntriesResponse::HigherVote(vote) if vote > old), "{answer:?}");
+
+    let log = former.raft.metrics().borrow().last_applied;
+    let request = VoteRequest::new(Vote { committed: false, ..old }, log);
+    let answer: VoteResponse<u64> =
+        serde_json::from_slice(&ask("vote", serde_json::to_vec(&request).unwrap())).unwrap();
+    assert!(!answer.vote_granted && answer.vote > old, "{answer:?}");
+    nodes[second].say("still");
 }
 
 #[test]

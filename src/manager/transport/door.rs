@@ -1,14 +1,15 @@
 //! Where others call.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -34,18 +35,27 @@ const ADMISSION_MAX: Duration = Duration::from_secs(60);
 /// How long sent bytes may stay unacknowledged.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A connection that was taken.
+struct Guest {
+    host: IpAddr,
+    task: AbortHandle,
+    is_member: Arc<AtomicBool>,
+}
+
 /// Lets callers in.
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
-    let mut guests = JoinSet::new();
-    let mut hosts = BTreeMap::new();
+    let mut tasks = JoinSet::new();
+    let mut guests: Vec<Guest> = Vec::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((socket, from)) => {
                     let host = from.ip().to_canonical();
-                    let of_host = hosts.values().filter(|other| **other == host).count();
-                    if guests.len() < GUESTS_MAX && of_host < GUESTS_OF_HOST_MAX {
-                        hosts.insert(guests.spawn(receive(Arc::clone(&shared), socket, from)).id(), host);
+                    let of_host = guests.iter().filter(|guest| guest.host == host).count();
+                    if of_host < GUESTS_OF_HOST_MAX && (guests.len() < GUESTS_MAX || make_room(&mut guests)) {
+                        let is_member = Arc::default();
+                        let task = tasks.spawn(receive(Arc::clone(&shared), socket, from, Arc::clone(&is_member)));
+                        guests.push(Guest { host, task, is_member });
                     } else {
                         shared.note_turned_away(from.ip().to_string(), "there are too many connections".into());
                     }
@@ -55,18 +65,26 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
                     sleep(Duration::from_millis(100)).await;
                 }
             },
-            Some(ended) = guests.join_next_with_id() => {
-                hosts.remove(&ended.map_or_else(|error| error.id(), |(id, ())| id));
-            }
+            Some(_) = tasks.join_next() => guests.retain(|guest| !guest.task.is_finished()),
         }
     }
 }
 
-async fn receive(shared: Arc<Shared>, socket: TcpStream, from: SocketAddr) {
+/// Ends the oldest connection of the host that has most of those that are no member's. False if all are members'.
+fn make_room(guests: &mut Vec<Guest>) -> bool {
+    let mut strangers: BTreeMap<IpAddr, Vec<usize>> = BTreeMap::new();
+    for (place, guest) in guests.iter().enumerate().filter(|(_, guest)| !guest.is_member.load(Ordering::Relaxed)) {
+        strangers.entry(guest.host).or_default().push(place);
+    }
+    let crowd = strangers.values().max_by_key(|places| (places.len(), std::cmp::Reverse(places[0])));
+    crowd.map(|places| guests.remove(places[0]).task.abort()).is_some()
+}
+
+async fn receive(shared: Arc<Shared>, socket: TcpStream, from: SocketAddr, is_member: Arc<AtomicBool>) {
     let opened = timeout(HANDSHAKE_MAX, open(&shared, socket)).await;
     let ended = match opened.unwrap_or(Err(Break::Silent(HANDSHAKE_MAX))) {
         Ok((stream, certificate, first)) => match first.topic.as_str() {
-            "hello" => welcome(&shared, stream, certificate, &first).await,
+            "hello" => welcome(&shared, stream, certificate, &first, &is_member).await,
             _ => answer_once(&shared, stream, certificate, first).await,
         },
         Err(error) => {
@@ -114,6 +132,7 @@ async fn welcome(
     mut stream: TlsStream<TcpStream>,
     certificate: Option<CertificateDer<'static>>,
     first: &Frame,
+    is_member: &AtomicBool,
 ) -> Result<(), Break> {
     let hello: Hello = serde_json::from_slice(&first.body).map_err(|_| Break::Nonsense)?;
     let known = certificate.filter(|certificate| is_named(certificate, &hello.node));
@@ -127,6 +146,7 @@ async fn welcome(
         let body = serde_json::to_vec(&rejection).map_err(std::io::Error::from)?;
         return Ok(Frame { id: first.id, kind: Kind::Failure, topic: String::new(), body }.write(&mut stream).await?);
     }
+    is_member.store(true, Ordering::Relaxed);
     held(&shared.turned_away).remove(&hello.node);
     let mut directory = shared.directory.subscribe();
     let body = serde_json::to_vec(&shared.hello()).map_err(std::io::Error::from)?;

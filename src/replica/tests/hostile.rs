@@ -45,7 +45,23 @@ fn our_own_challenge_is_not_answered() {
     let own = challenge(&mut scene);
     scene.say(Stream::Data, &Packet::AuthChallenge(own));
     assert!(!scene.said.iter().any(|packet| matches!(packet, Packet::AuthResponse(_))));
-    assert_eq!(scene.state().conn, ConnectionState::StandAlone);
+    assert_eq!(scene.state().conn, ConnectionState::WfConnection);
+}
+
+#[test]
+fn nothing_that_a_stranger_says_ends_the_search_for_the_peer() {
+    let attempts: [fn(&mut Scene); 3] = [
+        |scene| assert!(!is_let_in(scene, &[0; 32])),
+        |scene| scene.say(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0]))),
+        |scene| scene.say(Stream::Meta, &Packet::Barrier(BarrierId([1, 0, 0, 0]))),
+    ];
+    for attempt in attempts {
+        let mut scene = guarded();
+        challenge(&mut scene);
+        let socket = scene.link[0];
+        attempt(&mut scene);
+        assert_eq!((is_open(&scene, socket), scene.state().conn), (false, ConnectionState::WfConnection));
+    }
 }
 
 #[test]
@@ -56,6 +72,7 @@ fn a_response_counts_once_and_only_whole() {
     scene.order(Command::Disconnect { force: true });
     challenge(&mut scene);
     assert!(!is_let_in(&mut scene, &first), "it is replayed");
+    scene.order(Command::Disconnect { force: true });
     let third = hmac(algorithm(), SECRET, &challenge(&mut scene));
     assert!(!is_let_in(&mut scene, &third[..16]), "it is cut short");
 }

@@ -33,7 +33,7 @@ pub(crate) fn with_a_secret(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
 }
 
-/// The actor knows another secret: both stay alone, and each says so.
+/// The actor knows another secret: the kernel gives up; we say so, and go on looking.
 pub(crate) fn with_another_secret(lab: &mut Lab, actor: Side) {
     let net = vec!["cram-hmac-alg sha1", r#"shared-secret "a secret of both""#];
     let mut pair = Pair::new(lab, &Options { net, ..options() });
@@ -43,7 +43,7 @@ pub(crate) fn with_another_secret(lab: &mut Lab, actor: Side) {
         Side::Kernels => _ = pair.kernel().sh("sed -i 's/a secret of both/a secret of bravo/' /etc/drbd.conf"),
     }
     pair.start();
-    pair.wait("alone", |ours, theirs| ours.starts_with("StandAlone") && theirs.connection == "StandAlone");
+    pair.wait("alone", |ours, theirs| ours.starts_with("WFConnection") && theirs.connection == "StandAlone");
     let reason = pair.ours.status().peers[0].reason.clone().unwrap_or_default();
     assert!(reason.contains("authentication") || reason.contains("secret"), "{reason}");
 }
