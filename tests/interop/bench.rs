@@ -19,7 +19,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// How long a turn of a load is.
 const SECONDS: u32 = 4;
 

@@ -3,9 +3,9 @@
 //! Each command is a table of steps (`steps`); a step is a heading, a program and its arguments. `test` stops at the first
 //! step that fails and says which one it was; the long runs go on and say in the end which ones failed.
 
+mod bench;
 mod fuzz;
 mod packages;
-mod peers;
 mod run;
 mod seeds;
 mod steps;

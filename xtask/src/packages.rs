@@ -141,6 +141,13 @@ pub(crate) fn install_compiler() -> Result<()> {
     if is_there(&COMPILER) { Ok(()) } else { apt_install(&[COMPILER.0]) }
 }
 
+/// Makes sure of what the benchmarks need besides.
+pub(crate) fn install_for_benchmarks() -> Result<()> {
+    install()?;
+    let rows: [(&str, &[&str]); 2] = [("linux-perf", &["/usr/bin/perf"]), ("openssl", &["/usr/bin/openssl"])];
+    rows.iter().filter(|row| !is_there(row)).try_for_each(|(package, _)| apt_install(&[package]))
+}
+
 /// Installing the server would make and start a cluster `main`, which nobody asked for; the tests make their own.
 fn want_no_cluster() -> Result<()> {
     let path = Path::new(CLUSTER_POLICY);

@@ -1,6 +1,7 @@
 //! What is run: one row a step.
 
-use crate::{fuzz, packages, peers};
+use crate::bench::{curves, lines};
+use crate::{fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
@@ -28,6 +29,10 @@ pub(crate) enum Work {
 
 const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
     Step { name, heading, work: Work::Cargo { arguments, environment: &[] } }
+}
+
+const fn function(name: &'static str, heading: &'static str, work: fn() -> Result<()>) -> Step {
+    Step { name, heading, work: Work::Function(work) }
 }
 
 const fn target(name: &'static str, heading: &'static str, release: bool) -> Step {
@@ -281,14 +286,7 @@ pub(crate) const FULL: &[Step] = &[
         heading: "pairs with the kernel's DRBD, an hour of everything at random (SHIMAI_INTEROP_SECONDS)",
         work: Work::Target { target: "interop", release: true, environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
     },
-    Step {
-        name: "kernel-bench",
-        heading: "a pair of ours beside a pair of kernels, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
-        work: Work::Cargo {
-            arguments: &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
-            environment: &[],
-        },
-    },
+    KERNEL_BENCH,
     Step {
         name: "fuzz",
         heading: "every decoder against random bytes (SHIMAI_FUZZ_SECONDS each, SHIMAI_FUZZ_TARGETS)",
@@ -308,15 +306,23 @@ pub(crate) const FULL: &[Step] = &[
     },
 ];
 
+const KERNEL_BENCH: Step = cargo(
+    "kernel-bench",
+    "a pair of ours beside a pair of kernels, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
+    &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
+);
+
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
-    PACKAGES,
+    function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
+    cargo("build", "the programs that the next five steps measure", &["build", "--release", "--locked", "--bins"]),
+    function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", lines::peers),
+    function("replication", "what a peer adds, and what options do", lines::replication),
+    function("resync", "beside a copy of the same bytes", lines::resync),
+    function("scale", "many clients, many volumes, large volumes", curves::scale),
+    function("activity-log", "what al-extents buys, and what it costs", curves::activity_log),
+    KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
-    Step {
-        name: "peers",
-        heading: "CPU time of a request, here and in other NBD servers (SHIMAI_PEERS_ROUNDS)",
-        work: Work::Function(peers::compare),
-    },
 ];
 
 /// Prints the names of all steps.
@@ -381,6 +387,15 @@ pub(crate) fn ensure_cargo_command(name: &str) -> Result<()> {
         return Ok(());
     }
     run(Command::new("cargo").args(["install", &format!("cargo-{name}"), "--locked"]))
+}
+
+/// What a program prints; its failure is ours.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    if !output.status.success() {
+        bail!("{command:?} ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Runs a program in the foreground; its failure is ours.

@@ -1,0 +1,90 @@
+//! How costs grow: with clients, volumes, sizes and differences, and with `al-extents`. One turn for each point.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::lines::{UNBRAKED, seconds};
+use super::load::Load;
+use super::servers::{Server, Setup, Store};
+use super::{figure, heading};
+use crate::steps::output;
+
+const GIB: u64 = 1 << 30;
+
+fn point(counts: &[u64], figures: &[f64]) {
+    let cells: Vec<String> = counts.iter().map(u64::to_string).chain(figures.iter().copied().map(figure)).collect();
+    println!("| {} |", cells.join(" | "));
+}
+
+pub(crate) fn scale() -> Result<()> {
+    clients().and_then(|()| volumes()).and_then(|()| sizes())
+}
+
+/// Each with one write at a time.
+fn clients() -> Result<()> {
+    heading(&["clients", "writes/s", "CPU µs", "MiB resident"]);
+    let server = Server::ours(Setup::alone(Store::Memory))?;
+    for connections in [1, 10, 100, 1000] {
+        let turn = Load { depth: 1, connections, seconds: 2, ..Load::WRITE }.on(&server)?;
+        point(&[connections.into()], &[turn.per_second, turn.cpu_us, server.peak_mib()?]);
+    }
+    Ok(())
+}
+
+/// Replicated, and one of them is written to.
+fn volumes() -> Result<()> {
+    heading(&["resources", "volumes of each", "writes/s", "CPU µs", "MiB resident", "down and up, s"]);
+    for (resources, volumes) in [(1, 1), (10, 1), (100, 1), (1, 10), (1, 100)] {
+        let pair = Server::ours(Setup { resources, volumes, bytes: 64 << 20, ..Setup::pair(Store::Memory) })?;
+        let (turn, peak) = (Load::WRITE.on(&pair)?, pair.peak_mib()?);
+        let again = seconds(|| pair.ask(1, "down all").and_then(|_| pair.ask(1, "up all")))?;
+        point(&[resources as u64, volumes as u64], &[turn.per_second, turn.cpu_us, peak, again]);
+    }
+    Ok(())
+}
+
+/// Differences are pieces of 64 KiB, spread evenly.
+fn sizes() -> Result<()> {
+    heading(&["GiB", "MiB differ", "start, s (goal: 5)", "resync, s", "MiB resident", "goal: bitmap + 64"]);
+    for (gib, differences) in [(10, &[10, 100, 400][..]), (1 << 10, &[10]), (15 << 10, &[10, 100])] {
+        let pair = Server::ours(Setup { bytes: gib * GIB, options: UNBRAKED, ..Setup::pair(Store::Direct) })?;
+        for mib in differences {
+            pair.ask(1, "down r0")?;
+            let pieces = mib * 16;
+            let step = (gib * GIB / 100 * 99 / pieces) & !0xffff;
+            let script = format!(
+                "data = nbd.Buffer.from_bytearray(bytearray(b'x' * 65536))\nfor at in range({pieces}):\n \
+                 h.aio_pwrite(data, at * {step})\n while h.aio_in_flight() > (64 if at + 1 < {pieces} else 0): h.poll(-1)"
+            );
+            output(Command::new("/usr/bin/python3").args(["-m", "nbd", "-u", &pair.uri, "-c", &script]))?;
+            let start = seconds(|| pair.ask(1, "up r0"))?;
+            let resync = seconds(|| pair.ask(1, "wait-connect r0").and_then(|_| pair.ask(1, "wait-sync r0")))?;
+            point(&[gib, *mib], &[start, resync, pair.peak_mib()?, gib as f64 / 32.0 + 64.0]);
+        }
+    }
+    Ok(())
+}
+
+/// Random writes all over 16 GiB, when the log is full.
+pub(crate) fn activity_log() -> Result<()> {
+    let each = ["transactions a write, depth 1", "writes/s", "transactions a write, depth 32", "writes/s"];
+    heading(&[&["al-extents", "MiB to resync after a crash, at most"][..], &each].concat());
+    for extents in [127, 1237, 2048, 3389, 6433] {
+        let options = &format!("disk {{ al-extents {extents}; }}");
+        let pair = Server::ours(Setup { bytes: 16 * GIB, options, ..Setup::pair(Store::Direct) })?;
+        let load = Load { range_bytes: u64::MAX, ..Load::WRITE };
+        let mut written = 0.0;
+        while written < 4.0 * extents as f64 {
+            written += Load { depth: 128, ..load }.on(&pair)?.requests;
+        }
+        let mut figures = Vec::new();
+        for depth in [1, 32] {
+            let transactions = || pair.count("/devices/0/al-writes");
+            let (before, turn) = (transactions()?, Load { depth, seconds: 2, ..load }.on(&pair)?);
+            figures.extend([(transactions()? - before) / turn.requests, turn.per_second]);
+        }
+        point(&[extents, extents * 4], &figures);
+    }
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! The lines that have a goal, and those that say what an option costs.
+
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::Result;
+
+use super::Goal::{self, AtLeast, AtMost, Stated};
+use super::load::{CPU, LATENCY, Load, RATE, Turn};
+use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
+use super::{COLUMNS, Measure, floor, heading, rounds, row};
+use crate::steps::output;
+
+/// A resync that nothing holds back.
+pub(super) const UNBRAKED: &str = "disk { c-max-rate 4G; c-fill-target 16M; c-min-rate 0; } net { max-buffers 8192; }";
+
+fn compare(store: Store, load: Load, ours: (&str, &Server), peer: (&str, &Server), goals: &[(Measure<Turn>, Goal)]) -> Result<()> {
+    let [own, theirs] = rounds(|side| load.on([ours.1, peer.1][side]))?;
+    for (measure, goal) in goals {
+        println!("{}", row(&format!("{}{load}, {}", ours.0, store.name()), *measure, &own, (peer.0, &theirs), *goal));
+    }
+    Ok(())
+}
+
+/// With all extents hot: what the activity log costs has a table of its own.
+fn warm(setup: Setup<'_>) -> Result<Server> {
+    let server = Server::ours(setup)?;
+    Load::WRITE.on(&server).map(|_| server)
+}
+
+/// A Primary without a peer beside other servers.
+pub(crate) fn peers() -> Result<()> {
+    heading(COLUMNS);
+    let deep = [Load::WRITE, Load::READ].map(|load| [load, Load { connections: 4, ..load }]).concat();
+    let store = Store::Memory;
+    let (ours, nbdkit, qemu) = (warm(Setup::alone(store))?, Server::nbdkit(store)?, Server::qemu(store)?);
+    for load in &deep {
+        let [own, first, second] = rounds(|side| load.on([&ours, &nbdkit, &qemu][side]))?;
+        for (peer, most) in [(("nbdkit", &first[..]), 0.5), (("qemu-nbd", &second), 0.25)] {
+            println!("{}", row(&format!("{load}, {}", store.name()), CPU, &own, peer, AtMost(most)));
+        }
+    }
+    for load in [Load::WRITE, Load::READ] {
+        compare(store, Load { depth: 1, ..load }, ("", &ours), ("nbdkit", &nbdkit), &[(LATENCY, AtMost(0.8))])?;
+    }
+    for load in [Load::LONG_WRITE, Load::LONG_READ] {
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(RATE, AtLeast(1.0)), (CPU, AtMost(0.8))])?;
+    }
+    let store = Store::Cached;
+    let (ours, nbdkit) = (warm(Setup::alone(store))?, Server::nbdkit(store)?);
+    for load in [Load::WRITE, Load::READ] {
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, Stated)])?;
+    }
+    let store = Store::Direct;
+    let (ours, qemu) = (warm(Setup::alone(store))?, Server::qemu(store)?);
+    let goals = [(CPU, AtMost(0.3)), (RATE, AtLeast(1.5))];
+    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
+}
+
+/// Protocol C on loopback; CPU is that of both daemons.
+pub(crate) fn replication() -> Result<()> {
+    heading(COLUMNS);
+    let shallow = Load { depth: 1, ..Load::WRITE };
+    let [memory, direct] = [Store::Memory, Store::Direct].map(Setup::pair);
+    let (in_memory, on_disk) = (warm(memory)?, warm(direct)?);
+    for (store, pair) in [(Store::Memory, &in_memory), (Store::Direct, &on_disk)] {
+        let alone = warm(Setup::alone(store))?;
+        for (load, most) in [(Load::WRITE, 2.5), (shallow, 4.0)] {
+            compare(store, load, ("C: ", pair), ("no peer", &alone), &[(CPU, AtMost(most))])?;
+        }
+    }
+    let [own, floor] = rounds(|side| if side == 0 { Ok(shallow.on(&in_memory)?.p50_us) } else { floor::measure() })?;
+    println!("{}", row(&format!("C: {shallow}, tmpfs"), (LATENCY.0, |it| *it), &own, ("floor", &floor), AtMost(2.0)));
+    let [calls, one] = rounds(|side| if side == 0 { Load::WRITE.system_calls(&on_disk) } else { Ok(1.0) })?;
+    let job = format!("C: {}, O_DIRECT, Primary", Load::WRITE);
+    println!("{}", row(&job, ("system calls", |it| *it), &calls, ("writes", &one), AtMost(0.5)));
+    let with = |options, setup| Setup { options, ..setup };
+    for (name, setup, load, goal) in [
+        ("crc32c: ", with("net { data-integrity-alg crc32c; }", direct), Load::WRITE, (CPU, AtMost(1.15))),
+        ("crc32c: ", with("net { data-integrity-alg crc32c; }", memory), Load::WRITE, (CPU, AtMost(1.15))),
+        ("TLS: ", with("net { tls yes; }", memory), Load::WRITE, (CPU, Stated)),
+        ("TLS: ", with("net { tls yes; }", memory), Load::LONG_WRITE, (CPU, Stated)),
+        ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, (RATE, Stated)),
+    ] {
+        let without = if setup.store == Store::Direct { &on_disk } else { &in_memory };
+        compare(setup.store, load, (name, &warm(setup)?), ("C as it comes", without), &[goal])?;
+    }
+    let alone = Setup::alone(Store::Memory);
+    let (polls, sleeps) = (warm(Setup { arguments: &["--busy-poll", "50"], ..alone })?, warm(alone)?);
+    compare(alone.store, shallow, ("busy-poll 50: ", &polls), ("without", &sleeps), &[(LATENCY, Stated), (CPU, Stated)])
+}
+
+/// All blocks of a volume, until they are durable.
+pub(crate) fn resync() -> Result<()> {
+    heading(COLUMNS);
+    let speed: Measure<f64> = ("MiB/s", |seconds| (IMAGE_BYTES >> 20) as f64 / seconds);
+    let resync = |pair: &Server| seconds(|| pair.ask(1, "invalidate r0").and_then(|_| pair.ask(1, "wait-sync r0")));
+    for store in [Store::Direct, Store::Memory] {
+        let setup = Setup { options: UNBRAKED, ..Setup::pair(store) };
+        let pair = Server::ours(setup)?;
+        let [from, to] = ["from", "to"].map(|name| pair.path(name));
+        [&from, &to].iter().try_for_each(|image| make_image(image, IMAGE_BYTES))?;
+        let copy = || {
+            // As the source of a resync, it reads from the disk.
+            output(Command::new("dd").arg(format!("if={}", from.display())).args(["iflag=nocache", "count=0"]))?;
+            seconds(|| output(Command::new("nbdcopy").arg("--flush").args([&from, &to])))
+        };
+        let [own, copied] = rounds(|side| if side == 0 { resync(&pair) } else { copy() })?;
+        println!("{}", row(&format!("full resync, {}", store.name()), speed, &own, ("nbdcopy", &copied), AtLeast(0.9)));
+    }
+    // Programs are neither the best nor the worst that there is to compress.
+    let content: Vec<u8> = std::fs::read("target/release/shimaid")?.into_iter().cycle().take(500 << 20).collect();
+    let packed = UNBRAKED.replace("net {", "net { resync-compression lz4;");
+    let pairs = [packed.as_str(), UNBRAKED].map(|options| {
+        let pair = Server::ours(Setup { options, ..Setup::pair(Store::Memory) })?;
+        std::fs::write(pair.path("content"), &content)?;
+        output(Command::new("nbdcopy").arg(pair.path("content")).arg(&pair.uri)).map(|_| pair)
+    });
+    let pairs = pairs.into_iter().collect::<Result<Vec<_>>>()?;
+    let sent = || Ok::<_, anyhow::Error>(std::fs::read_to_string(LOOPBACK_BYTES)?.trim().parse::<f64>()?);
+    let [with, without] = rounds(|side| Ok([sent()?, resync(&pairs[side])?, sent()?]))?;
+    let measures: [Measure<[f64; 3]>; 2] = [("s", |it| it[1]), ("MiB sent", |it| (it[2] - it[0]) / f64::from(1 << 20))];
+    for measure in measures {
+        println!("{}", row("lz4: full resync of programs, tmpfs", measure, &with, ("without", &without), Stated));
+    }
+    Ok(())
+}
+
+const LOOPBACK_BYTES: &str = "/sys/class/net/lo/statistics/tx_bytes";
+
+pub(super) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
+    let begun = Instant::now();
+    work().map(|_| begun.elapsed().as_secs_f64())
+}

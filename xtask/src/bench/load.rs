@@ -1,0 +1,82 @@
+//! One turn of one server: `shimai bench` on its socket, and what that has cost.
+
+use std::fmt;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+
+use super::Measure;
+use super::servers::{IMAGE_BYTES, Server, program};
+use crate::steps::output;
+
+pub(super) const CPU: Measure<Turn> = ("CPU µs", |turn| turn.cpu_us);
+pub(super) const RATE: Measure<Turn> = ("requests/s", |turn| turn.per_second);
+pub(super) const LATENCY: Measure<Turn> = ("p50 µs", |turn| turn.p50_us);
+
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    /// As `--load` takes it.
+    pub(super) kind: &'static str,
+    pub(super) kib: u64,
+    pub(super) depth: u32,
+    pub(super) connections: u32,
+    pub(super) range_bytes: u64,
+    pub(super) seconds: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Turn {
+    pub(super) requests: f64,
+    pub(super) per_second: f64,
+    pub(super) p50_us: f64,
+    /// Of the server, for one request.
+    pub(super) cpu_us: f64,
+}
+
+impl Load {
+    pub(super) const WRITE: Self =
+        Self { kind: "randwrite", kib: 4, depth: 32, connections: 1, range_bytes: IMAGE_BYTES / 8 * 7, seconds: 1 };
+    pub(super) const READ: Self = Self { kind: "randread", ..Self::WRITE };
+    pub(super) const LONG_WRITE: Self = Self { kind: "write", kib: 128, depth: 4, ..Self::WRITE };
+    pub(super) const LONG_READ: Self = Self { kind: "read", kib: 1024, ..Self::LONG_WRITE };
+
+    pub(super) fn on(self, server: &Server) -> Result<Turn> {
+        self.run(server, &mut program("shimai"))
+    }
+
+    /// System calls of its first process for one request.
+    pub(super) fn system_calls(self, server: &Server) -> Result<f64> {
+        let (mut perf, counted) = (Command::new("perf"), server.path("counted"));
+        perf.args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &server.processes[0].id().to_string(), "-o"]);
+        let turn = self.run(server, perf.arg(&counted).arg("--").arg(program("shimai").get_program()))?;
+        let text = std::fs::read_to_string(counted)?;
+        let calls = text.lines().find_map(|line| line.split_once(',')?.0.parse::<f64>().ok());
+        Ok(calls.with_context(|| format!("perf has counted nothing: {text}"))? / turn.requests)
+    }
+
+    fn run(self, server: &Server, shimai: &mut Command) -> Result<Turn> {
+        let Self { kind, kib, depth, connections, range_bytes, seconds } = self;
+        let words = format!(
+            "--json --load {kind} --block-bytes {} --depth {depth} --connections {connections} \
+             --range-bytes {range_bytes} --seconds {seconds}",
+            kib << 10
+        );
+        server.settle()?;
+        let before = server.cpu_seconds()?;
+        let report = output(shimai.args(["bench", &server.uri]).args(words.split(' ')))?;
+        let cpu_seconds = server.cpu_seconds()? - before;
+        let report: Value = serde_json::from_str(&report).context("shimai bench printed no JSON")?;
+        let report = &report["kinds"][kind.trim_start_matches("rand")];
+        let number = |at| report.pointer(at).and_then(Value::as_f64).with_context(|| format!("no {at} in {report}"));
+        let (requests, per_second) = (number("/requests")?, number("/requests_per_s")?);
+        Ok(Turn { requests, per_second, p50_us: number("/latency_us/p50")?, cpu_us: cpu_seconds / requests * 1e6 })
+    }
+}
+
+impl fmt::Display for Load {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} KiB, depth {}", self.kind, self.kib, self.depth)?;
+        if self.connections > 1 { write!(f, " × {}", self.connections) } else { Ok(()) }
+    }
+}

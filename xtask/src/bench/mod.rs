@@ -1,0 +1,82 @@
+//! What requests, resyncs and starts cost, each beside a peer or a limit in the same run (`docs/performance.md`).
+//!
+//! The sides of a line take turns, in both orders. A ratio is the median of the rounds' ratios. A goal that is missed is said so, and
+//! fails nothing: machines are shared.
+
+pub(crate) mod curves;
+mod floor;
+pub(crate) mod lines;
+mod load;
+mod servers;
+
+use anyhow::{Context, Result};
+
+/// How often each side has its turn (SHIMAI_BENCH_ROUNDS).
+const ROUNDS: usize = 5;
+
+/// What a ratio is to be.
+#[derive(Clone, Copy)]
+enum Goal {
+    AtMost(f64),
+    AtLeast(f64),
+    Stated,
+}
+
+/// What each side has measured, by round.
+fn rounds<T, const SIDES: usize>(mut turn: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
+    let count = std::env::var("SHIMAI_BENCH_ROUNDS").map_or(Ok(ROUNDS), |text| text.parse());
+    let mut results = std::array::from_fn(|_| Vec::new());
+    for round in 0..count.context("SHIMAI_BENCH_ROUNDS is not a number")?.max(1) {
+        for place in 0..SIDES {
+            let side = if round % 2 == 0 { place } else { SIDES - 1 - place };
+            results[side].push(turn(side)?);
+        }
+    }
+    Ok(results)
+}
+
+fn median(numbers: impl Iterator<Item = f64>) -> f64 {
+    let mut numbers: Vec<f64> = numbers.collect();
+    numbers.sort_by(f64::total_cmp);
+    numbers[numbers.len() / 2]
+}
+
+fn heading(columns: &[&str]) {
+    println!("\n| {} |\n|{}", columns.join(" | "), "---|".repeat(columns.len()));
+}
+
+/// A quantity of a turn, with its unit.
+type Measure<T> = (&'static str, fn(&T) -> f64);
+
+/// A row of [`COLUMNS`].
+fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T]), goal: Goal) -> String {
+    let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
+    let missed = |holds: bool| if holds { "" } else { " **missed**" };
+    let goal = match goal {
+        Goal::AtMost(most) => format!("≤ {most}{}", missed(ratio <= most)),
+        Goal::AtLeast(least) => format!("≥ {least}{}", missed(ratio >= least)),
+        Goal::Stated => String::new(),
+    };
+    let [ours, theirs] = [ours, theirs].map(|turns| figure(median(turns.iter().map(of))));
+    format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} | {goal} |")
+}
+
+const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio", "goal"];
+
+/// With three digits that count, or so.
+fn figure(number: f64) -> String {
+    let decimals = [100.0, 10.0, 1.0].iter().filter(|bound| number < **bound).count();
+    format!("{number:.decimals$}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ratio_is_of_the_same_round_and_a_miss_is_said() {
+        let row = |goal| row("job", ("s", |it| *it), &[1.0, 9.0, 30.0], ("peer", &[2.0, 90.0, 10.0]), goal);
+        assert_eq!(row(Goal::AtMost(0.5)), "| job | s | 9.00 | peer | 10.0 | 0.50 | ≤ 0.5 |");
+        assert!(row(Goal::AtMost(0.4)).contains("missed") && row(Goal::AtLeast(0.6)).contains("missed"));
+    }
+}

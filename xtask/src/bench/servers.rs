@@ -1,0 +1,267 @@
+//! The servers that are measured, each with an image of its own whose blocks are all there. They end when they are dropped.
+
+use std::fs;
+use std::io::Write;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::steps::{output, run};
+
+pub(super) const IMAGE_BYTES: u64 = 512 << 20;
+/// How long a server may take to come up.
+const PATIENCE: Duration = Duration::from_secs(20);
+const HOSTS: [&str; 2] = ["alpha", "bravo"];
+
+/// Where images are, and how they are reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Store {
+    /// On tmpfs: what is left is the server's own cost.
+    Memory,
+    /// On the file system of `target`, through the page cache.
+    Cached,
+    /// The same with O_DIRECT.
+    Direct,
+}
+
+impl Store {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "tmpfs",
+            Self::Cached => "page cache",
+            Self::Direct => "O_DIRECT",
+        }
+    }
+
+    pub(super) fn folder(self) -> Result<TempDir> {
+        Ok(tempfile::tempdir_in(if self == Self::Memory { "/dev/shm" } else { "target" })?)
+    }
+}
+
+/// How our daemons are set up.
+#[derive(Clone, Copy)]
+pub(super) struct Setup<'a> {
+    pub(super) store: Store,
+    pub(super) has_peer: bool,
+    /// Sections of each resource.
+    pub(super) options: &'a str,
+    pub(super) arguments: &'a [&'a str],
+    /// Of each image. Other sizes than [`IMAGE_BYTES`] are holes.
+    pub(super) bytes: u64,
+    pub(super) resources: usize,
+    pub(super) volumes: usize,
+}
+
+impl Setup<'_> {
+    pub(super) fn alone(store: Store) -> Self {
+        Self { store, has_peer: false, options: "", arguments: &[], bytes: IMAGE_BYTES, resources: 1, volumes: 1 }
+    }
+
+    pub(super) fn pair(store: Store) -> Self {
+        Self { has_peer: true, ..Self::alone(store) }
+    }
+}
+
+/// One process, or a Primary and its peer.
+pub(super) struct Server {
+    pub(super) processes: Vec<Child>,
+    pub(super) uri: String,
+    folder: TempDir,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // It may have ended by itself.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+impl Server {
+    pub(super) fn nbdkit(store: Store) -> Result<Self> {
+        Self::foreign(store, Command::new("nbdkit").args(["--foreground", "file", "--unix"]))
+    }
+
+    pub(super) fn qemu(store: Store) -> Result<Self> {
+        let cache = if store == Store::Direct { "--cache=none" } else { "--cache=writeback" };
+        let words = ["--persistent", "--shared=8", "--format=raw", "--aio=io_uring", cache, "--socket"];
+        Self::foreign(store, Command::new("qemu-nbd").args(words))
+    }
+
+    /// The command lacks its socket and its image.
+    fn foreign(store: Store, command: &mut Command) -> Result<Self> {
+        let mut server = Self::at(store, "nbd")?;
+        let (socket, image) = (server.path("nbd"), server.path("image"));
+        make_image(&image, IMAGE_BYTES)?;
+        if store == Store::Direct {
+            // O_DIRECT is slow over pages that are cached. Our daemon drops them by itself.
+            output(Command::new("dd").arg(format!("if={}", image.display())).args(["iflag=nocache", "count=0"]))?;
+        }
+        server.start(command.arg(&socket).arg(image), &socket)?;
+        Ok(server)
+    }
+
+    /// Resources are `r0`, `r1` and so on, Primary on the first node.
+    pub(super) fn ours(setup: Setup<'_>) -> Result<Self> {
+        let mut server = Self::at(setup.store, "alpha/r0.nbd")?;
+        server.configure(setup)?;
+        for (node, host) in HOSTS.iter().enumerate().take(1 + usize::from(setup.has_peer)) {
+            server.each_resource(setup, node, "create-md --force")?;
+            let mut daemon = server.command("shimaid", node);
+            daemon.arg("--state-dir").arg(server.path(host)).args(setup.arguments).env("SHIMAI_LOG", "error");
+            daemon.args((setup.store != Store::Direct).then_some("--buffered"));
+            if setup.options.contains("tls") {
+                daemon.arg("--link-tls-certificates").arg(server.certificates()?);
+            }
+            server.start(&mut daemon, &server.path(host).join("control.sock"))?;
+            server.ask(node, "up all")?;
+        }
+        if setup.has_peer {
+            server.ask(0, "wait-connect all")?;
+            server.each_resource(setup, 0, "new-current-uuid --clear-bitmap")?;
+        }
+        server.each_resource(setup, 0, if setup.has_peer { "primary" } else { "primary --force" })?;
+        Ok(server)
+    }
+
+    fn at(store: Store, socket: &str) -> Result<Self> {
+        let folder = store.folder()?;
+        let uri = format!("nbd+unix:///?socket={}", folder.path().join(socket).display());
+        Ok(Self { processes: Vec::new(), uri, folder })
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn configure(&self, setup: Setup<'_>) -> Result<()> {
+        // All ports are held until all are known, so they differ.
+        let (mut text, mut held) = (String::new(), Vec::new());
+        for resource in 0..setup.resources {
+            text += &format!("resource r{resource} {{ protocol C; {}\n", setup.options);
+            for host in HOSTS {
+                let port = TcpListener::bind("127.0.0.1:0")?;
+                text += &format!("on {host} {{ address {};\n", port.local_addr()?);
+                held.push(port);
+                for volume in 0..setup.volumes {
+                    let minor = resource * setup.volumes + volume;
+                    let image = self.path(&format!("{host}{minor}.img"));
+                    make_image(&image, if setup.has_peer || host == HOSTS[0] { setup.bytes } else { 0 })?;
+                    text += &format!("volume {volume} {{ device minor {minor}; disk {image:?}; meta-disk internal; }}\n");
+                }
+                text += "}\n";
+            }
+            text += "}\n";
+        }
+        Ok(fs::write(self.path("shimai.conf"), text)?)
+    }
+
+    /// One for both nodes, which vouches for itself.
+    fn certificates(&self) -> Result<&Path> {
+        if !self.path("ca-cert.pem").exists() {
+            let words = "req -x509 -newkey ed25519 -nodes -subj /CN=pair -keyout server-key.pem -out server-cert.pem \
+                         -addext subjectAltName=DNS:alpha,DNS:bravo -addext basicConstraints=CA:FALSE";
+            output(Command::new("openssl").args(words.split(' ')).current_dir(&self.folder))?;
+            fs::copy(self.path("server-cert.pem"), self.path("ca-cert.pem"))?;
+        }
+        Ok(self.folder.path())
+    }
+
+    fn command(&self, name: &str, node: usize) -> Command {
+        let mut command = program(name);
+        command.arg("--config").arg(self.path("shimai.conf"));
+        command.args(["--node", HOSTS[node], "--run-dir"]).arg(self.path(HOSTS[node]));
+        command
+    }
+
+    /// `shimai` with these words, on a node.
+    pub(super) fn ask(&self, node: usize, words: &str) -> Result<String> {
+        output(self.command("shimai", node).args(words.split(' ')))
+    }
+
+    fn each_resource(&self, setup: Setup<'_>, node: usize, words: &str) -> Result<()> {
+        (0..setup.resources).try_for_each(|resource| self.ask(node, &format!("{words} r{resource}")).map(drop))
+    }
+
+    /// A number of `status --json` of the first node's first resource.
+    pub(super) fn count(&self, pointer: &str) -> Result<f64> {
+        let status: Value = serde_json::from_str(&self.ask(0, "status --json r0")?)?;
+        status[0].pointer(pointer).and_then(Value::as_f64).with_context(|| format!("no {pointer} in {status}"))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "a socket that is about to appear has no event")]
+    fn start(&mut self, command: &mut Command, socket: &Path) -> Result<()> {
+        self.processes.push(command.stdin(Stdio::null()).spawn().with_context(|| format!("cannot run {command:?}"))?);
+        let deadline = Instant::now() + PATIENCE;
+        while !socket.exists() {
+            if Instant::now() > deadline {
+                bail!("{command:?} made no socket");
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Of all its processes and their threads so far, in user and kernel mode. The kernel's own threads are in nobody's figure.
+    pub(super) fn cpu_seconds(&self) -> Result<f64> {
+        let seconds = |process: &Child| {
+            let text = fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
+            // USER_HZ is 100 wherever Linux runs.
+            Ok(ticks(&text).with_context(|| format!("unexpected {text:?}"))? as f64 / 100.0)
+        };
+        self.processes.iter().map(seconds).sum()
+    }
+
+    /// The most that its first process has had resident.
+    pub(super) fn peak_mib(&self) -> Result<f64> {
+        let text = fs::read_to_string(format!("/proc/{}/status", self.processes[0].id()))?;
+        let kib = text.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
+        Ok(kib.context("the server is gone")?.parse::<f64>()? / 1024.0)
+    }
+
+    /// Writes back what is dirty, so that nobody pays for another's writes.
+    pub(super) fn settle(&self) -> Result<()> {
+        run(Command::new("sync").arg("--file-system").arg(self.folder.path()))
+    }
+}
+
+pub(super) fn make_image(path: &Path, bytes: u64) -> Result<()> {
+    let mut file = fs::File::create(path)?;
+    if bytes == IMAGE_BYTES {
+        // Page by page, as random writes would fill the cache: a large folio makes each small write into it dearer.
+        (0..bytes >> 12).try_for_each(|_| file.write_all(&[0x5a; 4096]))?;
+    }
+    file.set_len(bytes)?;
+    Ok(file.sync_all()?)
+}
+
+/// The 14th and 15th field; the second one may contain blanks and is in brackets.
+fn ticks(stat: &str) -> Option<u64> {
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let mut fields = rest.split(' ').skip(11);
+    let mut next = || fields.next()?.parse::<u64>().ok();
+    Some(next()? + next()?)
+}
+
+pub(super) fn program(name: &str) -> Command {
+    Command::new(Path::new("target/release").join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_time_is_read_past_a_strange_name() {
+        let stat = "7 (a) b ) S 1 2 3 4 5 6 7 8 9 10 30 12 0 0";
+        assert_eq!(ticks(stat), Some(42));
+        assert_eq!(ticks("7 (a) S 1"), None);
+    }
+}
