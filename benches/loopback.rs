@@ -17,7 +17,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use shimai::engine::offline::{MetadataPlace, NewMetadata, create_md};
-use shimai::engine::{Answer, BackingPaths, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder};
+use shimai::engine::{
+    Answer, BackingPaths, NbdLimits, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder,
+};
 use shimai::io::tcp::StreamOptions;
 use shimai::metadata::layout::{Format, Placement};
 use shimai::nbd::client::{Client, ClientEvent};
@@ -49,10 +51,19 @@ impl Server {
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
         let spec = ResourceSpec {
             settings: support::settings(0),
-            peers: vec![PeerAddresses { mine: nowhere, peer: nowhere, stream: StreamOptions::default() }],
+            peers: vec![PeerAddresses {
+                mine: nowhere,
+                peer: nowhere,
+                stream: StreamOptions::default(),
+                tls_name: None,
+            }],
             backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
             nbd: vec![NbdListen::Unix(folder.path().join("nbd"))],
             nbd_tls: None,
+            nbd_passed: Vec::new(),
+            nbd_limits: NbdLimits::DEFAULT,
+            link_tls: None,
+            busy_poll: Duration::ZERO,
             configuration: PathBuf::new(),
             tool_environment: Vec::new(),
             state_dir: None,

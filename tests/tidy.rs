@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "model::state",
             "model::generation_id",
+            "model::ids",
             "io",
             "metadata",
             "wire::auth",
@@ -44,8 +45,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "cluster",
             "engine::offline",
             "engine::PEERS_MAX",
-            "engine::NBD_CLIENTS_MAX",
-            "engine::NBD_HOST_CLIENTS_MAX",
         ],
     ),
     ("bin", &["cli", "daemon"]),
@@ -71,8 +70,20 @@ const PURE_STD: &[&str] =
     &["array", "cmp", "collections", "fmt", "hint", "iter", "mem", "ops", "ptr", "slice", "str", "sync", "time"];
 
 /// Whose code pure code uses besides: bytes, numbers, names, digests. `proptest` is for tests.
-const PURE_CRATES: &[&str] =
-    &["bytes", "crc32c", "hmac", "md5", "quick_xml", "serde", "serde_json", "sha1", "sha2", "slab", "thiserror"];
+const PURE_CRATES: &[&str] = &[
+    "bytes",
+    "crc32c",
+    "hmac",
+    "lz4_flex",
+    "md5",
+    "quick_xml",
+    "serde",
+    "serde_json",
+    "sha1",
+    "sha2",
+    "slab",
+    "thiserror",
+];
 
 /// What pure code does not say, and what it says instead.
 const IMPURE_WORDS: &[(&str, &str)] = &[
@@ -218,7 +229,7 @@ fn unnamed<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
 #[test]
 fn the_tests_that_a_page_names_exist() {
     let read = |page| fs::read_to_string(root().join(page)).expect("there is one");
-    let page = ["docs/features.md", "docs/security.md"].map(read).concat();
+    let page = ["docs/features.md", "docs/security.md", "docs/nbd.md"].map(read).concat();
     let named = named_tests(&page);
     assert!(named.len() > 30, "{} tests are named", named.len());
     let missing: Vec<&str> = named.into_iter().filter(|name| !exists(name)).collect();

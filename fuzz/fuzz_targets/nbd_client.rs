@@ -7,12 +7,13 @@ use shimai::nbd::client::Client;
 use shimai_fuzz::script::steps;
 
 fuzz_target!(|input: &[u8]| {
-    let (mut client, _) = Client::connect_bytes("data");
+    let (mut client, _) = Client::with_context("data", (input.len() % 2 == 1).then_some("base:allocation"));
     let (mut events, mut out) = (Vec::new(), BytesMut::new());
     for (cookie, step) in (0..).zip(steps(input)) {
         out.clear();
         match step.which {
             1 => client.read(cookie, 4096, 4096, &mut out),
+            2 if cookie % 2 == 1 => client.block_status(cookie, 0, 4096, &mut out),
             2 => client.flush(cookie, &mut out),
             3 => client.write(cookie, 0, &[0; 512], false, &mut out),
             _ => {}

@@ -10,7 +10,7 @@ fuzz_target!(|input: &[u8]| {
     let Some((&[kind, version, features, digest], script)) = input.split_first_chunk::<4>() else { return };
     let stream = if kind & 1 == 0 { Stream::Data } else { Stream::Meta };
     let version = PROTOCOL_MIN + u32::from(version) % (PROTOCOL_MAX - PROTOCOL_MIN + 1);
-    let words = if features & 0x10 == 0 { Features::NONE } else { Features::WORDS };
+    let words = if features & 0x10 == 0 { Features::NONE } else { Features::WORDS.with(Features::LZ4) };
     let features = if version < 100 { Features::NONE } else { Features(u32::from(features & 0xf) | words.0) };
     let mut reader = PacketReader::new(stream);
     if kind & 2 != 0 {

@@ -26,6 +26,7 @@ fn export(name: &str) -> Export {
         description: format!("volume {name}"),
         bytes: EXPORT_BYTES,
         read_only: false,
+        block_bytes_min: 512,
         rotational: false,
         may_trim: true,
         may_write_zeroes: true,

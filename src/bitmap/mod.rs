@@ -12,6 +12,7 @@
 //!
 //! Not here: when pages are written, the wire's compressed form, which peer owns which slot.
 
+pub mod changes;
 mod dirty;
 mod edit;
 mod page;

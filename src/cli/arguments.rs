@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::backup::Backups;
 use super::changes::{self, Changes};
 use super::configuration::StandardInput;
 use super::demo::Demo;
@@ -183,6 +184,9 @@ pub enum Command {
     ApplyAl(On),
     /// Find the metadata of a disk that has grown while it was down, and move it to the new end
     CheckResize(CheckResize),
+    /// Backups
+    #[command(flatten)]
+    Backups(Backups),
     /// End the daemon, after bringing everything down
     Shutdown,
     /// Show a pair, or a whole cluster, at work on this machine, with files for disks
@@ -563,7 +567,7 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub depth: u32,
     /// Connections, each served by a thread
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub connections: u32,
     /// For how long
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86400))]
@@ -589,6 +593,9 @@ impl Command {
     /// The request for the daemon; `None` for what is done without it.
     #[must_use]
     pub fn request(&self) -> Option<Request> {
+        if let Self::Backups(Backups::Checkpoint(command)) = self {
+            return Some(command.request());
+        }
         let (verb, target) = self.simple_request()?;
         let mut options = Options::default();
         match self {
@@ -684,6 +691,7 @@ impl Command {
             | Self::DemoPage
             | Self::Drill(_)
             | Self::Bench(_)
+            | Self::Backups(_)
             | Self::Simulate(_)
             | Self::Manager(_)
             | Self::Help(_) => return None,
@@ -747,6 +755,7 @@ impl Command {
             | Self::DemoPage
             | Self::Drill(_)
             | Self::Bench(_)
+            | Self::Backups(_)
             | Self::Simulate(_)
             | Self::Help(_) => return None,
         })
@@ -810,7 +819,8 @@ mod tests {
     fn commands_are_spelt_like_the_verbs() {
         for verb in Verb::ALL {
             let command = Arguments::command();
-            let part = verb.name().strip_prefix("split-brain-").zip(command.find_subcommand("split-brain"));
+            let part =
+                verb.name().rsplit_once('-').and_then(|(group, name)| Some((name, command.find_subcommand(group)?)));
             let is_part = part.is_some_and(|(name, command)| command.find_subcommand(name).is_some());
             let is_command = is_part || command.find_subcommand(verb.name()).is_some();
             let is_internal = matches!(verb, Verb::AdjustPlan | Verb::AgentTool | Verb::Version);

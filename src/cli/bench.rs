@@ -14,8 +14,7 @@ use anyhow::{Context, bail};
 use super::arguments::{Bench, Common, Target};
 use super::histogram::Histogram;
 use super::nbd::{Address, Connection, Place};
-use crate::engine::NBD_CLIENTS_MAX;
-use crate::engine::NBD_HOST_CLIENTS_MAX;
+use crate::io::descriptor_limit;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
 
@@ -140,15 +139,11 @@ fn check(options: &Bench) -> anyhow::Result<()> {
 
 /// All connections, before any of them is used.
 fn connections(address: &Address, count: u32) -> anyhow::Result<Vec<Connection>> {
-    let open = |number| {
-        Connection::open(address).with_context(|| match number as usize > NBD_HOST_CLIENTS_MAX {
-            true => format!(
-                "connection {number} of {count}: shimaid serves {NBD_CLIENTS_MAX} clients of a resource, \
-                 {NBD_HOST_CLIENTS_MAX} of them over TCP from one address"
-            ),
-            false => format!("connection {number} of {count}"),
-        })
-    };
+    // If it stays too low, a connection says so.
+    let _ = descriptor_limit::raise();
+    let hint = |number| if number > 1 { " (shimaid serves as many as --nbd-max-clients says)" } else { "" };
+    let open =
+        |number| Connection::open(address).with_context(|| format!("connection {number} of {count}{}", hint(number)));
     (1..=count).map(open).collect()
 }
 

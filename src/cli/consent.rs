@@ -63,7 +63,7 @@ fn overruled(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<Stri
 }
 
 /// Says what will be lost and has it confirmed.
-fn agreed(losses: &[String], question: &str, command: &str) -> Result<(), u8> {
+pub(super) fn agreed(losses: &[String], question: &str, command: &str) -> Result<(), u8> {
     // Who cannot be asked has not agreed.
     let agrees = losses.is_empty() || confirmed(losses, question, command).unwrap_or(false);
     if agrees { Ok(()) } else { Err(EXIT_REFUSED) }

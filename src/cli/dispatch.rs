@@ -8,6 +8,7 @@ use anyhow::Context;
 use clap::Parser;
 
 use super::arguments::{Arguments, Command};
+use super::backup::{self, Backups};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
@@ -153,6 +154,8 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::WipeMd(forced) => metadata::wipe_md(common, forced),
         Command::CheckResize(check) => metadata::check_resize(common, check),
         Command::ApplyAl(on) => metadata::apply_al(common, &on.target),
+        Command::Backups(Backups::Backup(options)) => backup::backup(common, options),
+        Command::Backups(Backups::Restore(options)) => backup::restore(common, options),
         Command::Demo(options) => demo::demo(options),
         Command::DemoPage => demo::serve_page(common),
         Command::Drill(options) => drill::drill(common, options),

@@ -2,7 +2,7 @@
 //!
 //! A command is parsed (`arguments`), becomes one request to the daemon (`client`), and its answer is printed
 //! (`administer`); what takes long shows where it stands (`progress`). Work on the metadata of a disk that is not in use
-//! (`metadata`) and on the configuration (`configuration`) is done here, without the daemon. `demo`, `bench` and `drill` are
+//! (`metadata`) and on the configuration (`configuration`) is done here, without the daemon. `backup`, `demo`, `bench` and `drill` are
 //! NBD clients like any other (`nbd`); `simulate` asks the scheduler (`cluster`) about a file. Under the names `drbdadm` and `drbdsetup` the program answers as these do (`tools`).
 //!
 //! Not here: what a command does to a running resource (`daemon`, `replica`), what messages look like (`control`).
@@ -27,6 +27,7 @@ macro_rules! remark {
 
 pub mod administer;
 pub mod arguments;
+pub mod backup;
 mod bench;
 mod changes;
 pub mod client;

@@ -87,12 +87,21 @@ impl Connection {
 
     /// The same, for who has less patience.
     pub(super) fn open_within(address: &Address, patience: Duration) -> anyhow::Result<Self> {
+        Self::negotiate(address, None, patience)
+    }
+
+    /// The same, for who will ask for block status.
+    pub(super) fn open_with(address: &Address, context: &str) -> anyhow::Result<Self> {
+        Self::negotiate(address, Some(context), OPEN_PATIENCE)
+    }
+
+    fn negotiate(address: &Address, context: Option<&str>, patience: Duration) -> anyhow::Result<Self> {
         let deadline = Instant::now() + patience;
         let socket = match &address.place {
             Place::Unix(path) => unix::connect(path)?,
             Place::Tcp(host, port) => connect_tcp(host, *port, patience)?.into(),
         };
-        let (client, greeting) = Client::connect_bytes(&address.export);
+        let (client, greeting) = Client::with_context(&address.export, context);
         let buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
         let mut connection =
             Self { socket, client, out: BytesMut::from(&greeting[..]), buffer, events: Vec::new(), bytes: 0 };

@@ -109,6 +109,8 @@ pub(super) fn net(net: &Settings, disks: &[Settings]) -> NetOptions {
         ko_count: net.small("ko-count"),
         socket_check_timeout: net.duration("socket-check-timeout"),
         max_epoch_size: net.small("max-epoch-size"),
+        barrier_delay: net.duration("barrier-delay"),
+        resync_compression: net.text("resync-compression") == Some("lz4"),
         max_buffers: net.small("max-buffers"),
         unplug_watermark: net.small("unplug-watermark"),
         sndbuf_size: net.bytes("sndbuf-size"),

@@ -112,12 +112,6 @@ impl Lints<'_> {
                 let instead = "without it: fencing resource-and-stonith, and a handler fence-peer";
                 self.say(&line.place, format!("quorum {value} is not served, and keeps the resource down; {instead}"));
             }
-            (Section::Net, "tls", "yes") => {
-                self.say(
-                    &line.place,
-                    "tls is not served, and keeps the resource down; a tunnel can take its place".into(),
-                );
-            }
             _ if !line.spec.effect && !is_default => {
                 self.say(&line.place, format!("{name} in section {} has no effect yet", section.keyword()));
             }

@@ -354,6 +354,10 @@ table! {
         "timeout" number(Unit::Tenth, 1, 600), Some("60"), Both, true, []
             "How long a peer may take to answer; below connect-int and ping-int.";
         "max-epoch-size" number(Unit::One, 1, 20_000), Some("2048"), Both, true, [] "Writes between two barriers.";
+        "barrier-delay" number(Unit::Millisecond, 0, 100), Some("10"), Ours, true, []
+            "Protocol C with shimai: how long the peer's disk may go unflushed if no application asks; 0 is DRBD's way.";
+        "resync-compression" Kind::Choice(&["none", "lz4"]), Some("none"), Ours, true, []
+            "Compress what a resync sends, if both nodes say so, from the next connection on.";
         "connect-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "Pause between attempts to connect.";
         "ping-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "How long a quiet link stays unchecked.";
         "sndbuf-size" number(Unit::Byte, 0, 10 << 20), Some("0"), Both, true, []
@@ -401,7 +405,8 @@ table! {
             "Read from this peer when the local disk cannot answer.";
         "transport" NAME, Some("tcp"), Nine, false, [] "What carries the connection.";
         "load-balance-paths" Kind::Boolean, NO, Nine, false, [] "Use all paths at once.";
-        "tls" Kind::Boolean, NO, Nine, false, [] "Encrypt the connection.";
+        "tls" Kind::Boolean, NO, Nine, true, []
+            "TLS between two nodes of shimai (--link-tls-certificates), from the next connection on.";
         "tls-keyring" number(Unit::One, 0, 4_294_967_295), None, Nine, false, [] "Kernel keyring with the keys.";
         "tls-privkey" number(Unit::One, 0, 4_294_967_295), None, Nine, false, [] "Kernel key that is the private key.";
         "tls-certificate" number(Unit::One, 0, 4_294_967_295), None, Nine, false, []

@@ -348,7 +348,6 @@ fn lint_passes_over_nothing() {
         (two("net { csums-alg sha1; }"), ""),
         (two("options { quorum majority; }"), "quorum majority is not served, and keeps the resource down"),
         (two("options { quorum off; }"), ""),
-        (two("net { tls yes; }"), "tls is not served, and keeps the resource down"),
         (two("startup { become-primary-on both; }"), "become-primary-on both needs allow-two-primaries"),
         (two("startup { become-primary-on carol; }"), "become-primary-on names \"carol\", which is no host"),
         (

@@ -360,6 +360,10 @@ pub struct NetOptions {
     pub ko_count: u32,
     pub socket_check_timeout: Duration,
     pub max_epoch_size: u32,
+    /// `barrier-delay`.
+    pub barrier_delay: Duration,
+    /// `resync-compression lz4`.
+    pub resync_compression: bool,
     pub max_buffers: u32,
     pub unplug_watermark: u32,
     pub sndbuf_size: u64,

@@ -108,6 +108,14 @@ verbs! {
     SplitBrainForget "split-brain-forget",
     /// One node's writes are kept, the other's are given up.
     SplitBrainResolve "split-brain-resolve",
+    /// Mark what changes from now on, and export the volumes as they are now.
+    CheckpointCreate "checkpoint-create",
+    /// Which there are.
+    CheckpointList "checkpoint-list",
+    /// End those exports.
+    CheckpointRelease "checkpoint-release",
+    /// Mark no more.
+    CheckpointForget "checkpoint-forget",
     /// The daemon's version.
     Version "version",
     /// Bring everything down and end the daemon.
@@ -148,6 +156,7 @@ impl Verb {
                 | Self::Why
                 | Self::Events
                 | Self::SplitBrainShow
+                | Self::CheckpointList
                 | Self::Version
         )
     }
@@ -215,7 +224,7 @@ pub struct Options {
     /// `split-brain-show`: all ranges.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
-    /// `split-brain-show`: as JSON.
+    /// `split-brain-show`, `checkpoint-create`, `checkpoint-list`: as JSON.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub json: bool,
     /// `split-brain-undo`: end the export.
@@ -224,6 +233,9 @@ pub struct Options {
     /// `split-brain-resolve`: whose writes are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep: Option<String>,
+    /// `checkpoint-release`, `checkpoint-forget`: which; `checkpoint-create`: export only what has changed since this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
     /// `new-current-uuid`: declare both disks equal.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub clear_bitmap: bool,

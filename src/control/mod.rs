@@ -11,6 +11,7 @@
 //!
 //! Not here: the socket (`cli::client`, `daemon`), the decision whether a request may be carried out (`replica`).
 
+pub mod checkpoint;
 mod line;
 pub mod message;
 mod names;

@@ -172,6 +172,9 @@ pub struct PathStatus {
     pub this_host: SocketAddr,
     /// The peer's.
     pub remote_host: SocketAddr,
+    /// Whether both streams are encrypted now.
+    #[serde(default)]
+    pub has_tls: bool,
 }
 
 /// One volume towards one peer.

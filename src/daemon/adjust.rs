@@ -20,6 +20,7 @@ use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response};
+use crate::engine::EngineError;
 use crate::io::tcp::StreamOptions;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::event::Command;
@@ -174,9 +175,9 @@ fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec
     rows.into_iter().filter(|(is_changed, _)| *is_changed).map(|(_, what)| what).collect()
 }
 
-/// How the connections to the peers are tuned.
-fn streams(resource: &Resource) -> Vec<StreamOptions> {
-    resource.peers.iter().map(|peer| stream_options(&peer.net)).collect()
+/// How the connections to the peers are tuned, and whether they have TLS.
+fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
+    resource.peers.iter().map(|peer| (stream_options(&peer.net), peer.net.tls)).collect()
 }
 
 /// `adjust`.
@@ -236,6 +237,9 @@ impl Difference {
     pub(super) async fn judge(&self, node: &Node) -> Result<(), Problem> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
+        if node.certificates.link().is_none() && self.wanted.peers.iter().any(|peer| peer.net.tls) {
+            return Err(EngineError::NoCertificates.into());
+        }
         let of_cluster = |what: &str, next: String| {
             let sentence = format!("{name} belongs to the cluster, {what}");
             Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{Parser, ValueEnum, value_parser};
 
-use crate::engine::AllowedClient;
+use crate::engine::{AllowedClient, NbdLimits};
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -27,8 +28,11 @@ pub struct Arguments {
     /// Serve NBD over TCP as well: the first resource of the configuration on this port, the next on the next port
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_LISTEN")]
     pub nbd_listen: Option<SocketAddr>,
+    /// Serve NBD to virtual machines as well, on vsock ports counted in the same way
+    #[arg(long, value_name = "PORT")]
+    pub nbd_vsock: Option<u32>,
     /// Serve those ports with TLS: a folder with server-cert.pem, server-key.pem and ca-cert.pem; read again at SIGHUP
-    #[arg(long, value_name = "DIR", env = "SHIMAI_NBD_TLS_CERTIFICATES", requires = "nbd_listen")]
+    #[arg(long, value_name = "DIR", env = "SHIMAI_NBD_TLS_CERTIFICATES")]
     pub nbd_tls_certificates: Option<PathBuf>,
     /// What is asked of clients there; verify-peer if not given
     #[arg(long, value_name = "MODE", requires = "nbd_tls_certificates")]
@@ -36,6 +40,24 @@ pub struct Arguments {
     /// Let a client whose certificate has this name open this; may be given several times, and all else is refused then
     #[arg(long, value_name = "RESOURCE[/VOLUME]=NAME", requires = "nbd_tls_certificates")]
     pub nbd_allow: Vec<AllowedClient>,
+    /// NBD connections to each resource, half of them from one host
+    #[arg(long, value_name = "N", default_value_t = NbdLimits::DEFAULT.clients as u16, value_parser = value_parser!(u16).range(1..=3000))]
+    pub nbd_max_clients: u16,
+    /// Data that the NBD clients of each resource may have in memory
+    #[arg(long, value_name = "MIB", default_value_t = NbdLimits::DEFAULT.memory_bytes >> 20, value_parser = value_parser!(u64).range(256..=1 << 20))]
+    pub nbd_memory: u64,
+    /// Data in flight from which on a connection is not read from
+    #[arg(long, value_name = "MIB", default_value_t = NbdLimits::DEFAULT.client_bytes >> 20, value_parser = value_parser!(u64).range(1..=1 << 20))]
+    pub nbd_client_memory: u64,
+    /// Close NBD connections that ask nothing for so long; never if not given
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
+    pub nbd_idle_timeout: Option<u32>,
+    /// For `net { tls yes; }`: a folder as for NBD, with a certificate for this node's name; read again at SIGHUP
+    #[arg(long, value_name = "DIR", env = "SHIMAI_LINK_TLS_CERTIFICATES")]
+    pub link_tls_certificates: Option<PathBuf>,
+    /// Look for work so long before sleeping, while it comes that soon: less latency for more CPU
+    #[arg(long, value_name = "MICROSECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=10_000))]
+    pub busy_poll: u64,
     /// The watchdog that ends this node when it has lost its lease; opened only if a fencing device says so (`stonith create ID
     /// watchdog`)
     #[arg(long, value_name = "DEVICE", env = "SHIMAI_WATCHDOG", default_value = "/dev/watchdog")]
@@ -44,7 +66,7 @@ pub struct Arguments {
     #[arg(long, value_name = "PROGRAM", env = "SHIMAI_SELF_FENCE")]
     pub self_fence: Option<PathBuf>,
     /// Only vote: read no configuration, serve no volume, and join a cluster as its arbiter
-    #[arg(long, conflicts_with_all = ["up", "nbd_listen"])]
+    #[arg(long, conflicts_with_all = ["up", "nbd_listen", "nbd_vsock"])]
     pub arbiter: bool,
     /// Use the page cache for backing stores
     #[arg(long)]
@@ -55,6 +77,17 @@ pub struct Arguments {
     /// Bring all resources up at the start
     #[arg(long)]
     pub up: bool,
+}
+
+impl Arguments {
+    pub(super) fn nbd_limits(&self) -> NbdLimits {
+        NbdLimits {
+            clients: self.nbd_max_clients.into(),
+            memory_bytes: self.nbd_memory << 20,
+            client_bytes: self.nbd_client_memory << 20,
+            idle: self.nbd_idle_timeout.map(|seconds| Duration::from_secs(seconds.into())),
+        }
+    }
 }
 
 /// What is asked of NBD clients over TCP, in nbdkit's words.

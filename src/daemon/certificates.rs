@@ -1,4 +1,4 @@
-//! The certificates of the NBD ports, from a folder whose files are called as QEMU and nbdkit call them.
+//! The certificates of the NBD ports and of the replication link, each from a folder whose files are called as QEMU and nbdkit call them.
 //!
 //! ```text
 //!   server-cert.pem  server-key.pem             ours, with its chain
@@ -12,62 +12,85 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateRevocationListDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
-use rustls::sign::CertifiedKey;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
 use super::arguments::{Arguments, TlsMode};
-use crate::engine::{AllowedClient, NbdTls};
+use crate::engine::{LinkTls, NbdTls};
 
 const CERTIFICATE: &str = "server-cert.pem";
+const REVOKED: &str = "ca-crl.pem";
 
 /// Why TLS cannot be served as it was asked for.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertificateError {
-    #[error("--nbd-tls-certificates: {} cannot be used: {reason}", path.display())]
+    #[error("{} cannot be used for TLS: {reason}", path.display())]
     File { path: PathBuf, reason: Box<dyn std::error::Error + Send + Sync> },
     #[error("--nbd-allow goes by clients' certificates, for which only `--nbd-tls verify-peer` asks")]
     NoNames,
 }
 
-/// What the daemon was started with, and what was in the folder when it was read last.
-#[derive(Debug)]
+/// What was in the folders when they were read last.
+#[derive(Debug, Default)]
 pub(super) struct Certificates {
-    folder: PathBuf,
-    mode: TlsMode,
-    allowed: Arc<[AllowedClient]>,
-    config: watch::Sender<Arc<ServerConfig>>,
+    nbd: Option<watch::Sender<Arc<ServerConfig>>>,
+    link: Option<watch::Sender<LinkTls>>,
 }
 
 impl Certificates {
-    /// `None`: no TLS is asked for.
-    pub(super) fn of(arguments: &Arguments) -> Result<Option<Self>, CertificateError> {
-        let Some(folder) = arguments.nbd_tls_certificates.clone() else { return Ok(None) };
+    pub(super) fn of(arguments: &Arguments) -> Result<Self, CertificateError> {
         let mode = arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer);
         if mode != TlsMode::VerifyPeer && !arguments.nbd_allow.is_empty() {
             return Err(CertificateError::NoNames);
         }
-        let config = watch::Sender::new(read(&folder, mode)?);
-        Ok(Some(Self { folder, mode, allowed: arguments.nbd_allow.clone().into(), config }))
+        let nbd = arguments.nbd_tls_certificates.as_deref().map(|folder| read(folder, mode)).transpose()?;
+        let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
+        Ok(Self { nbd: nbd.map(watch::Sender::new), link: link.map(watch::Sender::new) })
     }
 
-    /// For a resource.
-    pub(super) fn offer(&self) -> NbdTls {
-        NbdTls { config: self.config.subscribe(), is_required: self.mode != TlsMode::On, allowed: self.allowed.clone() }
+    /// For a resource's clients.
+    pub(super) fn nbd(&self, arguments: &Arguments) -> Option<NbdTls> {
+        let (is_required, allowed) = (arguments.nbd_tls != Some(TlsMode::On), arguments.nbd_allow.clone().into());
+        Some(NbdTls { config: self.nbd.as_ref()?.subscribe(), is_required, allowed })
+    }
+
+    /// For its peers.
+    pub(super) fn link(&self) -> Option<watch::Receiver<LinkTls>> {
+        self.link.as_ref().map(watch::Sender::subscribe)
     }
 
     /// Connections that stand are left alone.
-    pub(super) fn read_again(&self) {
-        match read(&self.folder, self.mode).map(|config| self.config.send_replace(config)) {
-            Ok(_) => tracing::info!("the certificates were read again"),
+    pub(super) fn read_again(&self, arguments: &Arguments) {
+        match Self::of(arguments) {
+            Ok(Self { nbd: None, link: None }) => {}
+            Ok(Self { nbd, link }) => {
+                self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
+                self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
+                tracing::info!("the certificates were read again");
+            }
             Err(error) => tracing::error!("the certificates stay as they were: {error}"),
         }
     }
+}
+
+/// A node shows the same certificate whether it dials or accepts.
+fn read_for_link(folder: &Path) -> Result<LinkTls, CertificateError> {
+    let server = read(folder, TlsMode::VerifyPeer)?;
+    let (provider, (roots, lists)) = (server.crypto_provider(), authorities(folder)?);
+    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(lists).build();
+    let builder =
+        ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
+    let builder = builder.expect("the provider has it").with_webpki_verifier(verifier.map_err(at(folder))?);
+    let mut client = builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(folder, provider)?)));
+    client.resumption = Resumption::disabled();
+    Ok(LinkTls { client: client.into(), server })
 }
 
 fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
@@ -101,12 +124,22 @@ fn identity(folder: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey
 }
 
 fn verifier(folder: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
-    let (authorities, revoked) = (folder.join("ca-cert.pem"), folder.join("ca-crl.pem"));
+    let (roots, lists) = authorities(folder)?;
+    WebPkiClientVerifier::builder_with_provider(roots, provider)
+        .with_crls(lists)
+        .build()
+        .map_err(at(&folder.join(REVOKED)))
+}
+
+fn authorities(
+    folder: &Path,
+) -> Result<(Arc<RootCertStore>, Vec<CertificateRevocationListDer<'static>>), CertificateError> {
+    let (authorities, revoked) = (folder.join("ca-cert.pem"), folder.join(REVOKED));
     let mut roots = RootCertStore::empty();
     sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(at(&authorities))?;
     // A link that leads nowhere is a list that is missing, not one that nobody wanted.
     let lists = if revoked.symlink_metadata().is_ok() { sections(&revoked)? } else { Vec::new() };
-    WebPkiClientVerifier::builder_with_provider(roots.into(), provider).with_crls(lists).build().map_err(at(&revoked))
+    Ok((roots.into(), lists))
 }
 
 /// All of one kind in a file, at least one.

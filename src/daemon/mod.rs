@@ -18,6 +18,7 @@ mod adjust;
 mod alone;
 mod arguments;
 mod certificates;
+mod checkpoints;
 mod cluster;
 mod events;
 mod files;

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{broadcast, watch};
 
 use crate::config::{Config, ResolveError, Resource};
 use crate::control::status::events::HandlerCall;
 use crate::engine::{NbdListen, ResyncOrder};
+use crate::io::descriptor::Descriptor;
 use crate::io::interfaces;
 use crate::io::random::fill_random;
 use crate::manager::Manager;
@@ -32,8 +34,9 @@ const HANDLER_CALLS_MAX: usize = 1024;
 pub(super) struct Node {
     arguments: Arguments,
     name: String,
-    /// Of the NBD ports, if these have TLS.
-    pub(super) certificates: Option<Certificates>,
+    pub(super) certificates: Certificates,
+    /// Listeners for NBD clients that the daemon was started with, each with its name.
+    passed: Vec<(String, Descriptor)>,
     running: Mutex<BTreeMap<String, Arc<Running>>>,
     /// What the last `up` of a resource died of. It leaves nothing else behind that `why` could look at.
     up_failures: Mutex<BTreeMap<String, String>>,
@@ -66,11 +69,17 @@ pub(super) enum Ending {
 
 impl Node {
     /// A daemon that runs nothing yet.
-    pub(super) fn new(arguments: Arguments, name: String, certificates: Option<Certificates>) -> Self {
+    pub(super) fn new(
+        arguments: Arguments,
+        name: String,
+        certificates: Certificates,
+        passed: Vec<(String, Descriptor)>,
+    ) -> Self {
         Self {
             arguments,
             name,
             certificates,
+            passed,
             running: Mutex::default(),
             up_failures: Mutex::default(),
             resync_order: ResyncOrder::default(),
@@ -275,9 +284,9 @@ impl Node {
         let mut seed = [0; 32];
         fill_random(&mut seed).map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
         let position = config.resources().iter().position(|other| other.name == resource.name).unwrap_or(0);
-        let socket = self.nbd_socket(&resource.name);
-        let mut nbd = vec![NbdListen::Unix(socket.clone())];
+        let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
         nbd.extend(self.nbd_address(position).map(NbdListen::Tcp));
+        nbd.extend(self.arguments.nbd_vsock.and_then(|port| port.checked_add(position as u32)).map(NbdListen::Vsock));
         let configuration = std::path::absolute(config.main_file()).unwrap_or_else(|_| config.main_file().into());
         let state_dir = Some(self.arguments.state_dir.clone());
         let (direct, resync_order) = (!self.arguments.buffered, self.resync_order.clone());
@@ -288,7 +297,11 @@ impl Node {
             &resource,
             Surroundings {
                 nbd,
-                nbd_tls: self.certificates.as_ref().map(Certificates::offer),
+                nbd_passed: self.passed_for(&resource.name, config.resources().len() == 1 && self.running().is_empty()),
+                nbd_limits: self.arguments.nbd_limits(),
+                nbd_tls: self.certificates.nbd(&self.arguments),
+                link_tls: self.certificates.link(),
+                busy_poll: Duration::from_micros(self.arguments.busy_poll),
                 configuration,
                 run_dir,
                 node,
@@ -301,13 +314,19 @@ impl Node {
             },
         )?;
         let name = resource.name.clone();
-        let running = Arc::new(Running::start(spec, resource, socket).await?);
+        let running = Arc::new(Running::start(spec, resource).await?);
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
     }
 
     fn nbd_socket(&self, resource: &str) -> PathBuf {
         self.arguments.run_dir.join(format!("{resource}.nbd"))
+    }
+
+    /// By `FileDescriptorName=`; one that was given none is served only where there is no doubt whose it is.
+    fn passed_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
+        let is_ours = |name: &str| name == resource || is_alone && (name == "unknown" || name.ends_with(".socket"));
+        self.passed.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()
     }
 
     /// Each resource has a port of its own, by its place in the configuration.

@@ -1,6 +1,5 @@
 //! One running resource, as the control side sees it: commands that are awaited, and given up when nobody waits any more.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,11 +7,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::config::{Resource, Typed};
+use crate::control::checkpoint::CheckpointStatus;
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
-use crate::model::ids::CommandId;
+use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 
@@ -34,8 +34,6 @@ pub(super) struct Running {
     configured: Mutex<Configured>,
     /// Somebody wants the thread to end: that it has is no accident then.
     is_stopping: AtomicBool,
-    /// Removed when it goes down.
-    nbd_socket: PathBuf,
 }
 
 /// What of the configuration can change while a resource runs.
@@ -51,13 +49,13 @@ struct Configured {
 
 impl Running {
     /// Starts the resource's thread.
-    pub(super) async fn start(spec: ResourceSpec, resource: Resource, nbd_socket: PathBuf) -> Result<Self, Problem> {
+    pub(super) async fn start(spec: ResourceSpec, resource: Resource) -> Result<Self, Problem> {
         let name = resource.name.clone();
         let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn(spec)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured { told: resource.clone(), used: resource, typed: Vec::new() });
-        Ok(Self { handle, configured, is_stopping: AtomicBool::new(false), nbd_socket })
+        Ok(Self { handle, configured, is_stopping: AtomicBool::new(false) })
     }
 
     /// The machine was given other options. Volumes in `attached` keep until their next attach what an attach begins with.
@@ -212,6 +210,25 @@ impl Running {
         outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
     }
 
+    /// Makes a checkpoint and exports its images.
+    pub(super) async fn make_checkpoint(&self, id: CheckpointId, since: Option<CheckpointId>) -> Result<(), Problem> {
+        let (answer, outcome) = channel();
+        self.handle.make_checkpoint(id, since, answer).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
+    }
+
+    pub(super) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, Problem> {
+        let (sender, receiver) = oneshot::channel();
+        self.handle
+            .checkpoints(Box::new(move |all| drop(sender.send(all))))
+            .map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    pub(super) fn release_images(&self, id: CheckpointId) -> Result<(), Problem> {
+        self.handle.release_images(id).map_err(|error| self.unreachable(error))
+    }
+
     /// Lets clients go, demotes, disconnects, detaches and ends the thread.
     pub(super) async fn stop_gracefully(&self) -> Result<(), Problem> {
         self.is_stopping.store(true, Ordering::SeqCst);
@@ -261,7 +278,6 @@ impl Running {
         while !self.handle.is_finished() {
             tokio::time::sleep(END_INTERVAL).await;
         }
-        let _ = std::fs::remove_file(&self.nbd_socket);
     }
 }
 

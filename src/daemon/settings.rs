@@ -8,8 +8,8 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{broadcast, watch};
 
 use crate::config::{
     self, Address, Family, Fencing as ConfiguredFencing, MetaDisk, NetOptions, OnCongestion,
@@ -18,7 +18,10 @@ use crate::config::{
 };
 use crate::control::status::events::HandlerCall;
 use crate::engine::specification::LOCK_PATIENCE;
-use crate::engine::{BackingPaths, NbdListen, NbdTls, PeerAddresses, ResourceSpec, ResyncOrder, TenureWord, UndoSpec};
+use crate::engine::{
+    BackingPaths, LinkTls, NbdLimits, NbdListen, NbdTls, PeerAddresses, ResourceSpec, ResyncOrder, TenureWord, UndoSpec,
+};
+use crate::io::descriptor::Descriptor;
 use crate::io::interfaces;
 use crate::io::tcp::StreamOptions;
 use crate::metadata::layout::Placement;
@@ -147,6 +150,14 @@ pub struct Surroundings {
     pub nbd: Vec<NbdListen>,
     /// For those that come over TCP.
     pub nbd_tls: Option<NbdTls>,
+    /// Listeners that the daemon was started with.
+    pub nbd_passed: Vec<Descriptor>,
+    /// What clients may take.
+    pub nbd_limits: NbdLimits,
+    /// For peers with `tls yes`.
+    pub link_tls: Option<watch::Receiver<LinkTls>>,
+    /// `--busy-poll`.
+    pub busy_poll: Duration,
     /// The configuration's file, for handlers.
     pub configuration: PathBuf,
     /// The daemon's run directory, for the tools that handlers call.
@@ -210,6 +221,10 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
         backing: resource.volumes.iter().map(backing_paths).collect(),
         nbd: surroundings.nbd,
         nbd_tls: surroundings.nbd_tls,
+        nbd_passed: surroundings.nbd_passed,
+        nbd_limits: surroundings.nbd_limits,
+        link_tls: surroundings.link_tls,
+        busy_poll: surroundings.busy_poll,
         configuration: surroundings.configuration,
         tool_environment: tool_environment.map(|(name, value)| (name.to_owned(), value)).into(),
         direct: surroundings.direct,
@@ -374,15 +389,6 @@ fn narrow(number: u64) -> u32 {
 /// The connection needs something that is not served.
 pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     let net = &peer.net;
-    if net.tls {
-        return Err(SettingsError::Unkept {
-            resource: resource.name.clone(),
-            option: "tls",
-            value: "yes",
-            danger: "the nodes would replicate in clear text",
-            instead: "no, and take the connection through a tunnel",
-        });
-    }
     let mine = socket_address(resource, &peer.my_address)?;
     let theirs = peer_address(resource, peer)?;
     if net.protocol == ConfiguredProtocol::A && net.fencing == ConfiguredFencing::ResourceAndStonith {
@@ -413,6 +419,8 @@ pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, S
         ping_timeout: net.ping_timeout,
         connect_interval: net.connect_int,
         epoch_writes_max: net.max_epoch_size,
+        barrier_delay: net.barrier_delay,
+        compresses_resync: net.resync_compression,
         buffers_max: net.max_buffers,
         congestion: Congestion {
             policy: match net.on_congestion {
@@ -501,6 +509,7 @@ pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, Set
             mine: socket_address(resource, &peer.my_address)?,
             peer: peer_address(resource, peer)?,
             stream: stream_options(&peer.net),
+            tls_name: peer.net.tls.then(|| peer.name.clone()),
         })
     };
     resource.peers.iter().map(addresses).collect()
@@ -593,6 +602,10 @@ mod tests {
         Surroundings {
             nbd: Vec::new(),
             nbd_tls: None,
+            nbd_passed: Vec::new(),
+            nbd_limits: NbdLimits::DEFAULT,
+            link_tls: None,
+            busy_poll: Duration::ZERO,
             configuration: "/etc/t.res".into(),
             run_dir: "/run/shimai".into(),
             node: "alpha".into(),
@@ -723,8 +736,6 @@ mod tests {
         assert!(sentence.contains("quorum") && sentence.contains("fence-peer"), "{sentence}");
         unsafe_alone.peers.clear();
         assert!(settings(&unsafe_alone, [0; 32]).is_ok(), "nobody else has a vote");
-        let sentence = settings(&resource("tls yes;", "", ""), [0; 32]).unwrap_err().to_string();
-        assert!(sentence.contains("clear text"), "{sentence}");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::member;
 use super::node::{Ending, Node};
 use super::operate;
 use super::server;
-use crate::io::{descriptor_limit, unix};
+use crate::io::{descriptor_limit, listeners, unix};
 
 /// What is logged if nobody says it. Raft complains about every message that is late.
 const LOG: &str = "info,openraft=off";
@@ -103,6 +103,7 @@ fn end_with(parent: i32) -> anyhow::Result<()> {
 }
 
 fn serve(arguments: Arguments) -> anyhow::Result<()> {
+    let passed = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     arguments.parent.map_or(Ok(()), end_with)?;
     // The usual limit is for programs that use `select`, and less than the clients of ten resources need.
     if let Err(error) = descriptor_limit::raise() {
@@ -123,7 +124,7 @@ fn serve(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
-    let node = Arc::new(Node::new(arguments, name, certificates));
+    let node = Arc::new(Node::new(arguments, name, certificates, passed));
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
     {
@@ -173,9 +174,7 @@ fn on_hang_up(node: &Node) {
     tracing::warn!(
         "SIGHUP: serving on; SIGTERM or `shimai shutdown` ends, `shimai adjust` reads the configuration again"
     );
-    if let Some(certificates) = &node.certificates {
-        certificates.read_again();
-    }
+    node.certificates.read_again(node.arguments());
 }
 
 async fn up_all(node: Arc<Node>) {

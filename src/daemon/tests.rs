@@ -57,7 +57,10 @@ impl World {
         let run_dir = folder.path().to_string_lossy().into_owned();
         let words = ["shimaid", "--config", &config, "--run-dir", &run_dir];
         let arguments = Arguments::parse_from(words.iter().chain(options));
-        Self { node: Arc::new(Node::new(arguments, name.into(), None)), folder }
+        Self {
+            node: Arc::new(Node::new(arguments, name.into(), super::certificates::Certificates::default(), Vec::new())),
+            folder,
+        }
     }
 
     async fn request(&self, request: Request) -> Told {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
-use super::{adjust, cluster, events, identifiers, operate, options, query, rollout, split_brain};
+use super::{adjust, checkpoints, cluster, events, identifiers, operate, options, query, rollout, split_brain};
 use crate::control::{Options, Request, Response, Verb};
 
 /// Carries out a request; the line that ends its answer.
@@ -64,6 +64,9 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
             }
             split_brain::perform(node, request, out).await?;
         }
+        Verb::CheckpointCreate | Verb::CheckpointList | Verb::CheckpointRelease | Verb::CheckpointForget => {
+            checkpoints::perform(node, request, out).await?;
+        }
         _ => operate::every(node, request, out).await?,
     }
     Ok(Response::done())
@@ -72,7 +75,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
 /// An option that the verb does not know: one that has no effect must not be taken for one that has.
 fn foreign_option(request: &Request) -> Option<&'static str> {
     use Verb as V;
-    let Options { force, discard_my_data, clear_bitmap, assume_clean, .. } = &request.options;
+    let Options { force, discard_my_data, clear_bitmap, assume_clean, checkpoint, .. } = &request.options;
     let Options { assume_peer_has_space, size_sectors, trial_seconds, all_nodes, .. } = &request.options;
     let Options { start_sector, stop_sector, now, statistics, timestamps, full, config, .. } = &request.options;
     let Options { all, json, stop, keep, no_undo, set, defaults, diff, wait_after_sb, words, with_cluster, .. } =
@@ -97,7 +100,12 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
         (*wait_after_sb, "wait_after_sb", is_one_of(&[V::WaitConnect, V::WaitSync])),
         (*no_undo, "no_undo", is_one_of(&[V::Connect, V::SplitBrainResolve])),
         (*all, "all", is_one_of(&[V::SplitBrainShow])),
-        (*json, "json", is_one_of(&[V::SplitBrainShow])),
+        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList])),
+        (
+            checkpoint.is_some(),
+            "checkpoint",
+            is_one_of(&[V::CheckpointCreate, V::CheckpointRelease, V::CheckpointForget]),
+        ),
         (*stop, "stop", is_one_of(&[V::SplitBrainUndo])),
         (keep.is_some(), "keep", is_one_of(&[V::SplitBrainResolve])),
         (!set.is_empty(), "set", is_one_of(&settable)),

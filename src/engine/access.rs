@@ -10,7 +10,8 @@ use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
 use tokio::sync::watch;
 
-use super::exports::{Exports, volume_named};
+use super::exports::Exports;
+use super::nbd_client::Open;
 use super::tunnel::Tunnel;
 use crate::nbd::{Catalogue, Export};
 
@@ -77,7 +78,7 @@ impl Catalogue for Guarded<'_> {
 impl Guarded<'_> {
     fn may_open(&self, export: &Export) -> bool {
         let settings = self.exports.settings;
-        let volume = self.exports.undo_named(&export.name).or_else(|| volume_named(settings, &export.name));
+        let volume = self.exports.named(&export.name).map(|(Open::Volume(it) | Open::Undo(it) | Open::Image(it))| it);
         let number = volume.map(|volume| u64::from(settings.volumes[volume].number.0));
         let opens = |client: &AllowedClient| {
             client.resource == settings.name

@@ -7,9 +7,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::specification::BackingPaths;
 use crate::control::refusal::ConfigurationRefusal;
-use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode};
+use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
 use crate::io::clock;
 use crate::metadata::layout::INDEXED_AREA_BYTES;
 use crate::model::units::SECTOR_BYTES;
@@ -30,6 +32,10 @@ pub(super) struct Opened {
     pub(super) metadata: Option<BlockFile>,
     /// At which size of the disk its metadata was written last.
     pub(super) remembered: Option<RememberedSizes>,
+    /// What was kept of its checkpoints.
+    pub(super) checkpoints: Option<Bytes>,
+    /// The transfers of data that the loop does itself. It waits for them, so none unless the page cache was asked for.
+    pub(super) inline: Punted,
 }
 
 impl Opened {
@@ -45,7 +51,8 @@ impl Opened {
             ),
             None => None,
         };
-        Ok(Self { data, metadata, remembered: None })
+        let inline = if direct { Punted::None } else { data.punted() };
+        Ok(Self { data, metadata, remembered: None, checkpoints: None, inline })
     }
 
     pub(super) fn facts(&self) -> DeviceFacts {

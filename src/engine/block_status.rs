@@ -17,7 +17,8 @@ use std::time::Duration;
 use super::exports::Exports;
 use super::tag::Tag;
 use crate::io::ring::{Completion, Operation, Outcome, Ring};
-use crate::model::ids::RequestId;
+use crate::model::ids::{CheckpointId, RequestId};
+use crate::model::state::DiskState;
 use crate::model::time::Instant;
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::nbd::status::{Context, Query};
@@ -124,13 +125,19 @@ impl Question {
         let bytes = |range: SectorRange| range.start.byte()..range.end().byte();
         let status = |&context: &Context| match context {
             Context::Allocation => Some(query.answer(context, holes.iter().copied().map(bytes))),
+            Context::Bitmap { name, .. } => {
+                let changes = exports.resource.checkpoints(volume).get(&CheckpointId(name))?;
+                // A disk that is behind has not seen all changes yet.
+                let is_current = exports.resource.volume_facts(volume).disk == DiskState::UpToDate;
+                is_current.then(|| query.answer(context, changes.within(query.range.clone())))
+            }
             Context::Dirty => {
                 let runs = exports.resource.out_of_sync_from(volume, Sector(query.range.start / SECTOR_BYTES))?;
                 Some(query.answer(context, runs.map(bytes)))
             }
         };
         let no_bitmap =
-            || Reply::Error(NbdErrno::EIO, "there is no disk here, and so no bitmap; attach one".to_owned());
+            || Reply::Error(NbdErrno::EIO, "there is no disk here that has that bitmap; see `shimai why`".to_owned());
         (id, query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(no_bitmap, Reply::Status))
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::control::status::ResourceStatus;
+use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
@@ -14,6 +15,8 @@ use crate::replica::Resource;
 use crate::replica::settings::Settings;
 
 use super::local_disk::LocalDisks;
+use super::nbd_client::Open;
+use super::resource::Images;
 
 /// The last part of the name of an image that a snapshot keeps.
 const BEFORE: &str = "before-split-brain";
@@ -25,23 +28,31 @@ pub(super) struct Exports<'a> {
     pub(super) disks: &'a LocalDisks,
     /// Volumes of which the image that a snapshot keeps is shown.
     pub(super) undo_shown: &'a BTreeSet<usize>,
+    pub(super) images: Option<&'a Images>,
     pub(super) now: Instant,
 }
 
 impl Catalogue for Exports<'_> {
     fn exports(&self) -> Vec<Export> {
-        let volumes = names(self.settings).into_iter().map(|(name, volume)| self.export(name, volume));
-        let undo = undo_names(self.settings, self.undo_shown).into_iter();
-        volumes.chain(undo.map(|(name, volume)| self.undo_export(name, volume))).collect()
+        let all = [names(self.settings), undo_names(self.settings, self.undo_shown), self.image_names()];
+        all.iter().flatten().filter_map(|(name, _)| self.find(name)).collect()
     }
 
     fn find(&self, name: &str) -> Option<Export> {
-        if let Some(volume) = self.undo_named(name) {
-            return Some(self.undo_export(name.to_owned(), volume));
-        }
-        let volume = volume_named(self.settings, name)?;
-        let name = if name.is_empty() { &self.settings.name } else { name };
-        Some(self.export(name.to_owned(), volume))
+        let open = self.named(name)?;
+        let name = if name.is_empty() { &self.settings.name } else { name }.to_owned();
+        Some(match open {
+            Open::Volume(volume) => self.export(name, volume),
+            Open::Undo(volume) => {
+                let sectors = self.resource.snapshot(volume).map_or(0, |snapshot| snapshot.sectors);
+                self.past(name, volume, sectors * SECTOR_BYTES, "before it lost a split brain")
+            }
+            Open::Image(volume) => {
+                let image = &self.images?.volumes[volume];
+                let contexts = [Context::Allocation].into_iter().chain(bitmaps(&image.earlier)).collect();
+                Export { contexts, ..self.past(name, volume, image.bytes, "at a checkpoint") }
+            }
+        })
     }
 }
 
@@ -55,31 +66,45 @@ impl Exports<'_> {
             name,
             bytes,
             read_only: false,
+            block_bytes_min: if self.allows_two_primaries() { SECTOR_BYTES as u32 } else { 1 },
             rotational: self.disks.is_rotational(volume),
             // A trimmed range reads as zeroes on both replicas. Where they would have to be written nothing is won by it.
             may_trim: self.disks.zeroes_fast(volume),
             may_write_zeroes: true,
             multi_conn: true,
-            contexts: Context::ALL.into(),
+            contexts: Context::ALL.into_iter().chain(bitmaps(self.resource.checkpoints(volume).keys())).collect(),
         }
     }
 
-    /// The volume whose kept image has that name.
-    pub(super) fn undo_named(&self, name: &str) -> Option<usize> {
-        undo_names(self.settings, self.undo_shown)
-            .into_iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, volume)| volume)
+    /// Then the peer might write to a sector while a part of it is replaced here.
+    pub(super) fn allows_two_primaries(&self) -> bool {
+        self.settings.peers.iter().any(|peer| peer.allow_two_primaries)
     }
 
-    fn undo_export(&self, name: String, volume: usize) -> Export {
-        let sectors = self.resource.snapshot(volume).map_or(0, |snapshot| snapshot.sectors);
+    /// What a name means.
+    pub(super) fn named(&self, name: &str) -> Option<Open> {
+        let among =
+            |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
+        let undo = || among(undo_names(self.settings, self.undo_shown)).map(Open::Undo);
+        volume_named(self.settings, name)
+            .map(Open::Volume)
+            .or_else(undo)
+            .or_else(|| among(self.image_names()).map(Open::Image))
+    }
+
+    fn image_names(&self) -> Vec<(String, usize)> {
+        let Some(Images { id, volumes, .. }) = self.images else { return Vec::new() };
+        (0..volumes.len()).map(|volume| (image_name(self.settings, volume, *id), volume)).collect()
+    }
+
+    fn past(&self, name: String, volume: usize, bytes: u64, when: &str) -> Export {
         let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
         Export {
-            description: format!("volume {number} of {}, as it was before it lost a split brain", self.settings.name),
+            description: format!("volume {number} of {}, as it was {when}", self.settings.name),
             name,
-            bytes: sectors * SECTOR_BYTES,
+            bytes,
             read_only: true,
+            block_bytes_min: SECTOR_BYTES as u32,
             rotational: self.disks.is_rotational(volume),
             may_trim: false,
             may_write_zeroes: false,
@@ -101,6 +126,15 @@ impl Exports<'_> {
         }
         (bytes == 0).then(|| format!("{name} has no disk here, and its size is not known"))
     }
+}
+
+fn bitmaps<'a>(checkpoints: impl IntoIterator<Item = &'a CheckpointId>) -> impl Iterator<Item = Context> {
+    checkpoints.into_iter().zip(0..).map(|(id, place)| Context::Bitmap { name: id.0, place })
+}
+
+/// `RESOURCE/VOLUME/CHECKPOINT`.
+pub(super) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -> String {
+    format!("{}/{}/{id}", settings.name, settings.volumes[volume].number)
 }
 
 /// Why a client must go elsewhere, and where to, if that is known.
@@ -136,7 +170,7 @@ pub(super) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(S
 }
 
 /// The volume that a client means; the empty name is the first volume's.
-pub(super) fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
+fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
     let (name, _) = split_tenure(name);
     if name.is_empty() {
         return (!settings.volumes.is_empty()).then_some(0);

@@ -9,7 +9,7 @@ use crate::nbd::validate::has_payload;
 use crate::nbd::wire::{DecodeError, RequestHeader};
 
 /// The longest payload that is worth an aligned place: what an NBD client may send at once.
-const PAYLOAD_BYTES_MAX: usize = 32 << 20;
+const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
 const LINK_MAGIC_80: u32 = 0x8374_0267;
 const LINK_MAGIC_95: u16 = 0x835a;

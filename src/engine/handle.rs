@@ -10,16 +10,18 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::backing::Opened;
+use super::image::Done;
 use super::resource::ResourceLoop;
 use super::snapshot_store::Stored;
 use super::specification::{PeerAddresses, ResourceSpec};
+use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::io::clock;
 use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
 use crate::io::wake::Mailbox;
-use crate::model::ids::{CommandId, HandlerId, Ticket};
+use crate::model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
 use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
 
@@ -34,6 +36,9 @@ pub type StatusAnswer = Box<dyn FnOnce(ResourceStatus) + Send>;
 
 /// Called once, on the resource's thread, with what there is of a split brain.
 pub type SplitBrainAnswer = Box<dyn FnOnce(SplitBrainReport) + Send>;
+
+/// Called once, on the resource's thread, with its checkpoints.
+pub type CheckpointsAnswer = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
 
 /// How long a helper waits before it tries again to leave a message.
 const MAILBOX_PAUSE: Duration = Duration::from_millis(2);
@@ -50,6 +55,9 @@ pub enum EngineError {
     /// No listener for peers.
     #[error(transparent)]
     Listen(SocketError),
+    /// The nodes would replicate in clear text.
+    #[error("`tls yes` needs certificates: start shimaid with --link-tls-certificates DIR")]
+    NoCertificates,
     /// No thread, no mailbox.
     #[error("cannot {action}: {source}")]
     System {
@@ -98,6 +106,14 @@ pub(super) enum Control {
     SplitBrain { ranges_max: usize, answer: SplitBrainAnswer },
     /// Show, or do not show any more, the image that a volume's snapshot keeps.
     Undo { volume: usize, show: bool, answer: Answer },
+    /// Make a checkpoint, and export its images.
+    Checkpoint { command: CommandId, id: CheckpointId, since: Option<CheckpointId>, answer: Answer },
+    /// Which are there?
+    Checkpoints(CheckpointsAnswer),
+    /// Keep the images of this one no longer.
+    Release(CheckpointId),
+    /// From the thread that keeps an image.
+    Image { id: CheckpointId, volume: usize, done: Done },
     /// Addresses and buffer sizes of connections, one for each peer, from the next one on.
     Tune { peers: Vec<PeerAddresses>, answer: Answer },
     /// Who gave this command waits no more.
@@ -262,6 +278,35 @@ impl ResourceHandle {
     /// As for `command`.
     pub fn undo(&self, volume: usize, show: bool, answer: Answer) -> Result<(), EngineError> {
         self.post.post(Control::Undo { volume, show, answer })
+    }
+
+    /// Makes a checkpoint of all volumes, and exports them as they are now; with `since`, only what has changed from then on.
+    ///
+    /// # Errors
+    /// As for `command`.
+    pub fn make_checkpoint(
+        &self,
+        id: CheckpointId,
+        since: Option<CheckpointId>,
+        answer: Answer,
+    ) -> Result<(), EngineError> {
+        self.post.post(Control::Checkpoint { command: self.next_id(), id, since, answer })
+    }
+
+    /// Asks which checkpoints there are.
+    ///
+    /// # Errors
+    /// As for `command`.
+    pub fn checkpoints(&self, answer: CheckpointsAnswer) -> Result<(), EngineError> {
+        self.post.post(Control::Checkpoints(answer))
+    }
+
+    /// Ends the exports of a checkpoint, if it has any.
+    ///
+    /// # Errors
+    /// As for `command`.
+    pub fn release_images(&self, id: CheckpointId) -> Result<(), EngineError> {
+        self.post.post(Control::Release(id))
     }
 
     /// Closes the clients' connections, demotes, disconnects and detaches; when that is done the thread ends and

@@ -93,6 +93,8 @@ struct Piece {
 #[derive(Debug)]
 pub(super) struct Inbox {
     pool: BufferPool,
+    /// Of `main`, where no payload needs more.
+    chunk_bytes: usize,
     framing: Framing,
     expect: Expect,
     /// What has been seen of the frame's head.
@@ -107,12 +109,15 @@ pub(super) struct Inbox {
     before: [usize; 2],
     /// The last receive brought all that it was laid out for.
     was_filled: bool,
+    /// The most pieces that a receive has brought of late, two for a frame. Laying out many more costs who sends one at a time.
+    pieces_lately: usize,
 }
 
 impl Inbox {
     pub(super) fn new(pool: &BufferPool, framing: Framing) -> Self {
         let mut inbox = Self {
             pool: pool.clone(),
+            chunk_bytes: CHUNK_BYTES,
             framing,
             expect: Expect::Anything,
             head: Vec::new(),
@@ -122,9 +127,22 @@ impl Inbox {
             heads: None,
             before: [0; 2],
             was_filled: false,
+            pieces_lately: 2 * FRAMES_MAX,
         };
         inbox.track(framing);
         inbox
+    }
+
+    /// One that takes little memory until it is [needed](Self::fit): most of a thousand streams are quiet.
+    pub(super) fn small(pool: &BufferPool, framing: Framing) -> Self {
+        Self { chunk_bytes: HEADS_BYTES, ..Self::new(pool, framing) }
+    }
+
+    /// So many bytes have come at once.
+    pub(super) fn fit(&mut self, bytes: usize) {
+        if bytes >= self.chunk_bytes / 2 {
+            self.chunk_bytes = CHUNK_BYTES.min(self.chunk_bytes * 4);
+        }
     }
 
     /// The next byte received begins a frame.
@@ -192,8 +210,12 @@ impl Inbox {
         for span in layout {
             let start = cursors[span.chunk];
             cursors[span.chunk] += span.len;
+            if start >= chunks[span.chunk].filled() {
+                break;
+            }
             pieces.push(piece(&mut chunks[span.chunk], span.chunk, start..start + span.len));
         }
+        self.pieces_lately = pieces.len().max(self.pieces_lately.saturating_sub(1));
         self.was_filled = cursors.iter().zip(&chunks).all(|(end, chunk)| *end == chunk.filled());
         self.heads = chunks.pop();
         self.main = chunks.pop();
@@ -277,7 +299,7 @@ impl Inbox {
         place: Option<usize>,
         out: &mut Vec<Bytes>,
     ) -> bool {
-        let mut main = self.main.take().unwrap_or_else(|| self.pool.chunk());
+        let mut main = self.main.take().unwrap_or_else(|| self.pool.chunk_of(self.chunk_bytes));
         let mut is_same_main = true;
         let held = match (held, place) {
             (None, Some(start)) if is_good_start(&main, start, part.len(), payload) => Held { start, len: part.len() },
@@ -310,7 +332,7 @@ impl Inbox {
         let is_replaced = start + payload.bytes > main.capacity();
         if is_replaced {
             let start = aligned_start(0, payload.lead);
-            *main = self.pool.chunk_of(CHUNK_BYTES.max(start + payload.bytes));
+            *main = self.pool.chunk_of(self.chunk_bytes.max(start + payload.bytes));
         }
         main.skip(aligned_start(main.filled(), payload.lead) - main.filled());
         is_replaced
@@ -321,13 +343,13 @@ impl Inbox {
         match self.main.take() {
             Some(main) if is_held || main.remaining() >= ROOM_BYTES_MIN => main,
             Some(mut main) => {
-                if main.capacity() == CHUNK_BYTES && main.rewind() {
+                if main.capacity() == self.chunk_bytes && main.rewind() {
                     main
                 } else {
-                    self.pool.chunk()
+                    self.pool.chunk_of(self.chunk_bytes)
                 }
             }
-            None => self.pool.chunk(),
+            None => self.pool.chunk_of(self.chunk_bytes),
         }
     }
 
@@ -367,7 +389,7 @@ impl Inbox {
     fn lay_out_ahead(&self, layout: &mut Vec<Span>, main: &mut Chunk) {
         let Some(head_bytes) = self.head_bytes else { return };
         match self.run.payload {
-            None => layout.extend((0..self.run.ahead()).map(|_| Span { chunk: HEADS, len: head_bytes })),
+            None => layout.last_mut().expect("a head is asked for").len += self.run.ahead() * head_bytes,
             // Behind a digest the next payload would not be aligned.
             Some(payload) if payload.lead > 0 => {}
             Some(payload) => {
@@ -376,7 +398,7 @@ impl Inbox {
                 }
                 let used: usize = layout.iter().filter(|span| span.chunk == MAIN).map(|span| span.len).sum();
                 let room = main.remaining().saturating_sub(used) / payload.bytes;
-                for _ in 0..self.run.ahead().min(room) {
+                for _ in 0..self.run.ahead().min(room).min(self.pieces_lately + 1) {
                     layout.push(Span { chunk: MAIN, len: payload.bytes });
                     layout.push(Span { chunk: HEADS, len: head_bytes });
                 }

@@ -10,6 +10,7 @@
 //!
 //! A kernel tells of writes that it has lost only once, to whichever sync looks first; one beside it succeeds. So a device has
 //! one sync at a time, and those who come meanwhile share the next. A write that finds none has its own linked behind it.
+//! A device that has ended no write since its last sync began needs no other.
 //!
 //! Invariants: a write begins only after its preflush has succeeded on both devices, because a record of the activity log
 //! says that what it forgets is stable; a failed step ends the job with that error; a failed sync ends with it all but the
@@ -21,15 +22,18 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use nix::sys::uio::{pread, pwrite};
 use slab::Slab;
 
 use super::backing::Opened;
 use super::tag::Tag;
-use crate::io::block_file::BlockFile;
-use crate::io::buffer::BufferPool;
+use crate::io::block_file::{BlockFile, Punted};
+use crate::io::buffer::{ALIGNMENT, BufferPool};
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, OPERATIONS_MAX, Operation, Outcome, Refused, Ring, RingError};
 use crate::model::ids::Ticket;
@@ -43,6 +47,16 @@ const JOBS_MAX: usize = OPERATIONS_MAX / 2;
 /// Bytes written through the page cache after which they are sent on to the disk. Without it the kernel gathers as much as
 /// memory allows, and the next flush takes seconds; more often, and neighbours are written one by one.
 const DIRTY_BYTES_MAX: u64 = 32 << 20;
+
+/// When a write to the page cache has kept the loop so long, or zeroes will hold the file's lock, the ring's workers do them for a while.
+const INLINE_PATIENCE: Duration = Duration::from_millis(20);
+const INLINE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The kernel reads no more ahead for one hint than a device's window, which is this by default.
+const AHEAD_PIECE_BYTES: u32 = 128 << 10;
+
+/// With so much in the ring, nothing more is read ahead: 128 MiB.
+const AHEAD_OPERATIONS_MAX: usize = 1024;
 
 const NO_DISK: &str = "there is no disk";
 
@@ -66,6 +80,7 @@ pub(super) struct LocalDisks {
     errors: Vec<(usize, String)>,
     /// Registered descriptors of disks that were released, until the ring lets them go.
     retired: Vec<Descriptor>,
+    inline_from: Instant,
 }
 
 /// Why something has failed, in words.
@@ -95,6 +110,8 @@ struct Syncs {
     running: Vec<usize>,
     /// For one that begins after that.
     next: Vec<usize>,
+    /// No write of the volume has ended, and nothing has failed, since the last one began.
+    is_clean: bool,
 }
 
 /// An operation that waits for a place.
@@ -135,7 +152,19 @@ impl LocalDisks {
         let (jobs, waiting, stalled) = (Slab::new(), VecDeque::new(), VecDeque::new());
         let (dirty_bytes, errors, retired) = (vec![0; volumes], Vec::new(), Vec::new());
         let (syncs, unheard) = ((0..volumes).map(|_| Default::default()).collect(), vec![None; volumes]);
-        Self { pool, disks, dirty_bytes, jobs, syncs, unheard, waiting, stalled, errors, retired }
+        Self {
+            pool,
+            disks,
+            dirty_bytes,
+            jobs,
+            syncs,
+            unheard,
+            waiting,
+            stalled,
+            errors,
+            retired,
+            inline_from: Instant::now(),
+        }
     }
 
     pub(super) fn has(&self, volume: usize) -> bool {
@@ -164,6 +193,26 @@ impl LocalDisks {
         (!data.is_block_device()).then(|| data.descriptor().clone())
     }
 
+    pub(super) fn data(&self, volume: usize) -> Option<&BlockFile> {
+        Some(&self.disks.get(volume)?.as_ref()?.data)
+    }
+
+    /// What was asked of a volume and has not ended.
+    pub(super) fn unfinished(&self, volume: usize) -> BTreeSet<Ticket> {
+        let begun = self.jobs.iter().map(|(_, job)| (job.volume, job.ticket));
+        let all = begun.chain(self.waiting.iter().map(|waiting| (waiting.volume, waiting.ticket)));
+        all.filter(|(of, _)| *of == volume).map(|(_, ticket)| ticket).collect()
+    }
+
+    /// Has a range read into the page cache, where that is used and little else is going on.
+    pub(super) fn read_ahead(&self, volume: usize, bytes: Range<u64>, ring: &mut Ring) {
+        let Some(data) = self.data(volume).filter(|data| !data.is_direct()) else { return };
+        for offset in bytes.step_by(AHEAD_PIECE_BYTES as usize).take(AHEAD_OPERATIONS_MAX.saturating_sub(ring.len())) {
+            let hint = Operation::ReadAhead { file: data.descriptor().clone(), offset, len: AHEAD_PIECE_BYTES };
+            let _ = ring.push_tagged(hint, Tag::Ignored.encode());
+        }
+    }
+
     pub(super) fn is_rotational(&self, volume: usize) -> bool {
         self.disks.get(volume).and_then(Option::as_ref).and_then(|disk| disk.data.is_rotational()).unwrap_or(false)
     }
@@ -175,6 +224,7 @@ impl LocalDisks {
             let _ = ring.register(file.descriptor());
         }
         self.disks[volume] = Some(opened);
+        self.soil(volume);
     }
 
     /// Closes a volume's disk, and with it its lock. What has not begun there never will.
@@ -284,12 +334,36 @@ impl LocalDisks {
         let (name, offset, bytes) = describe(&operation);
         let writes = matches!(operation, DiskOperation::Write { .. });
         let is_read = matches!(operation, DiskOperation::Read { .. });
-        let steps = plan(disk, operation, &self.pool);
-        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
-        self.advance(key, Ok(Bytes::new()), ring, events);
+        let read = match disk.inline {
+            Punted::All if doubt.is_none() => transfer_inline(disk, &operation, &self.pool),
+            // While ext4 commits, a write may wait for the disk.
+            Punted::Writes
+                if doubt.is_none() && !is_read && self.syncs[volume][Device::Data as usize].running.is_empty() =>
+            {
+                let begun = Instant::now();
+                let read = (begun >= self.inline_from).then(|| transfer_inline(disk, &operation, &self.pool)).flatten();
+                if begun.elapsed() > INLINE_PATIENCE || matches!(operation, DiskOperation::Zero { .. }) {
+                    self.inline_from = Instant::now() + INLINE_PAUSE;
+                }
+                read
+            }
+            _ => None,
+        };
+        if let Some(read) = read {
+            self.syncs[volume][Device::Data as usize].is_clean &= is_read;
+            events.push_back(Event::Disk { ticket, result: Ok(read) });
+        } else {
+            let steps = plan(disk, operation, &self.pool);
+            let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
+            self.advance(key, Ok(Bytes::new()), ring, events);
+        }
         if writes {
             self.gather(volume, bytes, ring);
         }
+    }
+
+    fn soil(&mut self, volume: usize) {
+        self.syncs[volume].iter_mut().for_each(|syncs| syncs.is_clean = false);
     }
 
     /// A step of a job ended.
@@ -306,17 +380,23 @@ impl LocalDisks {
             {
                 self.doubt(key, &error.to_string().into());
             }
+            if !matches!(completion.operation, Operation::ReadAt { .. } | Operation::Fsync { .. }) {
+                self.soil(self.jobs[key].volume);
+            }
             self.on_step(key, result_of(completion), ring, events);
         }
     }
 
     fn on_step(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let volume = self.jobs[key].volume;
+        if result.is_err() {
+            self.soil(volume);
+        }
         let leads = |device: &Device| self.syncs[volume][*device as usize].running.first() == Some(&key);
         let Some(device) = [Device::Data, Device::Metadata].into_iter().find(leads) else {
             return self.advance(key, result, ring, events);
         };
-        let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+        let Syncs { running, next, .. } = &mut self.syncs[volume][device as usize];
         let mut over = std::mem::take(running);
         over.extend(next.extract_if(.., |key| self.jobs[*key].doubt.is_some()));
         for key in over {
@@ -347,7 +427,7 @@ impl LocalDisks {
             self.await_sync(key, device, ring, events);
         } else if let Some(mut transfer) = steps.transfer.take() {
             if let (Operation::WriteAt { durable, .. }, Some(device)) = (&mut transfer, steps.sync_after) {
-                let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+                let Syncs { running, next, .. } = &mut self.syncs[volume][device as usize];
                 if running.is_empty() && next.is_empty() {
                     (*durable, steps.sync_after) = (true, None);
                     running.push(key);
@@ -363,15 +443,20 @@ impl LocalDisks {
 
     fn await_sync(&mut self, key: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let volume = self.jobs[key].volume;
-        self.syncs[volume][device as usize].next.push(key);
+        let syncs = &mut self.syncs[volume][device as usize];
+        if syncs.is_clean && syncs.running.is_empty() {
+            return self.advance(key, Ok(Bytes::new()), ring, events);
+        }
+        syncs.next.push(key);
         self.begin_sync(volume, device, ring, events);
     }
 
     /// If somebody waits for one, and none is in flight.
     fn begin_sync(&mut self, volume: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Syncs { running, next } = &mut self.syncs[volume][device as usize];
+        let Syncs { running, next, is_clean } = &mut self.syncs[volume][device as usize];
         let Some(&first) = next.first().filter(|_| running.is_empty()) else { return };
         std::mem::swap(running, next);
+        *is_clean = true;
         match self.disks[volume].as_ref().map(|disk| device.file(disk).descriptor().clone()) {
             Some(file) => self.push(first, Operation::Fsync { file, data_only: true }, ring, events),
             None => self.on_step(first, Err(NO_DISK.into()), ring, events),
@@ -408,6 +493,25 @@ fn describe(operation: &DiskOperation) -> (&'static str, u64, u64) {
         DiskOperation::Write { offset, payload, .. } => ("write", *offset, payload.len() as u64),
         DiskOperation::Zero { offset, bytes, .. } => ("discard", *offset, *bytes),
         DiskOperation::Flush { .. } => ("flush", 0, 0),
+    }
+}
+
+/// What was read, if it is done. What fails here is left to the ring, which says why.
+fn transfer_inline(disk: &Opened, operation: &DiskOperation, pool: &BufferPool) -> Option<Bytes> {
+    let file = disk.data.descriptor();
+    match (disk.inline, operation) {
+        (Punted::All, &DiskOperation::Read { area: Area::Data, offset, bytes }) => {
+            let mut buffer = pool.take(bytes as usize);
+            (pread(file, &mut buffer, offset.cast_signed()) == Ok(buffer.len())).then(|| buffer.freeze())
+        }
+        // A part of a page would have the rest read first.
+        (
+            Punted::Writes | Punted::All,
+            DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false },
+        ) if (offset | payload.len() as u64).is_multiple_of(ALIGNMENT as u64) => {
+            (pwrite(file, payload, offset.cast_signed()) == Ok(payload.len())).then(Bytes::new)
+        }
+        _ => None,
     }
 }
 

@@ -7,23 +7,23 @@
 //! Invariants: a client that does not read its replies is not read from; while a client closes nothing of it is parsed;
 //! a client lives until every command of it has been answered, even if nobody listens any more.
 
-use std::net::IpAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
+use rustls::ServerConnection;
 
 use super::access::{Guarded, NbdTls};
 use super::exports::Exports;
 use super::framing::Framing;
-use super::handshakes::{Handshakes, Shaken};
 use super::inbox::Inbox;
-use super::stream::Stream;
+use super::specification::NbdLimits;
+use super::stream::{Break, Stream};
 use super::tag::Tag;
-use super::tunnel::Tunnel;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Outcome, Ring};
+use crate::io::ring::Ring;
 use crate::model::ids::RequestId;
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
 use crate::nbd::terms::Headers;
 use crate::replica::action::Closing;
@@ -31,25 +31,40 @@ use crate::replica::action::Closing;
 /// Bytes of replies that a client has not taken, above which its requests wait: several times what a socket holds.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
+/// How long a client may take to open an export.
+const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(30);
+
+/// What a client has open, by the index of its volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Open {
+    Volume(usize),
+    /// As it was before it lost a split brain.
+    Undo(usize),
+    /// As it was at the last checkpoint.
+    Image(usize),
+}
+
 #[derive(Debug)]
 pub(super) struct NbdClient {
-    id: u64,
-    /// Where it comes from, if over TCP.
-    pub(super) host: Option<IpAddr>,
+    pub(super) id: u64,
+    /// Where it comes from, if over TCP or vsock.
+    pub(super) host: Option<String>,
     pub(super) stream: Stream,
     session: Session,
     /// What its listener offers.
     tls: Option<NbdTls>,
-    /// From `STARTTLS` on.
-    tunnel: Option<Box<Tunnel>>,
-    /// The tunnel is with the thread for handshakes.
-    is_shaking: bool,
-    /// The open volume.
-    pub(super) volume: Option<usize>,
-    /// The volume of whose snapshot the image is open.
-    pub(super) undo: Option<usize>,
+    pub(super) open: Option<Open>,
     /// When it must have opened something.
     negotiate_by: Instant,
+    /// When its socket has last given or taken something, or it has last waited for us.
+    pub(super) active_at: Instant,
+    /// Since when it could have given memory back, by reading replies or by ending a payload. A part of a payload does not count.
+    pub(super) hoards_since: Option<Instant>,
+    /// Commands were in flight when it was last looked at.
+    was_busy: bool,
+    idle: Option<Duration>,
+    /// Replies that may wait for it now. Refusals have no payload, and take memory all the same.
+    reply_bytes_max: usize,
     /// Bytes may wait in the session that it could not take.
     is_stalled: bool,
     /// Nothing more is taken from it.
@@ -65,23 +80,29 @@ impl NbdClient {
     pub(super) fn new(
         id: u64,
         socket: Descriptor,
-        host: Option<IpAddr>,
+        host: Option<String>,
         tls: Option<NbdTls>,
         pool: &BufferPool,
-        negotiate_by: Instant,
+        limits: &NbdLimits,
+        now: Instant,
     ) -> Self {
         let offer = tls.as_ref().map_or(Tls::Off, |tls| if tls.is_required { Tls::Required } else { Tls::Optional });
         let mut client = Self {
             id,
             host,
-            stream: Stream::new(socket, Inbox::new(pool, Framing::Opaque)),
-            session: Session::with_tls(Limits::default(), offer),
+            stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
+            session: Session::with_tls(
+                Limits { payload_bytes_in_flight_max: limits.client_bytes, ..Limits::default() },
+                offer,
+            ),
             tls,
-            tunnel: None,
-            is_shaking: false,
-            volume: None,
-            undo: None,
-            negotiate_by,
+            open: None,
+            negotiate_by: now + NEGOTIATION_PATIENCE,
+            active_at: now,
+            hoards_since: None,
+            was_busy: false,
+            idle: limits.idle,
+            reply_bytes_max: REPLY_BYTES_MAX,
             is_stalled: false,
             is_closing: false,
             has_taken_leave: false,
@@ -91,7 +112,7 @@ impl NbdClient {
         client.session.greeting(&mut outputs);
         for output in outputs {
             if let Output::Send(bytes) = output {
-                client.stream.outbox.push(bytes);
+                client.send(bytes);
             }
         }
         client
@@ -99,49 +120,39 @@ impl NbdClient {
 
     /// Bytes of payload that it holds: of its commands, and of replies that it has not taken.
     pub(super) fn payload_bytes_held(&self) -> u64 {
-        self.session.payload_bytes_held() + self.reply_bytes() as u64
+        self.session.payload_bytes_held() + self.stream.waiting_bytes() as u64
     }
 
-    /// Bounds the payload of its commands.
-    pub(super) fn allow(&mut self, payload_bytes: u64) {
-        self.session.allow(payload_bytes);
+    /// As `Session::allow`, of all that it holds.
+    pub(super) fn allow(&mut self, below: u64, at_most: u64) {
+        let replies = self.stream.waiting_bytes() as u64;
+        self.reply_bytes_max = REPLY_BYTES_MAX.min(below.max(at_most) as usize);
+        self.session.allow(below.saturating_sub(replies), at_most.saturating_sub(replies));
+    }
+
+    pub(super) fn waits_for_memory(&self) -> bool {
+        self.may_take() && self.session.waits_for_memory()
     }
 
     /// Takes what a receive brought, for `step`.
     pub(super) fn on_received(
         &mut self,
-        completion: Completion,
-        handshakes: Option<&Handshakes>,
-    ) -> Result<(), String> {
-        let mut pieces = Vec::new();
-        let has_said_all = matches!(completion.result, Ok(Outcome::Transferred(0)));
-        let result = self.stream.on_received(completion, &mut pieces);
-        if let Some(handshakes) = handshakes.filter(|_| !self.is_closing && !pieces.is_empty())
-            && let Some(tunnel) = self.tunnel.take_if(|tunnel| tunnel.is_handshaking())
-        {
-            self.is_shaking = true;
-            handshakes.submit(self.id, tunnel, pieces.concat());
-        } else if !self.is_closing {
-            for piece in pieces {
-                let plain = self.tunnel.as_mut().map(|tunnel| tunnel.decrypt(&piece)).unwrap_or(Ok(piece));
-                self.take(plain);
-            }
+        pieces: impl Iterator<Item = Bytes>,
+        result: Result<(), Break>,
+        now: Instant,
+        ring: &mut Ring,
+    ) {
+        self.active_at = now;
+        if !self.is_closing {
+            pieces.for_each(|piece| self.session.push(piece));
+            self.is_stalled = true;
         }
-        // It may have closed its own half only, and wait for what it has asked for. If not, a send finds that out.
-        self.is_closing |= has_said_all;
-        if has_said_all { Ok(()) } else { result }
-    }
-
-    pub(super) fn on_shaken(&mut self, Shaken { tunnel, plain, .. }: Shaken) {
-        (self.tunnel, self.is_shaking) = (Some(tunnel), false);
-        self.take(plain);
-    }
-
-    fn take(&mut self, plain: std::io::Result<Bytes>) {
-        self.is_stalled = true;
-        match plain {
-            Ok(plain) => self.session.push(plain),
-            Err(error) => self.close_for(&format!("TLS: {error}")),
+        match result {
+            Ok(()) => {}
+            // It may have closed its own half only, and wait for what it has asked for. If not, a send finds that out.
+            Err(Break::Closed) => self.is_closing = true,
+            Err(error @ Break::Tls(_)) => self.close_for(&error.to_string()),
+            Err(Break::Socket(error)) => self.on_broken(&error.to_string(), now, ring),
         }
     }
 
@@ -151,11 +162,12 @@ impl NbdClient {
             return;
         }
         let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
-        self.session.handle(&Guarded { exports, allowed, tunnel: self.tunnel.as_deref() }, outputs);
+        self.active_at = exports.now;
+        self.session.handle(&Guarded { exports, allowed, tunnel: self.stream.tunnel() }, outputs);
         self.is_stalled = self.session.wants_pause();
         // A new request begins with the next byte: from here on its payload can be foreseen.
         if self.stream.inbox.framing() == Framing::Opaque
-            && self.tunnel.is_none()
+            && self.stream.tunnel().is_none()
             && let Some(headers) = self.session.headers()
             && self.session.wants().header_bytes_missing == headers.request_bytes()
         {
@@ -170,7 +182,7 @@ impl NbdClient {
 
     /// Answers a command.
     pub(super) fn reply(&mut self, slot: u32, reply: Reply) {
-        let outbox = self.tunnel.as_mut().map_or(&mut self.stream.outbox, |tunnel| &mut tunnel.outbox);
+        let outbox = self.stream.outbox();
         for piece in self.session.reply(slot, reply, outbox.tail()) {
             outbox.push(piece);
         }
@@ -178,14 +190,14 @@ impl NbdClient {
 
     /// Sends bytes of the session's own.
     pub(super) fn send(&mut self, bytes: Bytes) {
-        self.tunnel.as_mut().map_or(&mut self.stream.outbox, |tunnel| &mut tunnel.outbox).push(bytes);
+        self.stream.outbox().push(bytes);
     }
 
     /// What was sent until now leaves as plain text, and nothing after it.
     pub(super) fn start_tls(&mut self) {
         let config = self.tls.as_ref().expect("only what was offered is begun").config.borrow().clone();
-        match Tunnel::new(config) {
-            Ok(tunnel) => self.tunnel = Some(Box::new(tunnel)),
+        match ServerConnection::new(config) {
+            Ok(connection) => self.stream.start_tls(connection.into()),
             Err(error) => self.close_for(&format!("TLS: {error}")),
         }
     }
@@ -207,7 +219,7 @@ impl NbdClient {
 
     /// Whether it has opened nothing yet.
     pub(super) fn is_negotiating(&self) -> bool {
-        self.volume.is_none() && self.undo.is_none() && !self.is_closing
+        self.open.is_none() && !self.is_closing
     }
 
     /// Lets the client go at once.
@@ -220,8 +232,7 @@ impl NbdClient {
     pub(super) fn close_for(&mut self, reason: &str) {
         self.has_taken_leave = false;
         if !self.is_closing {
-            let host = self.host.map(tracing::field::display);
-            tracing::info!(client = self.id, host, reason, "a client is closed");
+            tracing::info!(client = self.id, host = self.host, reason, "a client is closed");
         }
         self.is_closing = true;
     }
@@ -237,46 +248,47 @@ impl NbdClient {
 
     /// Begins what can begin.
     pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring) {
-        if self.is_negotiating() && self.negotiate_by <= now {
-            self.close_for("it opened no export in time");
+        if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
+            self.active_at = now;
         }
-        self.is_closing |= !self.is_stalled && self.tunnel.as_ref().is_some_and(|tunnel| tunnel.has_heard_all);
-        let is_done = self.is_closing && self.session.in_flight() == 0;
-        let may_end = match &mut self.tunnel {
-            _ if !self.stream.is_open() => Ok(false),
-            None => Ok(is_done),
-            Some(tunnel) if is_done => tunnel.close(now, &mut self.stream.outbox),
-            Some(tunnel) => tunnel.encrypt(&mut self.stream.outbox).map(|()| false),
-        };
-        match may_end {
-            Ok(true) => self.stream.end(now, Closing::Drained, ring),
-            Ok(false) => {}
-            Err(error) => self.on_broken(&error.to_string(), now, ring),
+        if self.patience_ends().is_some_and(|at| at <= now) {
+            self.close_for(if self.open.is_some() {
+                "it was idle for too long"
+            } else {
+                "it opened no export in time"
+            });
+        }
+        self.is_closing |= !self.is_stalled && self.stream.tunnel().is_some_and(|tunnel| tunnel.has_heard_all);
+        if self.is_closing && self.session.in_flight() == 0 && self.stream.is_open() {
+            self.stream.end(now, Closing::Drained, ring);
         }
         let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
         if let Err(reason) = self.stream.pump(now, self.may_take() && !self.session.wants_pause(), tags, ring) {
             self.on_broken(&reason, now, ring);
         }
+        let hoards = self.stream.is_open() && !self.was_busy && self.payload_bytes_held() > 0;
+        self.hoards_since = hoards.then(|| self.hoards_since.unwrap_or(now));
     }
 
     /// Whether it may be forgotten.
     pub(super) fn is_over(&self) -> bool {
-        self.stream.is_over() && self.session.in_flight() == 0 && !self.is_shaking
+        self.stream.is_over() && self.session.in_flight() == 0
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let negotiation = self.is_negotiating().then_some(self.negotiate_by);
-        let tunnel = self.tunnel.as_ref().and_then(|tunnel| tunnel.close_by).filter(|_| self.stream.is_open());
-        negotiation.into_iter().chain(tunnel).chain(self.stream.deadline()).min()
+        earlier(self.patience_ends(), self.stream.deadline())
     }
 
-    /// Bytes that it has not taken.
-    fn reply_bytes(&self) -> usize {
-        self.stream.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
+    fn patience_ends(&self) -> Option<Instant> {
+        match self.open {
+            _ if self.is_closing || self.was_busy || self.waits_for_memory() => None,
+            Some(_) => self.idle.map(|idle| self.active_at + idle),
+            None => Some(self.negotiate_by),
+        }
     }
 
     fn may_take(&self) -> bool {
-        !self.is_closing && !self.is_shaking && self.reply_bytes() < REPLY_BYTES_MAX
+        !self.is_closing && self.stream.waiting_bytes() <= self.reply_bytes_max
     }
 }
 

@@ -16,6 +16,10 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Most pieces in one send; what one system call takes.
 const BATCH_PIECES_MAX: usize = 1024;
 
+/// Room for the header of any reply or packet, and for so many of them that few have to allocate.
+const SHORT_BYTES: usize = 64;
+const TAIL_BYTES: usize = 4 << 10;
+
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Short things behind everything in `queue`.
@@ -31,6 +35,9 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Where to append something short.
     pub(super) fn tail(&mut self) -> &mut BytesMut {
+        if self.tail.capacity() - self.tail.len() < SHORT_BYTES {
+            self.tail.reserve(TAIL_BYTES);
+        }
         &mut self.tail
     }
 
@@ -48,6 +55,11 @@ impl Outbox {
         self.tail.len() + self.queued_bytes + self.batch_bytes
     }
 
+    /// Bytes that will have left in all when those have.
+    pub(super) fn total(&self) -> u64 {
+        self.sent_total + self.waiting_bytes() as u64
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.waiting_bytes() == 0
     }
@@ -63,10 +75,9 @@ impl Outbox {
             && batch.len() < BATCH_PIECES_MAX
             && self.batch_bytes < BATCH_BYTES_MAX
         {
-            let part = piece.split_to(piece.len().min(BATCH_BYTES_MAX - self.batch_bytes));
-            if piece.is_empty() {
-                self.queue.pop_front();
-            }
+            let room = BATCH_BYTES_MAX - self.batch_bytes;
+            // What a header has pushed over the edge is not worth a send of its own.
+            let part = if piece.len() > room + SHORT_BYTES { piece.split_to(room) } else { self.queue.pop_front()? };
             self.batch_bytes += part.len();
             self.queued_bytes -= part.len();
             batch.push(part);
@@ -117,10 +128,10 @@ mod tests {
     #[test]
     fn a_batch_is_bounded_and_splits_what_is_long() {
         let mut outbox = Outbox::default();
-        outbox.push(Bytes::from(vec![1; BATCH_BYTES_MAX + 10]));
+        outbox.push(Bytes::from(vec![1; BATCH_BYTES_MAX + 100]));
         outbox.push(Bytes::from_static(b"end"));
         assert_eq!(outbox.take_batch().unwrap().iter().map(Bytes::len).sum::<usize>(), BATCH_BYTES_MAX);
         outbox.on_sent();
-        assert_eq!(outbox.take_batch().unwrap().iter().map(Bytes::len).collect::<Vec<_>>(), [10, 3]);
+        assert_eq!(outbox.take_batch().unwrap().iter().map(Bytes::len).collect::<Vec<_>>(), [100, 3]);
     }
 }

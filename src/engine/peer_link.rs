@@ -4,7 +4,8 @@
 //! a peer's address is closed unheard. What the bytes mean, and which socket is which stream, the machine finds out.
 //!
 //! Invariants: a socket's id is never used again; after the machine closed a socket it hears nothing of it any more; the
-//! end of a socket that the machine did not close is told exactly once.
+//! end of a socket that the machine did not close is told exactly once; with TLS it hears of a socket only when the other end has
+//! shown a certificate for the peer's name.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -12,12 +13,15 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, Connection, ServerConnection};
+use tokio::sync::watch;
 
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::peer_listener::PeerListener;
-use super::specification::{LOCK_PATIENCE, PeerAddresses};
-use super::stream::Stream;
+use super::specification::{LOCK_PATIENCE, LinkTls, PeerAddresses};
+use super::stream::{Break, Stream};
 use super::tag::Tag;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
@@ -31,16 +35,22 @@ use crate::replica::event::Event;
 /// Sockets at once. A connection has two; while connections cross or fail there are a few more for a moment.
 const SOCKETS_MAX: usize = 64;
 
+/// How long a TLS handshake may take: as long as that of members.
+const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 pub(super) struct PeerLinks {
     pool: BufferPool,
     peers: Vec<PeerAddresses>,
+    tls: Option<watch::Receiver<LinkTls>>,
     /// How long a dial may take, per peer.
     dial_patience: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
     next_socket: u64,
     dials: BTreeMap<u64, Dial>,
     sockets: BTreeMap<u64, Socket>,
+    /// Empty, and kept to be used again.
+    pieces: Vec<Bytes>,
 }
 
 /// A connection being made.
@@ -56,17 +66,58 @@ struct Socket {
     is_throttled: bool,
     /// The machine still wants to hear of it.
     is_known: bool,
+    /// Until its TLS handshake is through.
+    unproven: Option<Unproven>,
+}
+
+#[derive(Debug)]
+struct Unproven {
+    origin: Origin,
+    name: ServerName<'static>,
+    until: Instant,
+}
+
+/// How a socket to a peer came about.
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    Dialled(usize),
+    Accepted(usize),
+}
+
+impl Origin {
+    fn event(self, socket: Result<SocketId, String>) -> Option<Event> {
+        match (self, socket) {
+            (Self::Dialled(peer), Ok(socket)) => Some(Event::Dialled { peer, socket }),
+            (Self::Dialled(peer), Err(reason)) => Some(Event::DialFailed { peer, reason }),
+            (Self::Accepted(peer), Ok(socket)) => Some(Event::Accepted { peer, socket }),
+            (Self::Accepted(_), Err(reason)) => {
+                tracing::warn!(reason, "a connection from the peer's address was closed");
+                None
+            }
+        }
+    }
 }
 
 impl PeerLinks {
     /// Takes the own addresses; nobody can connect yet.
     pub(super) fn new(
         peers: &[PeerAddresses],
+        tls: Option<watch::Receiver<LinkTls>>,
         dial_patience: Vec<Duration>,
         pool: BufferPool,
     ) -> Result<Self, SocketError> {
         let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut links = Self { pool, peers: Vec::new(), dial_patience, listeners, next_socket: 0, dials, sockets };
+        let mut links = Self {
+            pool,
+            peers: Vec::new(),
+            tls,
+            dial_patience,
+            listeners,
+            next_socket: 0,
+            dials,
+            sockets,
+            pieces: Vec::new(),
+        };
         // The ring of a daemon that was killed holds its ports until its last operation is done.
         links.take_addresses(peers, LOCK_PATIENCE)?;
         Ok(links)
@@ -111,16 +162,17 @@ impl PeerLinks {
         &mut self,
         number: u64,
         completion: Completion,
+        now: Instant,
         ring: &mut Ring,
         events: &mut VecDeque<Event>,
     ) {
         let listener = self.listeners.get_mut(&number);
         if let Some(connection) = listener.and_then(|listener| listener.on_accepted(completion, ring)) {
-            self.adopt(connection, events);
+            self.adopt(connection, now, events);
         }
     }
 
-    fn adopt(&mut self, connection: OwnedFd, events: &mut VecDeque<Event>) {
+    fn adopt(&mut self, connection: OwnedFd, now: Instant, events: &mut VecDeque<Event>) {
         let Ok(address) = tcp::peer_address(&connection) else { return };
         let Some(peer) = self.peers.iter().position(|peer| is_same_host(peer.peer.ip(), address.ip())) else {
             tracing::warn!(%address, "a connection from a stranger was closed");
@@ -133,15 +185,43 @@ impl PeerLinks {
         if let Err(error) = tcp::configure(&connection, &self.peers[peer].stream) {
             tracing::debug!(%error, "accepted socket");
         }
-        let socket = self.insert(connection.into());
-        events.push_back(Event::Accepted { peer, socket });
+        events.extend(self.insert(connection.into(), Origin::Accepted(peer), now));
     }
 
-    fn insert(&mut self, descriptor: Descriptor) -> SocketId {
-        let id = self.take_id();
-        let stream = Stream::new(descriptor, Inbox::new(&self.pool, Framing::Link));
-        self.sockets.insert(id, Socket { stream, is_throttled: false, is_known: true });
-        SocketId(id)
+    fn insert(&mut self, descriptor: Descriptor, origin: Origin, now: Instant) -> Option<Event> {
+        let (id, Origin::Dialled(peer) | Origin::Accepted(peer)) = (self.take_id(), origin);
+        let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(origin, name)).transpose() {
+            Ok(tls) => tls,
+            Err(error) => return origin.event(Err(format!("TLS: {error}"))),
+        };
+        let is_known = tls.is_none();
+        let mut stream =
+            Stream::new(descriptor, Inbox::small(&self.pool, if is_known { Framing::Link } else { Framing::Opaque }));
+        let unproven = tls.map(|(connection, name)| {
+            stream.start_tls(connection);
+            Unproven { origin, name, until: now + HANDSHAKE_PATIENCE }
+        });
+        self.sockets.insert(id, Socket { stream, is_throttled: false, is_known, unproven });
+        origin.event(Ok(SocketId(id))).filter(|_| is_known)
+    }
+
+    fn begin_tls(
+        &self,
+        origin: Origin,
+        name: &str,
+    ) -> Result<(Connection, ServerName<'static>), Box<dyn std::error::Error>> {
+        let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.borrow().clone();
+        let name = ServerName::try_from(name.to_owned())?;
+        Ok(match origin {
+            Origin::Dialled(_) => (ClientConnection::new(client, name.clone())?.into(), name),
+            Origin::Accepted(_) => (ServerConnection::new(server)?.into(), name),
+        })
+    }
+
+    /// Whether the machine has sockets, and all of them have TLS.
+    pub(super) fn are_encrypted(&self) -> bool {
+        self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tunnel().is_some()).min()
+            == Some(true)
     }
 
     fn take_id(&mut self) -> u64 {
@@ -170,22 +250,19 @@ impl PeerLinks {
         Ok(())
     }
 
-    pub(super) fn on_dialled(&mut self, id: u64, completion: &Completion, events: &mut VecDeque<Event>) {
+    pub(super) fn on_dialled(&mut self, id: u64, completion: &Completion, now: Instant, events: &mut VecDeque<Event>) {
         let Some(Dial { peer, socket }) = self.dials.remove(&id) else { return };
         match &completion.result {
-            Ok(_) => {
-                let socket = self.insert(socket);
-                events.push_back(Event::Dialled { peer, socket });
-            }
+            Ok(_) => events.extend(self.insert(socket, Origin::Dialled(peer), now)),
             Err(error) => events.push_back(Event::DialFailed { peer, reason: error.to_string() }),
         }
     }
 
     pub(super) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
         let Some(socket) = self.known(socket) else { return };
-        socket.stream.outbox.push(head);
+        socket.stream.outbox().tail().extend_from_slice(&head);
         if let Some(payload) = payload {
-            socket.stream.outbox.push(payload);
+            socket.stream.outbox().push(payload);
         }
     }
 
@@ -211,25 +288,35 @@ impl PeerLinks {
         self.sockets.get_mut(&socket.0).filter(|socket| socket.is_known && socket.stream.is_open())
     }
 
+    /// `take` gives a socket's stream what has come for it.
     pub(super) fn on_received(
         &mut self,
         id: u64,
-        completion: Completion,
+        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), Break>,
         events: &mut VecDeque<Event>,
     ) -> Option<Ended> {
-        let socket = self.sockets.get_mut(&id)?;
-        let mut pieces = Vec::new();
-        let result = socket.stream.on_received(completion, &mut pieces);
-        let socket = SocketId(id);
-        events.extend(pieces.into_iter().map(|bytes| Event::Received { socket, bytes }));
+        let (state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
+        let mut result = take(&mut state.stream, &mut self.pieces).map_err(|error| error.to_string());
+        if let (Ok(()), Some(Unproven { origin, name, .. }), Some(tunnel)) =
+            (&result, &state.unproven, state.stream.tunnel())
+        {
+            if tunnel.is_from(name) {
+                events.extend(origin.event(Ok(socket)));
+                (state.unproven, state.is_known) = (None, true);
+            } else {
+                result = Err(format!("TLS: its certificate is not for {}", name.to_str()));
+            }
+        }
+        let pieces = self.pieces.drain(..).filter(|bytes| state.is_known && !bytes.is_empty());
+        events.extend(pieces.map(|bytes| Event::Received { socket, bytes }));
         result.err().map(|reason| Ended { socket, reason })
     }
 
     pub(super) fn on_sent(&mut self, id: u64, completion: &Completion, events: &mut VecDeque<Event>) -> Option<Ended> {
-        let stream = &mut self.sockets.get_mut(&id)?.stream;
+        let Socket { stream, is_known, .. } = self.sockets.get_mut(&id)?;
         let socket = SocketId(id);
         match stream.on_sent(completion) {
-            Ok(total) => events.push_back(Event::Sent { socket, total }),
+            Ok(total) => events.extend(is_known.then_some(Event::Sent { socket, total })),
             Err(reason) => return Some(Ended { socket, reason }),
         }
         None
@@ -238,6 +325,12 @@ impl PeerLinks {
     /// A socket is broken: the machine is told after what came before.
     pub(super) fn on_ended(&mut self, ended: Ended, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Some(socket) = self.sockets.get_mut(&ended.socket.0) else { return };
+        if let Some(Unproven { origin, .. }) = socket.unproven.take() {
+            events.extend(
+                origin.event(Err(format!("{}; has it `tls yes` too, and a certificate for its name?", ended.reason))),
+            );
+            return socket.stream.end(now, Closing::Drained, ring);
+        }
         // Between open and ended the machine is told once; what it queued meanwhile goes nowhere.
         if socket.stream.is_open() && socket.is_known {
             events.push_back(Event::Closed { socket: ended.socket, reason: ended.reason });
@@ -259,6 +352,8 @@ impl PeerLinks {
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
                 broken.push(Ended { socket: SocketId(*id), reason });
+            } else if socket.unproven.as_ref().is_some_and(|unproven| unproven.until <= now) {
+                broken.push(Ended { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
             }
         }
         for ended in broken {
@@ -269,7 +364,8 @@ impl PeerLinks {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let sockets = self.sockets.values().filter_map(|socket| socket.stream.deadline());
+        let sockets =
+            self.sockets.values().filter_map(|it| it.unproven.as_ref().map(|it| it.until).or(it.stream.deadline()));
         sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
     }
 

@@ -12,6 +12,7 @@
 //! Invariants: an event is handled to its end before the next; a machine's `Action`s are begun in order; the thread sleeps
 //! only when no event waits.
 
+mod checkpoints;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,21 +20,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub(super) use self::checkpoints::Images;
 use super::alarm::Alarm;
 use super::backing::Opened;
 use super::disk_reasons::{Aim, DiskReasons};
 use super::exports::{Exports, names};
 use super::handle::{Answer, Control, EngineError, Post};
 use super::handlers;
+use super::handshakes::Handshakes;
 use super::local_disk::LocalDisks;
 use super::nbd_server::NbdServer;
 use super::peer_link::PeerLinks;
 use super::remembered;
 use super::snapshot_store::SnapshotStore;
 use super::specification::{PeerAddresses, ResourceSpec};
+use super::stream::{Break, Stream};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
+use crate::io::block_file::Punted;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
 use crate::io::ring::{Completion, Operation, Ring};
@@ -99,6 +104,10 @@ pub(super) struct ResourceLoop {
     disks: LocalDisks,
     links: PeerLinks,
     nbd: NbdServer,
+    handshakes: Handshakes,
+    images: Option<Images>,
+    /// The last wait was shorter than `busy_poll`.
+    is_busy: bool,
     snapshots: SnapshotStore,
     /// When the next snapshot may come to its age; `None`: there is none.
     snapshot_expires_at: Option<Instant>,
@@ -112,8 +121,10 @@ impl ResourceLoop {
     pub(super) fn new(spec: ResourceSpec, post: Post) -> Result<Self, EngineError> {
         let pool = BufferPool::new();
         let patience = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
-        let links = PeerLinks::new(&spec.peers, patience, pool.clone()).map_err(EngineError::Listen)?;
-        let nbd = NbdServer::new(&spec.nbd, spec.nbd_tls.clone(), pool.clone())?;
+        need_certificates(&spec, &spec.peers)?;
+        let links =
+            PeerLinks::new(&spec.peers, spec.link_tls.clone(), patience, pool.clone()).map_err(EngineError::Listen)?;
+        let nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);
         let ring = Ring::new(RING_ENTRIES)?;
@@ -138,6 +149,9 @@ impl ResourceLoop {
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
             nbd,
+            handshakes: Handshakes::default(),
+            images: None,
+            is_busy: false,
             snapshots,
             snapshot_expires_at: Some(clock::now()),
             undo_shown: BTreeSet::new(),
@@ -156,10 +170,7 @@ impl ResourceLoop {
             if matches!(self.stopping, Stopping::Now) {
                 return Ok(());
             }
-            let patience = if self.events.is_empty() { self.patience() } else { Some(Duration::ZERO) };
-            self.ring.submit_and_wait(patience)?;
-            self.ring.completions(&mut completions);
-            self.now = clock::now();
+            self.wait(&mut completions)?;
             for completion in completions.drain(..) {
                 self.on_completion(completion);
             }
@@ -171,12 +182,48 @@ impl ResourceLoop {
             }
             self.handle_events();
             self.answer_block_status();
+            self.tend_images();
             self.tell_resync_order();
             self.tell_manager();
             if self.trim_at <= self.now {
                 self.pool.trim();
                 self.trim_at = self.now + TRIM_INTERVAL;
             }
+        }
+    }
+
+    /// Until something has happened. Where that has lately been soon, the thread may stay awake for it.
+    fn wait(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
+        let patience = if self.events.is_empty() { self.patience() } else { Some(Duration::ZERO) };
+        let awake_until = self.now + self.spec.busy_poll;
+        loop {
+            let polls = self.is_busy && patience != Some(Duration::ZERO);
+            self.ring.submit_and_wait(if polls { Some(Duration::ZERO) } else { patience })?;
+            self.ring.completions(completions);
+            self.now = clock::now();
+            self.is_busy = self.now < awake_until;
+            if !polls || !completions.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Something has come for the stream whose receives have that tag.
+    fn on_received(
+        &mut self,
+        tag: Tag,
+        take: impl FnOnce(&mut Stream, &mut Handshakes, &mut Vec<Bytes>) -> Result<(), Break>,
+    ) {
+        let Self { now, ring, events, handshakes, .. } = self;
+        let take = |stream: &mut Stream, out: &mut Vec<Bytes>| take(stream, handshakes, out);
+        match tag {
+            Tag::NbdReceive(client) => self.nbd.on_received(client, take, *now, ring),
+            Tag::PeerReceive(socket) => {
+                if let Some(ended) = self.links.on_received(socket, take, events) {
+                    self.links.on_ended(ended, *now, ring, events);
+                }
+            }
+            _ => unreachable!("nothing else receives"),
         }
     }
 
@@ -193,11 +240,14 @@ impl ResourceLoop {
                     self.reasons.failed(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
                 }
             }
-            Tag::PeerAccept(listener) => self.links.on_accepted(listener, completion, ring, events),
-            Tag::PeerDial(socket) => self.links.on_dialled(socket, &completion, events),
-            Tag::PeerReceive(socket) => {
-                if let Some(ended) = self.links.on_received(socket, completion, events) {
-                    self.links.on_ended(ended, *now, ring, events);
+            Tag::PeerAccept(listener) => self.links.on_accepted(listener, completion, *now, ring, events),
+            Tag::PeerDial(socket) => self.links.on_dialled(socket, &completion, *now, events),
+            tag @ (Tag::PeerReceive(_) | Tag::NbdReceive(_)) => {
+                self.on_received(tag, |stream, handshakes, out| stream.on_received(completion, handshakes, out));
+            }
+            Tag::Handshakes => {
+                for shaken in self.handshakes.take() {
+                    self.on_received(shaken.tag, |stream, _, out| stream.on_shaken(shaken, out));
                 }
             }
             Tag::PeerSend(socket) => {
@@ -206,9 +256,7 @@ impl ResourceLoop {
                 }
             }
             Tag::Holes => self.nbd.status.on_found(completion),
-            Tag::NbdHandshakes => self.nbd.on_shaken(),
             Tag::NbdAccept(listener) => self.nbd.on_accepted(listener, completion, *now, ring),
-            Tag::NbdReceive(client) => self.nbd.on_received(client, completion, *now, ring),
             Tag::NbdSend(client) => self.nbd.on_sent(client, &completion, *now, ring),
         }
     }
@@ -238,7 +286,7 @@ impl ResourceLoop {
     }
 
     fn step_clients(&mut self) {
-        self.with_exports(|nbd, exports, events, _| nbd.step(exports, events));
+        self.with_exports(|nbd, exports, events, ring| nbd.step(exports, events, ring));
     }
 
     fn answer_block_status(&mut self) {
@@ -257,6 +305,7 @@ impl ResourceLoop {
             resource: &self.resource,
             disks: &self.disks,
             undo_shown: &self.undo_shown,
+            images: self.images.as_ref(),
             now: self.now,
         };
         act(&mut self.nbd, &exports, &mut self.events, &mut self.ring)
@@ -269,8 +318,14 @@ impl ResourceLoop {
             Event::Closed { socket, .. } => Some(*socket),
             _ => None,
         };
-        if let Event::Disk { ticket, result: Err(_) } = event {
-            self.disks.on_failure_heard(ticket);
+        match (&event, &mut self.images) {
+            (Event::Disk { ticket, result: Err(error) }, _) => {
+                // First, so that a sync that has failed takes along what they have held.
+                self.end_images(&error.to_string());
+                self.disks.on_failure_heard(*ticket);
+            }
+            (Event::Disk { ticket, .. }, Some(images)) => images.volumes.iter_mut().for_each(|it| it.on_ended(*ticket)),
+            _ => {}
         }
         let mut actions = std::mem::take(&mut self.actions);
         self.resource.handle(self.now, event, &mut actions);
@@ -286,7 +341,13 @@ impl ResourceLoop {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Disk { volume, ticket, operation } => {
-                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+                let admitted = match &mut self.images {
+                    Some(images) => images.volumes[volume].admit(self.now, ticket, operation),
+                    None => Some(operation),
+                };
+                if let Some(operation) = admitted {
+                    self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+                }
             }
             Action::Store { volume, ticket, snapshot, operation } => {
                 self.perform_store(volume, ticket, snapshot, operation);
@@ -294,7 +355,10 @@ impl ResourceLoop {
             Action::NoteGeneration { volume, generation, began } => {
                 self.events.extend(self.snapshots.note_generation(&self.spec.settings, volume, generation, began));
             }
-            Action::ReleaseDisk { volume } => self.events.extend(self.disks.release(volume, &mut self.ring)),
+            Action::ReleaseDisk { volume } => {
+                self.keep_checkpoints(volume);
+                self.events.extend(self.disks.release(volume, &mut self.ring));
+            }
             Action::Remember { volume, ticket, sizes } => {
                 self.events.extend(remembered::begin(&self.spec, &self.post, volume, ticket, sizes));
             }
@@ -303,7 +367,7 @@ impl ResourceLoop {
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
             Action::Close { socket, how } => self.links.close(socket, how, self.now, &mut self.ring),
-            Action::Reply { id, result } => self.events.extend(self.nbd.reply(id, result)),
+            Action::Reply { id, result } => self.nbd.reply(id, result, &mut self.events),
             Action::Answer { id, result } => self.on_answer(id, result),
             Action::RunHandler { id, handler, volume, peer } => {
                 let status = self.resource.status(self.now);
@@ -328,13 +392,14 @@ impl ResourceLoop {
         self.links.pump(self.now, &mut self.ring, &mut self.events);
         self.nbd.pump(self.now, &mut self.ring, &mut self.events);
         self.disks.pump(&mut self.ring, &mut self.events);
+        self.handshakes.poll(&mut self.ring);
         self.poll_mailbox();
     }
 
     /// How long the thread may sleep; `None`: until something happens.
     fn patience(&mut self) -> Option<Duration> {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
-        let own = [self.snapshot_expires_at, trim];
+        let own = [self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
         let parts = [self.resource.next_deadline(), self.links.next_deadline(), self.nbd.next_deadline()];
         let deadlines = own.into_iter().chain(parts);
         let patience = self.alarm.patience(self.now, deadlines.flatten().min(), &mut self.ring);
@@ -376,8 +441,8 @@ impl ResourceLoop {
     }
 
     fn tune(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
-        let refuse = |error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, format!("{error}"));
-        self.links.tune(&peers).map_err(refuse)?;
+        let tuned = need_certificates(&self.spec, &peers).and_then(|()| Ok(self.links.tune(&peers)?));
+        tuned.map_err(|error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, error.to_string()))?;
         self.spec.peers = peers;
         Ok(())
     }
@@ -405,6 +470,13 @@ impl ResourceLoop {
                 self.handle_events();
                 self.show_undo(volume, show, answer);
             }
+            Control::Checkpoint { command, id, since, answer } => self.make_checkpoint(command, id, since, answer),
+            Control::Checkpoints(answer) => answer(self.checkpoints()),
+            Control::Release(id) if self.images.as_ref().is_some_and(|it| it.id == id) => {
+                self.end_images("it was released")
+            }
+            Control::Release(_) => {}
+            Control::Image { id, volume, done } => self.on_image(id, volume, done),
             Control::Tune { peers, answer } => answer(self.tune(peers)),
             Control::GiveUp(id) => {
                 self.answers.remove(&id);
@@ -462,7 +534,8 @@ impl ResourceLoop {
     fn status(&self) -> ResourceStatus {
         let mut status = self.resource.status(self.now);
         for (peer, ends) in status.peers.iter_mut().zip(&self.spec.peers) {
-            peer.path = Some(PathStatus { this_host: ends.mine, remote_host: ends.peer });
+            peer.path =
+                Some(PathStatus { this_host: ends.mine, remote_host: ends.peer, has_tls: self.links.are_encrypted() });
         }
         let names = names(&self.spec.settings);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
@@ -509,10 +582,15 @@ impl ResourceLoop {
         let (direct, patience, post) = (self.spec.direct, self.spec.lock_patience, self.post.clone());
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| remembered::file(directory, minor));
+        let checkpoints = self.checkpoints_file(volume);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = Opened::open(&paths, direct, patience).map(|opened| {
                 let remembered = kept.and_then(|kept| remembered::read(&kept, &paths.data));
-                Box::new(Opened { remembered, ..opened })
+                Box::new(Opened {
+                    remembered,
+                    checkpoints: checkpoints.as_deref().and_then(checkpoints::take_kept),
+                    ..opened
+                })
             });
             // If the resource is gone meanwhile the message is dropped, and the stores with it.
             post.deliver(Control::Opened { id, volume, opened });
@@ -558,7 +636,12 @@ impl ResourceLoop {
             Err(refusal) => self.on_answer(id, Err(refusal)),
             // Given up meanwhile: the stores are closed again.
             Ok(_) if !is_wanted => drop(self.answers.remove(&id)),
-            Ok(opened) => {
+            Ok(mut opened) => {
+                self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
+                if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
+                    // A loop that waits for a disk cannot give it up.
+                    opened.inline = Punted::None;
+                }
                 let facts = opened.facts();
                 self.disks.place(volume, *opened, &mut self.ring);
                 self.reasons.opened(id);
@@ -618,6 +701,11 @@ impl Drop for ResourceLoop {
         self.spec.resync_order.leave(&self.spec.settings.name);
         self.disks.release_all(&mut self.ring);
     }
+}
+
+fn need_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(), EngineError> {
+    let lacks = spec.link_tls.is_none() && peers.iter().any(|peer| peer.tls_name.is_some());
+    if lacks { Err(EngineError::NoCertificates) } else { Ok(()) }
 }
 
 /// Nothing is begun any more.

@@ -2,15 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
+use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{broadcast, watch};
 
 use super::access::NbdTls;
 use super::resync_order::ResyncOrder;
 use super::tenure::TenureWord;
 use crate::control::status::events::HandlerCall;
+use crate::io::descriptor::Descriptor;
 use crate::io::tcp::StreamOptions;
 use crate::nbd::uri;
 use crate::replica::settings::Settings;
@@ -35,8 +38,16 @@ pub struct ResourceSpec {
     pub state_dir: Option<PathBuf>,
     /// Where NBD clients are expected.
     pub nbd: Vec<NbdListen>,
-    /// For those that come over TCP; `None`: plain text.
+    /// Listeners for more of them, which somebody else has opened.
+    pub nbd_passed: Vec<Descriptor>,
+    /// What they may take.
+    pub nbd_limits: NbdLimits,
+    /// For those that come over TCP or vsock; `None`: plain text.
     pub nbd_tls: Option<NbdTls>,
+    /// For peers with `tls yes`, as it was read last.
+    pub link_tls: Option<watch::Receiver<LinkTls>>,
+    /// How long the thread looks for work before it sleeps, while that pays.
+    pub busy_poll: Duration,
     /// The configuration's file, for handlers.
     pub configuration: PathBuf,
     /// Variables by which tools that handlers call find this daemon.
@@ -53,6 +64,33 @@ pub struct ResourceSpec {
     pub lock_patience: Duration,
     /// Where what this node loses in a split brain is kept; `None`: nowhere, and no resync that would discard it begins.
     pub undo: Option<UndoSpec>,
+}
+
+/// What the NBD clients of a resource may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NbdLimits {
+    /// Connections at once; half of them from one host.
+    pub clients: usize,
+    /// Payload of all of them, in requests and in replies that they have not taken. At least twice the longest request.
+    pub memory_bytes: u64,
+    /// Payload of one's commands from which on no further one is read.
+    pub client_bytes: u64,
+    /// After how long one is closed on that asks nothing.
+    pub idle: Option<Duration>,
+}
+
+impl NbdLimits {
+    /// Far more memory than any disk or link gains from; a mounted file system may be silent for ever.
+    pub const DEFAULT: Self = Self { clients: 2048, memory_bytes: 1 << 30, client_bytes: 128 << 20, idle: None };
+}
+
+/// TLS between nodes, with certificates both ways.
+#[derive(Clone, Debug)]
+pub struct LinkTls {
+    /// For streams that we dial.
+    pub client: Arc<ClientConfig>,
+    /// For those that we accept.
+    pub server: Arc<ServerConfig>,
 }
 
 /// Keeping what a node loses in a split brain.
@@ -75,6 +113,8 @@ pub struct PeerAddresses {
     pub peer: SocketAddr,
     /// `sndbuf-size`, `rcvbuf-size` and the like.
     pub stream: StreamOptions,
+    /// The name for which the peer's certificate has to be valid; `None`: plain text.
+    pub tls_name: Option<String>,
 }
 
 /// A volume's backing store.
@@ -95,6 +135,8 @@ pub enum NbdListen {
     Unix(PathBuf),
     /// An address.
     Tcp(SocketAddr),
+    /// A port for virtual machines.
+    Vsock(u32),
 }
 
 impl NbdListen {
@@ -103,7 +145,10 @@ impl NbdListen {
     #[must_use]
     pub fn uri(&self, export: &str, own: Option<IpAddr>, requires_tls: bool) -> String {
         let export = uri::escaped(export);
+        let scheme = if requires_tls { "nbds" } else { "nbd" };
         match self {
+            // Guests know their host as context 2.
+            Self::Vsock(port) => format!("{scheme}+vsock://2:{port}/{export}"),
             Self::Unix(path) => {
                 let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
                 format!("nbd+unix:///{export}?socket={}", uri::escaped(&path.to_string_lossy()))
@@ -115,7 +160,6 @@ impl NbdListen {
                         if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
                     address.set_ip(own.filter(|own| own.is_ipv4() == address.is_ipv4()).unwrap_or(loopback));
                 }
-                let scheme = if requires_tls { "nbds" } else { "nbd" };
                 format!("{scheme}://{address}/{export}")
             }
         }

@@ -6,25 +6,27 @@
 //! ```
 //!
 //! Invariants: at most one receive and one send are in flight; nothing is received after `end`; the descriptor is closed
-//! only when neither is in flight.
+//! only when neither is in flight; from `start_tls` on nothing comes in or goes out around the tunnel.
 
 use std::net::Shutdown;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::handshakes::{Handshakes, Shaken};
 use super::inbox::Inbox;
 use super::outbox::Outbox;
 use super::tag::Tag;
+use super::tunnel::Tunnel;
 use crate::io::buffer::CHUNK_BYTES;
 use crate::io::descriptor::Descriptor;
-use crate::io::ring::{Completion, Operation, Outcome, Pieces, Ring, receive_now};
+use crate::io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};
 use crate::io::tcp;
 use crate::model::time::Instant;
 use crate::replica::action::Closing;
 
 /// How long the other end may take to read what it is sent before a graceful end.
-pub(super) const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// How long a lingering connection stays open, so that the other end can act on what it has read.
 const LINGER: Duration = Duration::from_secs(1);
@@ -32,8 +34,18 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long nobody is accepted after accepting failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Said when the other end has closed.
-const CLOSED: &str = "the other end closed the connection";
+/// Why nothing more will be received.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Break {
+    /// It may still read.
+    #[error("the other end closed the connection")]
+    Closed,
+    /// It is told why, if the stream is drained.
+    #[error("TLS: {0}")]
+    Tls(std::io::Error),
+    #[error(transparent)]
+    Socket(#[from] RingError),
+}
 
 /// What a small frame counts when one after the other is taken at once: some hundred of them are a pass, too.
 const MORE_BYTES_MIN: usize = 2 << 10;
@@ -49,7 +61,11 @@ enum Life {
 pub(super) struct Stream {
     descriptor: Descriptor,
     pub(super) inbox: Inbox,
-    pub(super) outbox: Outbox,
+    /// As it goes to the socket.
+    outbox: Outbox,
+    tunnel: Option<Box<Tunnel>>,
+    /// The tunnel is with the thread for handshakes.
+    is_shaking: bool,
     life: Life,
     is_receiving: bool,
     is_sending: bool,
@@ -58,7 +74,37 @@ pub(super) struct Stream {
 impl Stream {
     pub(super) fn new(descriptor: Descriptor, inbox: Inbox) -> Self {
         let (outbox, life) = (Outbox::default(), Life::Open);
-        Self { descriptor, inbox, outbox, life, is_receiving: false, is_sending: false }
+        Self {
+            descriptor,
+            inbox,
+            outbox,
+            tunnel: None,
+            is_shaking: false,
+            life,
+            is_receiving: false,
+            is_sending: false,
+        }
+    }
+
+    /// What is in the outbox leaves as plain text, and nothing after it.
+    pub(super) fn start_tls(&mut self, connection: rustls::Connection) {
+        self.tunnel = Some(Box::new(Tunnel::new(connection)));
+    }
+
+    /// Once its handshake is through.
+    pub(super) fn tunnel(&self) -> Option<&Tunnel> {
+        self.tunnel.as_deref().filter(|tunnel| !tunnel.is_handshaking())
+    }
+
+    /// Where to put what is to be sent.
+    pub(super) fn outbox(&mut self) -> &mut Outbox {
+        assert!(!self.is_shaking, "nobody has anything to say before the handshake is through");
+        self.tunnel.as_mut().map_or(&mut self.outbox, |tunnel| &mut tunnel.outbox)
+    }
+
+    /// Bytes that the socket has not taken.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -67,7 +113,7 @@ impl Stream {
 
     /// Whether it may be dropped.
     pub(super) fn is_over(&self) -> bool {
-        self.life == Life::Ended && !self.is_receiving && !self.is_sending
+        self.life == Life::Ended && !self.is_receiving && !self.is_sending && !self.is_shaking
     }
 
     /// When `pump` must be called at the latest.
@@ -82,7 +128,7 @@ impl Stream {
     pub(super) fn end(&mut self, now: Instant, how: Closing, ring: &mut Ring) {
         let is_over = match how {
             Closing::AtOnce => true,
-            Closing::Drained => self.outbox.is_empty(),
+            Closing::Drained => self.outbox.is_empty() && self.tunnel.is_none(),
             Closing::Lingering => false,
         };
         match self.life {
@@ -107,6 +153,9 @@ impl Stream {
         tags: (Tag, Tag),
         ring: &mut Ring,
     ) -> Result<(), String> {
+        if let Some(tunnel) = self.tunnel.as_mut().filter(|_| self.life != Life::Ended) {
+            tunnel.encrypt(&mut self.outbox, self.life != Life::Open).map_err(|error| error.to_string())?;
+        }
         if let Life::Draining { earliest, latest } = self.life
             && (self.outbox.is_empty() && earliest <= now || latest <= now)
         {
@@ -123,7 +172,7 @@ impl Stream {
             ring.push_tagged(operation, tags.1.encode()).map_err(|refused| refused.to_string())?;
             self.is_sending = true;
         }
-        if !self.is_receiving && may_receive && self.life == Life::Open && !ring.is_full() {
+        if !self.is_receiving && !self.is_shaking && may_receive && self.life == Life::Open && !ring.is_full() {
             let operation = self.inbox.receive(self.descriptor.clone());
             ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.to_string())?;
             self.is_receiving = true;
@@ -132,30 +181,59 @@ impl Stream {
     }
 
     /// A receive ended: the bytes it brought, or why there will be no more. Nothing after `end`.
-    pub(super) fn on_received(&mut self, completion: Completion, out: &mut Vec<Bytes>) -> Result<(), String> {
+    pub(super) fn on_received(
+        &mut self,
+        completion: Completion,
+        handshakes: &mut Handshakes,
+        out: &mut Vec<Bytes>,
+    ) -> Result<(), Break> {
         self.is_receiving = false;
         let result = match completion.result {
-            Ok(Outcome::Transferred(0)) => Err(CLOSED.to_owned()),
+            Ok(Outcome::Transferred(0)) => Err(Break::Closed),
             Ok(_) => Ok(()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         self.inbox.on_received(completion.operation, out);
         if !self.is_open() {
             out.clear();
             return Ok(());
         }
-        result.and_then(|()| self.receive_more(out))
+        let result = result.and_then(|()| self.receive_more(out));
+        self.inbox.fit(out.iter().map(Bytes::len).sum());
+        let Some(tunnel) = self.tunnel.as_mut().filter(|_| !out.is_empty()) else { return result };
+        let received = std::mem::take(out);
+        if tunnel.is_handshaking() {
+            let queue = handshakes.queue().map_err(Break::Tls)?;
+            let job = (Tag::decode(completion.tag), self.tunnel.take().expect("it is there"), received.concat());
+            queue.send(job).expect("the thread lives as long as its queue");
+            self.is_shaking = true;
+            return result;
+        }
+        received
+            .iter()
+            .try_for_each(|piece| tunnel.decrypt(piece).map(|plain| out.push(plain)))
+            .map_err(Break::Tls)
+            .and(result)
+    }
+
+    /// The same of a receive that has belonged to a handshake.
+    pub(super) fn on_shaken(&mut self, shaken: Shaken, out: &mut Vec<Bytes>) -> Result<(), Break> {
+        (self.tunnel, self.is_shaking) = (Some(shaken.tunnel), false);
+        if self.is_open() {
+            out.push(shaken.plain.map_err(Break::Tls)?);
+        }
+        Ok(())
     }
 
     /// Takes the frames that have come meanwhile, while each receive brings all it asked for. A receive of a single frame
     /// costs less here than in a pass of the loop of its own.
-    fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), String> {
+    fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), Break> {
         let mut left = CHUNK_BYTES;
         while left > 0 && self.inbox.was_filled() {
             let mut operation = self.inbox.receive(self.descriptor.clone());
             let result = receive_now(&mut operation).transpose();
             self.inbox.on_received(operation, out);
-            let count = result.map_err(|error| error.to_string())?.unwrap_or(0);
+            let count = result?.unwrap_or(0);
             left = left.saturating_sub(count.max(MORE_BYTES_MIN));
         }
         Ok(())
@@ -166,7 +244,7 @@ impl Stream {
         self.is_sending = false;
         let total = self.outbox.on_sent();
         match &completion.result {
-            Ok(_) => Ok(total),
+            Ok(_) => Ok(self.tunnel.as_mut().map_or(total, |tunnel| tunnel.on_sent(total))),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -174,6 +252,7 @@ impl Stream {
     fn shut_down(&mut self, ring: &mut Ring) {
         self.life = Life::Ended;
         self.outbox.clear();
+        self.tunnel.iter_mut().for_each(|tunnel| tunnel.outbox.clear());
         // Wakes what is in flight. It waits for nobody, so where the ring has no room for it it is done here.
         let operation = Operation::Shutdown { socket: self.descriptor.clone(), how: Shutdown::Both };
         if ring.push_tagged(operation, Tag::Ignored.encode()).is_err()

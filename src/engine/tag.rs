@@ -27,8 +27,8 @@ pub(super) enum Tag {
     Alarm(u64),
     /// Looking for holes in a backing file.
     Holes,
-    /// The poll on clients' TLS handshakes.
-    NbdHandshakes,
+    /// The poll on TLS handshakes.
+    Handshakes,
 }
 
 const NUMBER_BITS: u32 = 56;
@@ -48,7 +48,7 @@ impl Tag {
             Self::NbdSend(number) => (9, number),
             Self::Alarm(number) => (10, number),
             Self::Holes => (11, 0),
-            Self::NbdHandshakes => (12, 0),
+            Self::Handshakes => (12, 0),
         };
         assert!(number >> NUMBER_BITS == 0, "numbers are counted up from 0");
         kind << NUMBER_BITS | number
@@ -68,7 +68,7 @@ impl Tag {
             9 => Self::NbdSend(number),
             10 => Self::Alarm(number),
             11 => Self::Holes,
-            12 => Self::NbdHandshakes,
+            12 => Self::Handshakes,
             _ => Self::Ignored,
         }
     }
@@ -92,7 +92,7 @@ mod tests {
                 Tag::NbdSend(number),
                 Tag::Alarm(number),
                 Tag::Holes,
-                Tag::NbdHandshakes,
+                Tag::Handshakes,
                 Tag::Mailbox,
                 Tag::Ignored,
             ];

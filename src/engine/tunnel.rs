@@ -1,48 +1,46 @@
-//! TLS around one client's bytes, between its session and its socket.
+//! TLS around the bytes of one stream, a client's or a peer's.
 //!
-//! Invariants: plain text comes out only after the handshake, and so after the client's certificate was judged; what is to be sent is
+//! Invariants: plain text comes out only after the handshake, and so after the other's certificate was judged; what is to be sent is
 //! encrypted a batch at a time, as the socket takes it, so that a long reply does not hold up the loop.
 
+use std::collections::VecDeque;
 use std::io::{self, BufRead, Write};
-use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
+use rustls::Connection;
 use rustls::client::verify_server_name;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
-use rustls::{ServerConfig, ServerConnection};
 
 use super::outbox::Outbox;
-use super::stream::DRAIN_PATIENCE;
-use crate::model::time::Instant;
 
 /// Bytes that are encrypted ahead of the socket: the batch that is being sent, and the next.
 const AHEAD_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
 pub(super) struct Tunnel {
-    connection: ServerConnection,
+    connection: Connection,
     /// What is not encrypted yet.
     pub(super) outbox: Outbox,
-    /// The client has said that nothing more comes.
+    /// The other end has said that nothing more comes.
     pub(super) has_heard_all: bool,
-    /// Once it closes: when what is not encrypted yet is given up.
-    pub(super) close_by: Option<Instant>,
+    /// For each batch that has not left: where it ends among the socket's bytes, and in the plain text.
+    ends: VecDeque<(u64, u64)>,
+    plain_sent: u64,
 }
 
 impl Tunnel {
-    pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
-        let mut connection = ServerConnection::new(config)?;
+    pub(super) fn new(mut connection: Connection) -> Self {
         // It is emptied after each batch.
         connection.set_buffer_limit(None);
-        Ok(Self { connection, outbox: Outbox::default(), has_heard_all: false, close_by: None })
+        Self { connection, outbox: Outbox::default(), has_heard_all: false, ends: VecDeque::new(), plain_sent: 0 }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
-    /// The plain text that received bytes complete. After an error all that is left to do is `close`, which tells the client why.
+    /// The plain text that received bytes complete. After an error all that is left to do is to close, which tells the other end why.
     pub(super) fn decrypt(&mut self, mut received: &[u8]) -> io::Result<Bytes> {
         let mut plain = Vec::with_capacity(received.len());
         while !received.is_empty() && self.connection.read_tls(&mut received)? > 0 {
@@ -59,29 +57,30 @@ impl Tunnel {
     }
 
     /// Moves on what the socket will soon have room for, and what the handshake has to say.
-    pub(super) fn encrypt(&mut self, socket: &mut Outbox) -> io::Result<()> {
-        loop {
-            self.move_records(socket)?;
-            let has_room = socket.waiting_bytes() < AHEAD_BYTES;
-            let Some(batch) = has_room.then(|| self.outbox.take_batch()).flatten() else { return Ok(()) };
-            self.outbox.on_sent();
+    /// If that is all that there will be, says so behind it.
+    pub(super) fn encrypt(&mut self, socket: &mut Outbox, is_last: bool) -> io::Result<()> {
+        while socket.waiting_bytes() < AHEAD_BYTES
+            && let Some(batch) = self.outbox.take_batch()
+        {
             // In one piece, or each header would be a record of its own.
             self.connection.writer().write_all(&batch.concat())?;
+            self.move_records(socket)?;
+            self.ends.push_back((socket.total(), self.outbox.on_sent()));
         }
-    }
-
-    /// As `encrypt`, and says that this is the end when nothing is left; false: not yet.
-    pub(super) fn close(&mut self, now: Instant, socket: &mut Outbox) -> io::Result<bool> {
-        self.encrypt(socket)?;
-        if self.outbox.is_empty() {
+        if is_last && self.outbox.is_empty() {
             self.connection.send_close_notify();
-            return self.move_records(socket).map(|()| true);
         }
-        let is_late = *self.close_by.get_or_insert(now + DRAIN_PATIENCE) <= now;
-        if is_late { Err(io::ErrorKind::TimedOut.into()) } else { Ok(false) }
+        self.move_records(socket)
     }
 
-    /// Whether the client has shown a certificate that is valid for this name.
+    /// How much plain text has left with so many bytes of the socket's.
+    pub(super) fn on_sent(&mut self, total: u64) -> u64 {
+        let left = self.ends.partition_point(|(end, _)| *end <= total);
+        self.plain_sent = self.ends.drain(..left).next_back().map_or(self.plain_sent, |(_, plain)| plain);
+        self.plain_sent
+    }
+
+    /// Whether the other end has shown a certificate that is valid for this name.
     pub(super) fn is_from(&self, name: &ServerName<'_>) -> bool {
         let own = self.connection.peer_certificates().and_then(<[_]>::first);
         own.is_some_and(|own| ParsedCertificate::try_from(own).and_then(|own| verify_server_name(&own, name)).is_ok())

@@ -16,6 +16,8 @@ use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::statfs;
+
 use super::descriptor::{Descriptor, DescriptorKind, checked};
 use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
@@ -68,6 +70,18 @@ pub struct Mode {
     pub create: Create,
     /// What [`BlockFile::lock`] locks.
     pub claim: Claim,
+}
+
+/// Which transfers through the page cache a ring gives to another thread, although they only copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Punted {
+    /// None that are known of.
+    #[default]
+    None,
+    /// Writes (ext4).
+    Writes,
+    /// Reads, too (tmpfs).
+    All,
 }
 
 /// Who holds a lock.
@@ -301,6 +315,18 @@ impl BlockFile {
         self.is_direct
     }
 
+    /// What is cheaper as a plain system call.
+    #[must_use]
+    pub fn punted(&self) -> Punted {
+        match statfs::fstatfs(&self.descriptor).map(|it| it.filesystem_type()) {
+            // The node of a device lies on a tmpfs.
+            _ if self.is_block_device() => Punted::None,
+            Ok(statfs::TMPFS_MAGIC) => Punted::All,
+            Ok(statfs::EXT4_SUPER_MAGIC) if !self.is_direct => Punted::Writes,
+            _ => Punted::None,
+        }
+    }
+
     /// Drops what the page cache holds of a file whose transfers bypass it: every write would look for it there first, which
     /// costs several times the write itself. (Whoever made the file, a copy or a restore, left it there.)
     ///
@@ -359,6 +385,13 @@ impl BlockFile {
         };
         let Some(start) = seek(offset, Whence::SeekData)?.filter(|start| *start < size) else { return Ok(None) };
         Ok(Some(start..seek(start, Whence::SeekHole)?.unwrap_or(size)))
+    }
+
+    /// Whether a file system says that it keeps no data for any of these bytes.
+    #[must_use]
+    pub fn is_hole(&self, bytes: &Range<u64>) -> bool {
+        let next = || holes::seek(&self.descriptor, bytes.start, nix::unistd::Whence::SeekData);
+        !self.is_block_device() && next().is_ok_and(|data| data.is_none_or(|at| at >= bytes.end))
     }
 
     /// Makes all completed writes durable.

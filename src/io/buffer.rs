@@ -38,7 +38,7 @@ pub const ALIGNMENT: usize = 4096;
 /// What a stream is received into at once. Larger gained nothing in measurement, smaller cost system calls.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// Sizes that are kept for reuse, up to the longest request of a client. What is larger is mapped and unmapped each time.
+/// Sizes that are kept for reuse, up to the longest request that clients usually make. What is larger is mapped and unmapped each time.
 const CLASS_BYTES: [usize; 10] =
     [4 << 10, 16 << 10, 64 << 10, 256 << 10, LARGE_BYTES, 2 << 20, 4 << 20, 8 << 20, 16 << 20, 32 << 20];
 
@@ -46,7 +46,7 @@ const CLASS_BYTES: [usize; 10] =
 /// resource can have in flight.
 const CACHED_BYTES_MAX: usize = 64 << 20;
 
-/// How much of that in large blocks, besides: four of the longest requests, which is a queue of them.
+/// How much of that in large blocks, besides: four of the largest, which is a queue of them.
 const LARGE_CACHED_BYTES_MAX: usize = 128 << 20;
 
 /// A source of aligned buffers. Clones share the free lists.

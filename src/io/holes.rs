@@ -10,7 +10,10 @@ use super::descriptor::Descriptor;
 
 /// The first holes within a range of bytes, at most so many, in order. What lies beyond the end of the file is no hole. It may take as long as
 /// a read does.
-pub(super) fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
+///
+/// # Errors
+/// The file system's.
+pub fn find(file: &Descriptor, range: Range<u64>, holes_max: usize) -> io::Result<Vec<Range<u64>>> {
     let end = range.end.min(seek(file, 0, Whence::SeekEnd)?.unwrap_or(0));
     let (mut holes, mut at) = (Vec::new(), range.start);
     for _ in 0..holes_max {

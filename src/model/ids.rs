@@ -45,6 +45,30 @@ impl fmt::Display for NodeId {
     }
 }
 
+/// A checkpoint: the second since 1970 in which it was made in the upper half, chance in the lower. Written as 16 hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CheckpointId(pub u64);
+
+impl CheckpointId {
+    /// `None` if it is not written so.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        u64::from_str_radix(text, 16).ok().map(Self).filter(|id| id.to_string() == text)
+    }
+
+    /// When it was made, seconds since 1970.
+    #[must_use]
+    pub const fn made(self) -> u64 {
+        self.0 >> 32
+    }
+}
+
+impl fmt::Display for CheckpointId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
 /// Ties an action to its completion. Given by the machine, returned untouched by whoever performs the action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);

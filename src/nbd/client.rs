@@ -5,10 +5,10 @@
 //! Requests are encoded one by one; the caller chooses cookies that are not in use and sends what was encoded.
 //!
 //! ```text
-//!   Greeting ──► StructuredReply ──► Go ──► Reply ──► (SimpleData | ChunkData) ──► Reply …
+//!   Greeting ──► StructuredReply ──► (Context) ──► Go ──► Reply ──► (SimpleData | ChunkData) ──► Reply …
 //! ```
 //!
-//! Not here: TLS, metadata contexts, the old way to open (`EXPORT_NAME`). The server is trusted no more than a client
+//! Not here: TLS, more than one metadata context, the old way to open (`EXPORT_NAME`). The server is trusted no more than a client
 //! is by the server: what it sends is bounded by what was asked of it.
 
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::rope::Rope;
+use super::status::Extent;
 use super::wire::{
     CHUNK_MAGIC, ChunkFlags, ChunkHeader, ChunkKind, ClientFlags, CommandFlags, CommandNumber, DecodeError, Greeting,
     HandshakeFlags, InfoKind, OptionHeader, OptionKind, OptionReplyHeader, OptionReplyKind, RequestHeader,
@@ -24,6 +25,8 @@ use super::wire::{
 
 /// Longest reply to an option, and longest chunk that carries no read data, in bytes: twice the longest string.
 const REPLY_BYTES_MAX: u32 = 2 * STRING_BYTES_MAX as u32;
+/// Longest chunk of block status: the 2²⁰ extents that the protocol allows.
+const STATUS_BYTES_MAX: u32 = 4 + (8 << 20);
 /// Bytes of the offset that opens a chunk of data.
 const OFFSET_BYTES: u32 = 8;
 /// Bytes of the shorter of the two reply headers, and of the magic that tells them apart.
@@ -43,7 +46,7 @@ pub enum ClientEvent {
     Reply {
         /// The request.
         cookie: u64,
-        /// Read data (empty for other commands), or an error number and words, if the server gave any.
+        /// Read data, or [`extents`] (empty for other commands), or an error number and words, if the server gave any.
         result: Result<Bytes, (u32, String)>,
     },
 }
@@ -73,6 +76,9 @@ pub enum ClientError {
         /// And its words.
         message: String,
     },
+    /// It cannot tell what it was to be asked.
+    #[error("the server does not have the metadata context")]
+    NoContext,
     /// It granted the export without saying how large it is.
     #[error("the server did not describe the export")]
     NoInfo,
@@ -104,12 +110,15 @@ struct Pending {
     /// Sum of their lengths; overlapping pieces cannot make a read hold more than its length.
     received: u64,
     error: Option<(u32, String)>,
+    /// Of a query for block status: the extents, once they have come.
+    extents: Option<Bytes>,
 }
 
 #[derive(Debug)]
 enum Expect {
     Greeting,
     StructuredReply,
+    Context { is_granted: bool },
     Go { info: Option<(u64, u16)> },
     Reply,
     SimpleData { cookie: u64, bytes: u32 },
@@ -121,6 +130,7 @@ enum Expect {
 pub struct Client {
     input: Rope,
     expect: Expect,
+    wants_context: bool,
     pending: BTreeMap<u64, Pending>,
 }
 
@@ -131,10 +141,23 @@ impl Client {
     /// When the name is longer than the protocol allows; check what a person typed.
     #[must_use]
     pub fn connect_bytes(export: &str) -> (Self, Bytes) {
+        Self::with_context(export, None)
+    }
+
+    /// The same for who will ask for the block status of a context.
+    #[must_use]
+    pub fn with_context(export: &str, context: Option<&str>) -> (Self, Bytes) {
         assert!(export.len() <= STRING_BYTES_MAX, "a name has {STRING_BYTES_MAX} bytes at most");
         let mut out = BytesMut::new();
         out.put_u32(ClientFlags::FIXED_NEWSTYLE.0);
         OptionHeader { kind: OptionKind::STRUCTURED_REPLY, bytes: 0 }.encode(&mut out);
+        if let Some(context) = context {
+            let [export, context] =
+                [export, context].map(|name| [&(name.len() as u32).to_be_bytes(), name.as_bytes()].concat());
+            let data = [export, 1u32.to_be_bytes().into(), context].concat();
+            OptionHeader { kind: OptionKind::SET_META_CONTEXT, bytes: data.len() as u32 }.encode(&mut out);
+            out.put_slice(&data);
+        }
         let wanted = [InfoKind::BLOCK_SIZE];
         let name_bytes = export.len() as u32;
         let bytes = 4 + name_bytes + 2 + 2 * wanted.len() as u32;
@@ -145,7 +168,12 @@ impl Client {
         for info in wanted {
             out.put_u16(info.0);
         }
-        let client = Self { input: Rope::default(), expect: Expect::Greeting, pending: BTreeMap::new() };
+        let client = Self {
+            input: Rope::default(),
+            expect: Expect::Greeting,
+            wants_context: context.is_some(),
+            pending: BTreeMap::new(),
+        };
         (client, out.freeze())
     }
 
@@ -186,6 +214,11 @@ impl Client {
         out.put_slice(payload);
     }
 
+    /// Encodes a query for block status.
+    pub fn block_status(&mut self, cookie: u64, offset: u64, bytes: u32, out: &mut BytesMut) {
+        self.request(CommandNumber::BLOCK_STATUS, CommandFlags::NONE, cookie, offset, bytes, out);
+    }
+
     /// Encodes a flush.
     pub fn flush(&mut self, cookie: u64, out: &mut BytesMut) {
         self.request(CommandNumber::FLUSH, CommandFlags::NONE, cookie, 0, 0, out);
@@ -218,7 +251,8 @@ impl Client {
         out: &mut BytesMut,
     ) {
         let read_bytes = if command == CommandNumber::READ { bytes } else { 0 };
-        let pending = Pending { offset, bytes: read_bytes, ..Pending::default() };
+        let extents = (command == CommandNumber::BLOCK_STATUS).then(Bytes::new);
+        let pending = Pending { offset, bytes: read_bytes, extents, ..Pending::default() };
         let before = self.pending.insert(cookie, pending);
         assert!(before.is_none(), "the caller chooses cookies that are not in use");
         RequestHeader { flags, command, cookie, offset, bytes: bytes.into() }.encode(out);
@@ -229,6 +263,7 @@ impl Client {
         match self.expect {
             Expect::Greeting => self.on_greeting(),
             Expect::StructuredReply => self.on_structured_reply(),
+            Expect::Context { is_granted } => self.on_context(is_granted),
             Expect::Go { info } => self.on_go(info, events),
             Expect::Reply => self.on_reply(events),
             Expect::SimpleData { cookie, bytes } => {
@@ -259,7 +294,19 @@ impl Client {
     /// Granted or not, either will do: replies tell themselves apart.
     fn on_structured_reply(&mut self) -> Result<bool, ClientError> {
         let Some(_) = self.take_option_reply(OptionKind::STRUCTURED_REPLY)? else { return Ok(false) };
-        self.expect = Expect::Go { info: None };
+        self.expect =
+            if self.wants_context { Expect::Context { is_granted: false } } else { Expect::Go { info: None } };
+        Ok(true)
+    }
+
+    fn on_context(&mut self, is_granted: bool) -> Result<bool, ClientError> {
+        let Some((reply, data)) = self.take_option_reply(OptionKind::SET_META_CONTEXT)? else { return Ok(false) };
+        self.expect = match reply {
+            OptionReplyKind::META_CONTEXT => Expect::Context { is_granted: true },
+            OptionReplyKind::ACK if is_granted => Expect::Go { info: None },
+            OptionReplyKind::ACK => return Err(ClientError::NoContext),
+            reply => return Err(ClientError::Refused { reply, message: String::from_utf8_lossy(&data).into_owned() }),
+        };
         Ok(true)
     }
 
@@ -307,7 +354,8 @@ impl Client {
                 let Some(bytes) = self.input.take_array::<{ ChunkHeader::BYTES }>() else { return Ok(false) };
                 let header = ChunkHeader::decode(&mut &bytes[..])?;
                 let pending = self.pending.get(&header.cookie).ok_or(ClientError::UnknownCookie(header.cookie))?;
-                if header.bytes > REPLY_BYTES_MAX.max(pending.bytes.saturating_add(OFFSET_BYTES)) {
+                let least = if pending.extents.is_some() { STATUS_BYTES_MAX } else { REPLY_BYTES_MAX };
+                if header.bytes > least.max(pending.bytes.saturating_add(OFFSET_BYTES)) {
                     return Err(ClientError::BadLength(header.bytes));
                 }
                 self.expect = Expect::Chunk(header);
@@ -355,6 +403,10 @@ impl Client {
                 pending.check_place(cookie, offset, bytes.into())?;
                 pending.put(cookie, offset, BytesMut::zeroed(bytes as usize).freeze())?;
             }
+            ChunkKind::BLOCK_STATUS if pending.extents.is_some() => {
+                let _context = data.try_get_u32().map_err(|_| short())?;
+                pending.extents = Some(data);
+            }
             kind if kind.is_error() => pending.error = Some(parse_error(data).ok_or_else(short)?),
             kind => return Err(ClientError::UnknownChunk(kind)),
         }
@@ -401,10 +453,17 @@ impl Pending {
         }
         let mut pieces: Vec<Bytes> = self.pieces.into_values().collect();
         Ok(Ok(match pieces.len() {
-            0 | 1 => pieces.pop().unwrap_or_default(),
+            0 | 1 => pieces.pop().or(self.extents).unwrap_or_default(),
             _ => pieces.concat().into(),
         }))
     }
+}
+
+/// What the reply to a query for block status says.
+pub fn extents(mut reply: Bytes) -> impl Iterator<Item = Extent> {
+    std::iter::from_fn(move || {
+        Some(Extent { bytes: reply.try_get_u32().ok()?.into(), flags: reply.try_get_u32().ok()? })
+    })
 }
 
 /// Error number and message; an offset may follow and does not matter here.

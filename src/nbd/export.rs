@@ -6,8 +6,6 @@
 use super::status::Context;
 use super::wire::TransmissionFlags;
 
-/// Every offset and length is a multiple of this, in bytes.
-pub const BLOCK_BYTES_MIN: u32 = 512;
 /// What a client had better use, in bytes: one bit of the bitmap.
 pub const BLOCK_BYTES_PREFERRED: u32 = 4096;
 
@@ -22,6 +20,8 @@ pub struct Export {
     pub bytes: u64,
     /// Writes are refused.
     pub read_only: bool,
+    /// Offsets and lengths are multiples of this: 1, or a sector.
+    pub block_bytes_min: u32,
     /// The disk below turns.
     pub rotational: bool,
     /// `TRIM` is passed on.
@@ -76,6 +76,7 @@ mod tests {
             description: String::new(),
             bytes: 0,
             read_only: false,
+            block_bytes_min: 512,
             rotational: false,
             may_trim: false,
             may_write_zeroes: false,

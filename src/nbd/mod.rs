@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Invariants: no bytes make this folder panic; what is kept per session is bounded by [`Limits`]; a command that
-//! reaches the caller is inside the export, whole sectors and allowed by the export's flags; every such command holds
+//! reaches the caller is inside the export, whole blocks of it and allowed by the export's flags; every such command holds
 //! one slot until it is replied to, so equal cookies are never confused.
 //!
 //! Not here: sockets, time (a client that is slow to negotiate is the caller's to drop), TLS itself (a session only

@@ -13,7 +13,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::export::{BLOCK_BYTES_MIN, BLOCK_BYTES_PREFERRED, Catalogue, Export};
+use super::export::{BLOCK_BYTES_PREFERRED, Catalogue, Export};
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output, Tls};
 use super::status::Context;
@@ -305,7 +305,7 @@ impl Negotiation {
         if wanted.contains(&InfoKind::DESCRIPTION) {
             put(InfoKind::DESCRIPTION, clip(&export.description).as_bytes());
         }
-        let sizes = [BLOCK_BYTES_MIN, BLOCK_BYTES_PREFERRED, limits.payload_bytes_max];
+        let sizes = [export.block_bytes_min, BLOCK_BYTES_PREFERRED, limits.payload_bytes_max];
         put(InfoKind::BLOCK_SIZE, &sizes.map(u32::to_be_bytes).concat());
     }
 
@@ -342,7 +342,7 @@ impl Negotiation {
         contexts.retain(|context| {
             let is_namespace = |query: &String| query.ends_with(':') && context.name().starts_with(query);
             let is_listed = queries.is_empty() || queries.iter().any(is_namespace);
-            queries.iter().any(|query| query == context.name()) || (is_listed && !chooses)
+            queries.contains(&context.name()) || (is_listed && !chooses)
         });
         let mut answer = BytesMut::new();
         for context in &contexts {

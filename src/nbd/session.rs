@@ -5,10 +5,9 @@
 //! [`Session::wants_pause`]; after replying it calls `handle` again, because bytes may have waited. A caller also stops
 //! reading while the client does not take what was sent: bad requests are answered at once, without a slot.
 //!
-//! Where many sessions share memory the caller says with [`Session::allow`] how much of it is this one's for now. A session
-//! without any payload in flight takes a command whatever it is allowed, so that everyone gets on.
+//! Where many sessions share memory the caller says with [`Session::allow`] how much of it is this one's for now.
 //!
-//! Memory per session, with the default [`Limits`]: a payload being received (32 MiB, for a moment twice when it came
+//! Memory per session, with the default [`Limits`]: a payload being received (64 MiB, for a moment twice when it came
 //! in pieces), payloads of commands in flight (128 MiB, and one payload more), 1024 slots of 40 bytes, one option
 //! (16 KiB), and whatever chunks the caller pushes beyond what was asked for. A payload keeps the whole chunk it lies in.
 //!
@@ -20,14 +19,14 @@ use super::export::{Catalogue, Export};
 use super::negotiation::{NameError, Negotiation, Step};
 use super::rope::Rope;
 use super::terms::Headers;
-use super::transmission::Transmission;
+use super::transmission::{Allowed, Transmission};
 pub use super::transmission::{Command, CommandKind, Reply};
 use super::wire::{ClientFlags, DecodeError, Greeting, HandshakeFlags, OptionKind};
 
 /// How much one client may ask of us.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest read or write, in bytes: 32 MiB, what the protocol lets every client rely on.
+    /// Longest read or write, in bytes: 64 MiB as with nbdkit, twice what the protocol lets every client rely on.
     pub payload_bytes_max: u32,
     /// Longest payload that is read and thrown away to keep a client that sent too much: twice the above. Beyond, the
     /// session is closed.
@@ -47,8 +46,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            payload_bytes_max: 32 << 20,
-            discard_bytes_max: 64 << 20,
+            payload_bytes_max: 64 << 20,
+            discard_bytes_max: 128 << 20,
             commands_in_flight_max: 1024,
             payload_bytes_in_flight_max: 128 << 20,
             option_bytes_max: 16 << 10,
@@ -177,6 +176,7 @@ pub struct Wants {
 #[derive(Debug)]
 pub struct Session {
     limits: Limits,
+    allowed: Allowed,
     input: Rope,
     phase: Phase,
 }
@@ -198,7 +198,8 @@ impl Session {
     /// The same for a caller that can speak TLS.
     #[must_use]
     pub fn with_tls(limits: Limits, tls: Tls) -> Self {
-        Self { limits, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new(tls)) }
+        let allowed = Allowed { below: u64::MAX, at_most: 0 };
+        Self { limits, allowed, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new(tls)) }
     }
 
     /// The server speaks first.
@@ -220,7 +221,9 @@ impl Session {
         loop {
             let step = match &mut self.phase {
                 Phase::Negotiating(negotiation) => negotiation.step(&self.limits, &mut self.input, catalogue, out),
-                Phase::Transmitting(transmission) => transmission.step(&self.limits, &mut self.input, out),
+                Phase::Transmitting(transmission) => {
+                    transmission.step(&self.limits, self.allowed, &mut self.input, out)
+                }
                 Phase::Closed => Step::Starved,
             };
             match step {
@@ -247,11 +250,15 @@ impl Session {
         }
     }
 
-    /// Bounds the payload of commands in flight from now on, below the limit that the session has anyway.
-    pub fn allow(&mut self, payload_bytes: u64) {
-        if let Phase::Transmitting(transmission) = &mut self.phase {
-            transmission.allow(payload_bytes);
-        }
+    /// From now on a read or a write waits, unless the payload in flight is `below` so many bytes without it, or `at_most` so many with it.
+    pub fn allow(&mut self, below: u64, at_most: u64) {
+        self.allowed = Allowed { below, at_most };
+    }
+
+    /// Whether one waits for that.
+    #[must_use]
+    pub fn waits_for_memory(&self) -> bool {
+        matches!(&self.phase, Phase::Transmitting(transmission) if transmission.waits_for_memory(self.allowed))
     }
 
     /// Bytes of payload that commands hold: those in flight, and one being received.
@@ -267,6 +274,7 @@ impl Session {
     #[must_use]
     pub fn wants_pause(&self) -> bool {
         matches!(&self.phase, Phase::Transmitting(transmission) if transmission.is_full(&self.limits))
+            || self.waits_for_memory()
     }
 
     /// What the next receive should be laid out for; call it after [`Session::handle`].

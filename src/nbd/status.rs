@@ -15,18 +15,26 @@ pub enum Context {
     Allocation,
     /// `shimai:dirty`: flag 1 where the bitmap says that the peer's copy may differ.
     Dirty,
+    /// `qemu:dirty-bitmap:NAME`: flag 1 where something may have changed since a checkpoint.
+    Bitmap {
+        /// The checkpoint; NAME is its 16 hexadecimal digits.
+        name: u64,
+        /// Which of the export's it is.
+        place: u8,
+    },
 }
 
 impl Context {
-    /// Every one there is.
+    /// Those that every volume has.
     pub const ALL: [Self; 2] = [Self::Allocation, Self::Dirty];
 
     /// What clients call it.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub fn name(self) -> String {
         match self {
-            Self::Allocation => "base:allocation",
-            Self::Dirty => "shimai:dirty",
+            Self::Allocation => "base:allocation".into(),
+            Self::Dirty => "shimai:dirty".into(),
+            Self::Bitmap { name, .. } => format!("qemu:dirty-bitmap:{name:016x}"),
         }
     }
 
@@ -36,13 +44,14 @@ impl Context {
         match self {
             Self::Allocation => 1,
             Self::Dirty => 2,
+            Self::Bitmap { place, .. } => 3 + place as u32,
         }
     }
 
     const fn flags(self) -> u32 {
         match self {
             Self::Allocation => 0b11,
-            Self::Dirty => 0b1,
+            Self::Dirty | Self::Bitmap { .. } => 0b1,
         }
     }
 }
@@ -50,7 +59,7 @@ impl Context {
 /// A validated `BLOCK_STATUS`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    /// The bytes asked about: whole sectors inside the export, not empty.
+    /// The bytes asked about: inside the export, not empty.
     pub range: Range<u64>,
     /// What is asked about them, not empty.
     pub contexts: Vec<Context>,

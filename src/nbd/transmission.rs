@@ -37,7 +37,7 @@ pub struct Command {
     pub kind: CommandKind,
 }
 
-/// What to do. Offsets and lengths are in bytes, multiples of 512, inside the export and not empty.
+/// What to do. Offsets and lengths are in bytes, multiples of the export's smallest block, inside the export and not empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandKind {
     /// Read; answered by [`Reply::Data`].
@@ -130,9 +130,22 @@ struct InFlight {
 #[derive(Debug)]
 enum Expect {
     Header,
+    /// Its payload needs room.
+    Memory(RequestHeader),
     Payload(RequestHeader),
-    Discard { request: RequestHeader, left: u64, refused: Refused },
+    Discard {
+        request: RequestHeader,
+        left: u64,
+        refused: Refused,
+    },
     Ended,
+}
+
+/// See [`super::session::Session::allow`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Allowed {
+    pub(super) below: u64,
+    pub(super) at_most: u64,
 }
 
 /// One client's open export.
@@ -143,29 +156,33 @@ pub(super) struct Transmission {
     expect: Expect,
     in_flight: Slab<InFlight>,
     payload_bytes_in_flight: u64,
-    /// What the caller allows of the limit.
-    payload_bytes_allowed: u64,
 }
 
 impl Transmission {
     /// Waits for the first request.
     pub(super) fn new(export: Export, terms: Terms) -> Self {
-        Self {
-            export,
-            terms,
-            expect: Expect::Header,
-            in_flight: Slab::new(),
-            payload_bytes_in_flight: 0,
-            payload_bytes_allowed: u64::MAX,
-        }
+        Self { export, terms, expect: Expect::Header, in_flight: Slab::new(), payload_bytes_in_flight: 0 }
     }
 
-    pub(super) fn allow(&mut self, payload_bytes: u64) {
-        self.payload_bytes_allowed = payload_bytes;
+    pub(super) fn waits_for_memory(&self, allowed: Allowed) -> bool {
+        matches!(&self.expect, Expect::Memory(request) if !self.has_room(request, allowed))
+    }
+
+    fn has_room(&self, request: &RequestHeader, Allowed { below, at_most }: Allowed) -> bool {
+        let bytes = if request.command == CommandNumber::READ || has_payload(request, self.terms.headers) {
+            request.bytes
+        } else {
+            0
+        };
+        self.payload_bytes_in_flight < below || self.payload_bytes_in_flight + bytes <= at_most
     }
 
     pub(super) fn payload_bytes_held(&self) -> u64 {
-        self.payload_bytes_in_flight + self.payload_bytes().map_or(0, |bytes| bytes as u64)
+        match &self.expect {
+            // The caller may gather all of it before it is thrown away.
+            Expect::Payload(request) | Expect::Discard { request, .. } => self.payload_bytes_in_flight + request.bytes,
+            Expect::Header | Expect::Memory(_) | Expect::Ended => self.payload_bytes_in_flight,
+        }
     }
 
     pub(super) fn export(&self) -> &Export {
@@ -191,16 +208,15 @@ impl Transmission {
 
     /// Whether another command must wait for a reply.
     pub(super) fn is_full(&self, limits: &Limits) -> bool {
-        let payload_bytes_max = limits.payload_bytes_in_flight_max.min(self.payload_bytes_allowed);
         self.in_flight.len() >= limits.commands_in_flight_max
-            || (self.payload_bytes_in_flight > 0 && self.payload_bytes_in_flight >= payload_bytes_max)
+            || self.payload_bytes_in_flight >= limits.payload_bytes_in_flight_max
     }
 
     /// Length of the payload being received.
     pub(super) fn payload_bytes(&self) -> Option<usize> {
         match self.expect {
             Expect::Payload(request) => Some(request.bytes as usize),
-            Expect::Header | Expect::Discard { .. } | Expect::Ended => None,
+            Expect::Header | Expect::Memory(_) | Expect::Discard { .. } | Expect::Ended => None,
         }
     }
 
@@ -209,14 +225,15 @@ impl Transmission {
         match self.expect {
             Expect::Header => self.terms.headers.request_bytes(),
             Expect::Discard { left, .. } => usize::try_from(left).unwrap_or(usize::MAX),
-            Expect::Payload(_) | Expect::Ended => 0,
+            Expect::Memory(_) | Expect::Payload(_) | Expect::Ended => 0,
         }
     }
 
     /// Takes one step with the bytes that are there.
-    pub(super) fn step(&mut self, limits: &Limits, input: &mut Rope, out: &mut Vec<Output>) -> Step {
+    pub(super) fn step(&mut self, limits: &Limits, allowed: Allowed, input: &mut Rope, out: &mut Vec<Output>) -> Step {
         match &mut self.expect {
-            Expect::Header => self.on_header(limits, input, out),
+            Expect::Header => self.on_header(limits, allowed, input, out),
+            &mut Expect::Memory(request) => self.on_request(limits, allowed, request, out),
             Expect::Payload(request) => match input.take(request.bytes as usize) {
                 Some(payload) => self.on_payload(payload, out),
                 None => Step::Starved,
@@ -229,7 +246,7 @@ impl Transmission {
         }
     }
 
-    fn on_header(&mut self, limits: &Limits, input: &mut Rope, out: &mut Vec<Output>) -> Step {
+    fn on_header(&mut self, limits: &Limits, allowed: Allowed, input: &mut Rope, out: &mut Vec<Output>) -> Step {
         if self.is_full(limits) {
             return Step::Starved;
         }
@@ -243,20 +260,24 @@ impl Transmission {
             out.push(Output::Command(command));
             return Step::Closed(CloseReason::Disconnected);
         }
-        match validate(&request, &self.export, &self.terms, limits) {
-            Ok(Admitted::Command(kind)) => self.begin(&request, kind, out),
-            Ok(Admitted::Payload) => self.expect = Expect::Payload(request),
-            Err(refused) => return self.on_refused(limits, request, refused),
-        }
-        Step::Progress
+        self.on_request(limits, allowed, request, out)
     }
 
-    fn on_refused(&mut self, limits: &Limits, request: RequestHeader, refused: Refused) -> Step {
-        let left = if has_payload(&request, self.terms.headers) { request.bytes } else { 0 };
-        if left > u64::from(limits.discard_bytes_max) {
-            return Step::Closed(CloseReason::PayloadTooLong { bytes: left });
+    fn on_request(&mut self, limits: &Limits, allowed: Allowed, request: RequestHeader, out: &mut Vec<Output>) -> Step {
+        self.expect = Expect::Header;
+        match validate(&request, &self.export, &self.terms, limits) {
+            Err(refused) if !has_payload(&request, self.terms.headers) => self.send_error(&request, &refused, out),
+            Err(_) if request.bytes > u64::from(limits.discard_bytes_max) => {
+                return Step::Closed(CloseReason::PayloadTooLong { bytes: request.bytes });
+            }
+            _ if !self.has_room(&request, allowed) => {
+                self.expect = Expect::Memory(request);
+                return Step::Starved;
+            }
+            Ok(Admitted::Command(kind)) => self.begin(&request, kind, out),
+            Ok(Admitted::Payload) => self.expect = Expect::Payload(request),
+            Err(refused) => self.expect = Expect::Discard { request, left: request.bytes, refused },
         }
-        self.expect = Expect::Discard { request, left, refused };
         Step::Progress
     }
 

@@ -1,12 +1,12 @@
 //! Which requests may reach the replica, and with which error the others are answered.
 //!
-//! What passes is inside the export, whole sectors, not empty, not longer than a payload may be, allowed by the
+//! What passes is inside the export, whole blocks of it, not empty, not longer than a payload may be, allowed by the
 //! export's flags, and carries only flags that were offered. The rules are tried in the order they stand in
 //! [`validate`]; the first that fires decides the error.
 
 use bytes::{Buf, Bytes};
 
-use super::export::{BLOCK_BYTES_MIN, Export};
+use super::export::Export;
 use super::session::{CommandKind, Limits};
 use super::status::{Context, EXTENTS_MAX, Query};
 use super::terms::{Headers, Terms};
@@ -165,7 +165,7 @@ fn check_extent(request: &RequestHeader, export: &Export, bytes_max: u64) -> Res
         let errno = if grows { NbdErrno::ENOSPC } else { NbdErrno::EINVAL };
         return refuse(errno, format!("{command} of {bytes} bytes at {offset}; the export ends at {}", export.bytes));
     }
-    let block = u64::from(BLOCK_BYTES_MIN);
+    let block = u64::from(export.block_bytes_min);
     if !offset.is_multiple_of(block) || !bytes.is_multiple_of(block) {
         return refuse(NbdErrno::EINVAL, format!("{command} of {bytes} bytes at {offset}; blocks have {block} bytes"));
     }
@@ -217,6 +217,7 @@ mod tests {
             description: String::new(),
             bytes: 64 * MIB,
             read_only: false,
+            block_bytes_min: 512,
             rotational: false,
             may_trim: true,
             may_write_zeroes: true,
@@ -252,7 +253,7 @@ mod tests {
             // In range, on either edge.
             (READ, 0, 0, 512, fine),
             (WRITE, FUA, end - 512, 512, fine),
-            (READ, 0, 0, 32 * MIB, fine),
+            (READ, 0, 0, 64 * MIB, fine),
             (TRIM, FUA, 0, end, fine),
             (ZEROES, NO_HOLE | FUA | FAST, 0, end, fine),
             (CACHE, 0, 0, end, fine),
@@ -279,8 +280,8 @@ mod tests {
             (WRITE, 0, 0, 0, invalid),
             (TRIM, 0, 0, 0, invalid),
             // Longer than a payload may be.
-            (READ, 0, 0, 32 * MIB + 512, invalid),
-            (WRITE, 0, 0, 32 * MIB + 512, invalid),
+            (READ, 0, 0, 64 * MIB + 512, invalid),
+            (WRITE, 0, 0, 64 * MIB + 512, invalid),
             // Flags that were not offered, or not for this command.
             (READ, DF, 0, 512, invalid),
             (READ, NO_HOLE, 0, 512, invalid),

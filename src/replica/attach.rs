@@ -236,7 +236,7 @@ impl Resource {
         let blocks = sectors.div_ceil(BLOCK_SECTORS);
         let crashed = superblock.flags.contains(DeviceFlags::CRASHED_PRIMARY)
             || (superblock.format == Format::V08 && superblock.flags.contains(DeviceFlags::PRIMARY_IND));
-        state.disk = Some(Disk {
+        let disk = state.disk.insert(Disk {
             facts,
             bitmap: Bitmap::new(blocks, layout.max_peers as usize),
             log: ActivityLog::new(slots as u16, 0),
@@ -248,6 +248,7 @@ impl Resource {
             layout,
             superblock,
         });
+        state.checkpoints.recall(disk);
         self.recall_parting(volume);
         self.recognise_disk(volume);
         self.read_bitmap(volume, command, facts, 0, replay);
@@ -552,6 +553,7 @@ impl Resource {
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
         }
         state.device_sectors = sectors;
+        state.checkpoints.limit(sectors);
         if sectors != own {
             self.set_size_of_disk(volume, sectors, true);
         }
@@ -669,7 +671,9 @@ impl Resource {
 
     pub(super) fn on_log_emptied(&mut self, volume: usize) {
         let primary = self.role == Role::Primary;
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        let state = &mut self.volumes[volume];
+        let Some(disk) = state.disk.as_mut() else { return };
+        state.checkpoints.seal(disk, &mut self.random);
         let superblock = &mut disk.superblock;
         superblock.flags.remove(DeviceFlags::PRIMARY_IND);
         superblock.flags.set(DeviceFlags::CRASHED_PRIMARY, disk.crashed_primary);
@@ -690,7 +694,11 @@ impl Resource {
         let mut waiters = Vec::new();
         if let Some(mut disk) = state.disk.take() {
             waiters = disk.writer.take_waiters();
+            if matches!(disk.closing, Some(Closing::Closed)) {
+                state.checkpoints.keep(&disk);
+            }
         }
+        state.checkpoints.lose();
         state.reply_gate = None;
         state.peer_write_gate = None;
         state.write_back_at = None;

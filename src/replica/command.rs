@@ -101,6 +101,11 @@ impl Resource {
             Command::ResumeIo => self.set_suspended(false),
             Command::NewCurrentUuid { volume, clear_bitmap } => return self.new_current_uuid(id, volume, clear_bitmap),
             Command::ForgetSnapshot { volume } => self.forget_snapshot(volume),
+            Command::Checkpoint(checkpoint) => self.make_checkpoint(checkpoint),
+            Command::ForgetCheckpoint(checkpoint) => {
+                self.forget_checkpoint(checkpoint);
+                Ok(())
+            }
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((volume, id)),
             Command::Part { keeps_secondary } => return self.part(id, keeps_secondary),

@@ -15,6 +15,7 @@ use super::mutant;
 use super::request::{Local, Net};
 use crate::model::member::Incarnation;
 use crate::model::state::DiskState;
+use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
 /// Something whose reply waits for the gate.
@@ -187,15 +188,28 @@ impl Resource {
         self.release_interval(volume, held);
         self.dismiss_contenders(write);
         for (peer, epoch) in epochs.into_iter().enumerate().take(self.peers.len()) {
-            // Whoever sees this reply writes into a later epoch.
             if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open()) && !mutant(15) {
-                self.close_epoch(peer);
+                self.order_behind(write, peer);
             }
         }
         let failure =
             (!saved).then(|| if self.volumes[volume].has_disk() { RequestError::Disk } else { RequestError::NoData });
         self.finish_piece(parent, failure);
         self.answer_late_reads(write, failure);
+    }
+
+    /// Whoever sees this write's reply writes into a later epoch. If both disks have it, a later write comes after it anyway, and all that
+    /// a barrier adds is a flush that nobody has asked for: one for many writes will do.
+    fn order_behind(&mut self, write: usize, peer: usize) {
+        let (state, settings) = (&self.writes[write], &self.peers[peer].settings);
+        let may_wait = settings.protocol == ReplicationProtocol::C
+            && !settings.barrier_delay.is_zero()
+            && self.has_feature(peer, Features::WORDS)
+            && state.net[peer] == Net::Written
+            && self.is_saved_here(write)
+            && self.is_in_step(state.volume, peer);
+        let due = self.now + settings.barrier_delay;
+        if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }
     }
 
     /// The peer alone has what applications see now. A disk of ours that is kept has it marked; one that went does not know.

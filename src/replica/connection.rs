@@ -95,7 +95,9 @@ impl Resource {
     /// A complete pair may have waited for a disk.
     pub(super) fn settle_links(&mut self) {
         for peer in 0..self.peers.len() {
-            self.establish(peer, |_, _| {});
+            if matches!(&self.peers[peer].connection, Connection::Establishing(it) if it.is_complete()) {
+                self.establish(peer, |_, _| {});
+            }
         }
     }
 
@@ -281,7 +283,13 @@ impl Resource {
             }
             let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
             link.data_queued += bytes;
-            if matches!(packet, Packet::DataReply(_) | Packet::ResyncDataReply(_)) {
+            if matches!(
+                packet,
+                Packet::DataReply(_)
+                    | Packet::ResyncDataReply(_)
+                    | Packet::PackedResyncDataReply(_)
+                    | Packet::Checkpoint(_)
+            ) {
                 link.replies.push_back((link.data_queued, bytes));
                 link.reply_bytes += bytes;
             }

@@ -429,6 +429,9 @@ impl Resource {
             Outcome::Target { full } => (ConnectionState::WfBitMapT, full),
             Outcome::NoSync | Outcome::Refuse(_) => (ConnectionState::Connected, false),
         };
+        if full {
+            self.doubt_backups(volume, None);
+        }
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             let slot = disk.slot(node);

@@ -6,6 +6,7 @@ use super::Resource;
 use super::action::LogLevel;
 use super::event::DiskError;
 use super::handler::Handler;
+use super::mutant;
 use super::request::Local;
 use super::resync::Side;
 use super::settings::OnIoError;
@@ -35,6 +36,9 @@ impl Resource {
         let volume = self.volume_of_pending(&pending);
         let state = &mut self.volumes[volume];
         state.in_flight -= 1;
+        if result.is_err() && !mutant(37) {
+            state.checkpoints.lose();
+        }
         if let Some(disk) = state.disk.as_mut().filter(|_| result.is_err() && state.disk_state == DiskState::Failed) {
             // Nobody may be left to ask whether it was a flush, and superblocks are still written.
             disk.writer.may_have_lost = true;

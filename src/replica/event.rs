@@ -10,7 +10,7 @@ use super::permission::Grant;
 use super::settings::{PeerSettings, VolumeSettings};
 use super::snapshot::FoundSnapshot;
 use crate::model::generation_id::GenerationId;
-use crate::model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
+use crate::model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
 use crate::model::units::{Sector, SectorRange};
 
 /// One thing that happened. The engine (or the simulator) delivers events in the order in which it learned of them.
@@ -54,6 +54,13 @@ pub enum Event {
         volume: usize,
         /// The highest of them.
         last: u64,
+    },
+    /// Before an attach: what was kept when the disk was last closed. It must be gone from where it was kept, durably.
+    CheckpointsFound {
+        /// Index of the volume.
+        volume: usize,
+        /// Of `Resource::kept_checkpoints`.
+        kept: Option<Bytes>,
     },
     /// A snapshot has been kept as long as it was to be.
     SnapshotExpired {
@@ -372,6 +379,10 @@ pub enum Command {
         /// Index of the volume.
         volume: usize,
     },
+    /// Mark from now on what changes on each volume. Its image has what was asked of the disks before the answer, and nothing else.
+    Checkpoint(CheckpointId),
+    /// Do so no more, on either node.
+    ForgetCheckpoint(CheckpointId),
     /// Answer when connected.
     WaitConnect,
     /// Answer when connected and both disks are UpToDate.

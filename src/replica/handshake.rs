@@ -36,7 +36,12 @@ impl Resource {
     pub(super) fn own_features(&self, peer: usize) -> ConnectionFeatures {
         let protocol_max = self.peers[peer].settings.version_max;
         let managed = if self.door.is_managed() { Features::GRANTS } else { Features::NONE };
-        ConnectionFeatures { protocol_min: PROTOCOL_MIN, features: Features::OURS.with(managed), protocol_max }
+        let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
+        ConnectionFeatures {
+            protocol_min: PROTOCOL_MIN,
+            features: Features::OURS.with(managed).with(packed),
+            protocol_max,
+        }
     }
 
     pub(super) fn begin_handshake(&mut self, peer: usize) {

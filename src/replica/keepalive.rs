@@ -83,7 +83,8 @@ impl Resource {
     /// When the open epoch is to be closed, so that a peer that is well has confirmed it before it is knocked out, whatever
     /// `ko-count` is.
     fn epoch_deadline(&self, peer: usize) -> Option<Instant> {
-        self.peers[peer].log.open_since().map(|since| since + self.peers[peer].settings.timeout / 2)
+        let towards = &self.peers[peer];
+        earlier(towards.log.due(), towards.log.open_since().map(|since| since + towards.settings.timeout / 2))
     }
 
     /// When the peer has taken too long with what we sent.

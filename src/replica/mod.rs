@@ -21,6 +21,7 @@
 
 pub mod action;
 pub mod block_status;
+pub mod checkpoints;
 pub mod divergence;
 pub mod event;
 pub mod handler;
@@ -251,6 +252,7 @@ impl Resource {
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[volume].snapshots.skip_to(last),
             Event::SnapshotExpired { volume, number } => self.on_snapshot_expired(volume, number),
             Event::GenerationsNoted { volume, began } => self.volumes[volume].generations_began = began,
+            Event::CheckpointsFound { volume, kept } => self.volumes[volume].checkpoints.kept = kept,
             Event::UndoRead { id, volume, range } => self.on_undo_request(id, volume, range),
             Event::Dialled { peer, socket } => self.on_dialled(peer, socket),
             Event::DialFailed { peer, reason } => self.on_dial_failed(peer, &reason),
@@ -286,6 +288,7 @@ impl Resource {
                 self.settle_disk(volume);
                 self.settle_attach(volume);
                 self.settle_blocked(volume);
+                self.settle_checkpoints(volume);
             }
             self.settle_standing();
             self.settle_late_words();

@@ -88,7 +88,7 @@ impl Resource {
             return self.reply(id, Ok(Vec::new()));
         }
         let left = pieces.len();
-        assert!(left < 1 << 12, "a request is at most 32 MiB: 1024 pieces of 32 KiB");
+        assert!(left < 1 << 12, "a request is at most 64 MiB: 2048 pieces of 32 KiB");
         let read = self.reads.insert(Read { id, volume, pieces, left, failed: None });
         for piece in 0..left {
             self.start_piece(read, piece);

@@ -422,7 +422,7 @@ impl Resource {
         let ticket = self.ticket(pending);
         self.volumes[volume].in_flight += 1;
         if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
-            self.actions.push(Action::Disk { volume, ticket, operation });
+            self.ask_disk(volume, ticket, operation);
         } else {
             self.pending[ticket.0 as usize].since = None;
             self.stirred = true;

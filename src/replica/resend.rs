@@ -36,7 +36,7 @@ impl Resource {
         link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
     }
 
-    fn is_in_step(&self, volume: usize, peer: usize) -> bool {
+    pub(super) fn is_in_step(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
         (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }

@@ -516,6 +516,7 @@ impl Resource {
             return;
         }
         state.device_sectors = sectors;
+        state.checkpoints.limit(sectors);
         let number = state.settings.number;
         self.log(LogLevel::Info, format!("volume {number}: size {before} -> {sectors} sectors"));
         self.set_size_of_disk(volume, sectors, differs);

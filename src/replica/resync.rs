@@ -321,6 +321,7 @@ impl Resource {
 
     /// A resync whose blocks all are set, asked for by an operator: no bitmap exchange.
     pub(super) fn set_all_bits(&mut self, volume: usize, peer: usize) {
+        self.doubt_backups(volume, None);
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             let slot = disk.slot(node);

@@ -21,7 +21,7 @@ use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::model::zeroes::is_zero;
 use crate::wire::auth;
-use crate::wire::framing::Stream;
+use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
 /// A read for the target.
@@ -271,7 +271,9 @@ impl Resource {
             self.peers[peer].volumes[volume].sectors_sent += range.sectors;
             let digest = self.integrity_digest(peer, &payload);
             let reply = ReadReply { sector: range.start, block_id, digest, payload };
-            self.send(peer, Stream::Data, volume, &Packet::ResyncDataReply(reply));
+            let packed = self.has_feature(peer, Features::LZ4).then(|| reply.packed()).flatten();
+            let packet = packed.map_or(Packet::ResyncDataReply(reply), Packet::PackedResyncDataReply);
+            self.send(peer, Stream::Data, volume, &packet);
         }
         self.resync_reads[read].answered = Some(self.now);
         if mutant(4) {

@@ -244,6 +244,10 @@ pub struct PeerSettings {
     pub connect_interval: Duration,
     /// `max-epoch-size`, writes.
     pub epoch_writes_max: u32,
+    /// `barrier-delay`: how long the barrier behind a write that both disks have may wait for more of them.
+    pub barrier_delay: Duration,
+    /// `resync-compression lz4`.
+    pub compresses_resync: bool,
     /// `max-buffers`, 4 KiB pages.
     pub buffers_max: u32,
     /// `on-congestion`, `congestion-fill`, `congestion-extents`.
@@ -282,6 +286,8 @@ impl PeerSettings {
             ping_timeout: Duration::from_millis(500),
             connect_interval: Duration::from_secs(10),
             epoch_writes_max: 2048,
+            barrier_delay: Duration::from_millis(10),
+            compresses_resync: false,
             buffers_max: 2048,
             congestion: Congestion::DEFAULT,
             fencing: Fencing::DontCare,

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::action::{Action, Area, DiskOperation, LogLevel};
+use super::action::{Area, DiskOperation, LogLevel};
 use super::event::DiskError;
 use super::mutant;
 use super::snapshot::{StoreOperation, StorePending};
@@ -310,7 +310,7 @@ impl Resource {
     /// What waited goes to the disk.
     pub(super) fn begin_held(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         self.pending[ticket.0 as usize].since = Some(self.now);
-        self.actions.push(Action::Disk { volume, ticket, operation });
+        self.ask_disk(volume, ticket, operation);
     }
 
     fn fail_held(&mut self, volume: usize, first: u64, end: u64, error: &DiskError) {

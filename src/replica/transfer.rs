@@ -1,8 +1,9 @@
 //! The sender's side of write order: epochs of writes that the peer has not confirmed yet.
 //!
 //! Every write sent to the peer belongs to the epoch that is open when it is sent. A write that is completed to its
-//! application closes the open epoch if it belongs to it, so that whoever saw the reply writes into a later one. The peer
-//! confirms whole epochs, in order; only then is a write safe there, and only then may its extent cool.
+//! application closes the open epoch if it belongs to it, so that whoever saw the reply writes into a later one; or, where both disks
+//! have it by then, sets a time for that (`barrier-delay`). The peer confirms whole epochs, in order; only then is a write safe there,
+//! and only then may its extent cool.
 //!
 //! Invariants: epochs are confirmed in order and with the exact number of their writes; the last epoch is open.
 
@@ -16,6 +17,8 @@ struct Epoch {
     writes: Vec<usize>,
     /// When its first write was sent.
     begun: Option<Instant>,
+    /// When it is to be closed, if a write of it was answered.
+    due: Option<Instant>,
 }
 
 /// Why a confirmation does not fit.
@@ -57,6 +60,15 @@ impl TransferLog {
     /// When the first write of the open epoch was sent.
     pub(super) fn open_since(&self) -> Option<Instant> {
         self.epochs.back().and_then(|epoch| epoch.begun)
+    }
+
+    /// The open epoch is to be closed by then.
+    pub(super) fn close_by(&mut self, due: Instant) {
+        self.epochs.back_mut().expect("a write is in it").due.get_or_insert(due);
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.epochs.back()?.due
     }
 
     /// Writes in the open epoch.

@@ -152,6 +152,7 @@ impl Resource {
     pub(super) fn judge(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
         if verdict == Verdict::Differs {
             self.set_bits(volume, peer, range);
+            self.doubt_backups(volume, Some(range));
         }
         let now = self.now;
         let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };

@@ -74,6 +74,7 @@ impl Resource {
             // We have left that verify meanwhile. It is as true as before.
             if verdict == Verdict::Differs {
                 self.set_bits(volume, peer, range);
+                self.doubt_backups(volume, Some(range));
             }
             return;
         }

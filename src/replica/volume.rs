@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::attach::Attach;
+use super::checkpoints::Checkpoints;
 use super::conflicts::Conflicts;
 use super::event::{DeviceFacts, Request};
 use super::metadata_writer::{MetadataWriter, Then};
@@ -225,6 +226,7 @@ pub(super) struct Volume {
     pub(super) incarnations: u64,
     /// What is kept of writes that a resync has discarded.
     pub(super) snapshots: Snapshots,
+    pub(super) checkpoints: Checkpoints,
 }
 
 impl Volume {
@@ -275,6 +277,7 @@ impl Volume {
             peers_turn: false,
             incarnations: 0,
             snapshots: Snapshots::default(),
+            checkpoints: Checkpoints::default(),
         }
     }
 

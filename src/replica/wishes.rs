@@ -18,7 +18,7 @@ use crate::model::time::Instant;
 use crate::wire::packet::BlockRequest;
 
 /// Bytes that are being read for a peer, or wait to be sent to it, or for its confirmation.
-const SERVING_BYTES_MAX: u64 = 128 << 20;
+pub(super) const SERVING_BYTES_MAX: u64 = 128 << 20;
 
 /// A read that has not begun.
 #[derive(Debug)]

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use super::checkpoint::CheckpointWord;
 use super::data::PATTERN_BYTES_MAX;
 use super::framing::{Features, Stream};
 use super::introduction;
@@ -230,6 +231,10 @@ commands! {
     0x5348 Divergence "Divergence" Data 86 WORDS Body::Between(Divergence::BYTES_MIN, Divergence::BYTES_MAX);
     /// Which member of which cluster the sender is, and under which grant it sends data.
     0x534a Introduction "Introduction" Data 86 GRANTS Body::Exact(introduction::BYTES);
+    /// What has changed since a checkpoint.
+    0x534b Checkpoint "Checkpoint" Data 86 WORDS Body::Between(CheckpointWord::BYTES_MIN, CheckpointWord::BYTES_MAX);
+    /// `ResyncDataReply`, compressed.
+    0x534c PackedResyncDataReply "PackedRSDataReply" Data 86 LZ4 Body::Blocks;
     /// First packet on the meta stream.
     0xfff1 InitialMeta "InitialMeta" Both 86 NONE Body::Exact(0);
     /// First packet on the data stream.

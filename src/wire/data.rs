@@ -247,7 +247,23 @@ pub struct ReadReply {
     pub payload: Bytes,
 }
 
+/// The blocks of a packed reply, if they are as many as it says, and that is not too many.
+pub(super) fn unpack(payload: &[u8], bytes_max: u32) -> Option<Bytes> {
+    let (bytes, block) = payload.split_first_chunk().filter(|(bytes, _)| u32::from_le_bytes(**bytes) <= bytes_max)?;
+    let mut blocks = vec![0; u32::from_le_bytes(*bytes) as usize];
+    (lz4_flex::block::decompress_into(block, &mut blocks).ok()? == blocks.len()).then(|| blocks.into())
+}
+
 impl ReadReply {
+    /// With its length (32 bits, little endian) and one block of LZ4 for a payload, if that saves an eighth. The digest stays that of the blocks.
+    #[must_use]
+    pub fn packed(&self) -> Option<Self> {
+        let packed = lz4_flex::block::compress_prepend_size(&self.payload);
+        // What waits for a socket is counted by its length.
+        (packed.len() <= self.payload.len() / 8 * 7)
+            .then(|| Self { payload: Bytes::copy_from_slice(&packed), ..self.clone() })
+    }
+
     pub(super) fn decode(fields: &mut Fields, payload: Bytes) -> Result<Self, WireError> {
         let Data { sector, block_id, digest, payload, .. } = Data::decode(fields, payload)?;
         Ok(Self { sector, block_id, digest, payload })

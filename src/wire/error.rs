@@ -108,6 +108,12 @@ pub enum WireError {
         /// What it holds.
         value: u32,
     },
+    /// Compressed blocks that make no sense.
+    #[error("{command}: what it carries is no block of LZ4, or too large a one")]
+    NotLz4 {
+        /// Of which packet.
+        command: Command,
+    },
 }
 
 impl WireError {

@@ -55,6 +55,8 @@ impl Features {
     pub const WORDS: Self = Self(1 << 30);
     /// Ours alone, and offered under a cluster manager only: `Introduction` follows `Protocol`.
     pub const GRANTS: Self = Self(1 << 29);
+    /// Ours alone, and offered with `resync-compression` only: `PackedResyncDataReply` may be sent.
+    pub const LZ4: Self = Self(1 << 28);
     /// What we offer.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

@@ -14,6 +14,7 @@
 pub mod auth;
 pub mod bitmap_rle;
 pub mod bitmap_transfer;
+mod checkpoint;
 pub mod command;
 mod data;
 mod error;

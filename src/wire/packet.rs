@@ -11,13 +11,14 @@ use crate::model::member::Introduction;
 use crate::model::state::StateWord;
 use crate::model::units::Sector;
 
-use super::command::{Command, CommandNumber};
-use super::data::{decode_description, encode_description};
+use super::command::{Command, CommandNumber, data_bytes_max};
+use super::data::{decode_description, encode_description, unpack};
 use super::error::WireError;
 use super::fields::Fields;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
 use super::introduction;
 
+pub use super::checkpoint::{CheckpointWord, Says};
 pub use super::data::{
     BarrierId, BlockAck, BlockId, BlockRequest, Data, DataFlags, Pattern, REQUEST_BYTES_MAX, ReadReply, TRIM_BYTES_MAX,
     Trim,
@@ -50,6 +51,8 @@ pub enum Packet {
     Uuids(Uuids),
     /// What the sender did to a volume alone.
     Divergence(Divergence),
+    /// About a checkpoint of a volume.
+    Checkpoint(CheckpointWord),
     /// Who the sender is, and what it may do.
     Introduction(Introduction),
     /// The sender's state.
@@ -76,6 +79,8 @@ pub enum Packet {
     DataReply(ReadReply),
     /// Blocks for a resync.
     ResyncDataReply(ReadReply),
+    /// The same, [packed](ReadReply::packed). It is decoded as what it stands for.
+    PackedResyncDataReply(ReadReply),
     /// The epoch ends.
     Barrier(BarrierId),
     /// The epoch is on stable storage.
@@ -203,6 +208,7 @@ impl Packet {
             Self::Sizes(_) => Command::Sizes,
             Self::Uuids(_) => Command::Uuids,
             Self::Divergence(_) => Command::Divergence,
+            Self::Checkpoint(_) => Command::Checkpoint,
             Self::Introduction(_) => Command::Introduction,
             Self::State(_) => Command::State,
             Self::StateChangeRequest(_) => Command::StateChangeRequest,
@@ -216,6 +222,7 @@ impl Packet {
             Self::WriteSame(_) => Command::WriteSame,
             Self::DataReply(_) => Command::DataReply,
             Self::ResyncDataReply(_) => Command::ResyncDataReply,
+            Self::PackedResyncDataReply(_) => Command::PackedResyncDataReply,
             Self::Barrier(_) => Command::Barrier,
             Self::BarrierAck { .. } => Command::BarrierAck,
             Self::UnplugRemote => Command::UnplugRemote,
@@ -263,6 +270,7 @@ impl Packet {
             Self::Data(Data { payload, .. })
             | Self::DataReply(ReadReply { payload, .. })
             | Self::ResyncDataReply(ReadReply { payload, .. })
+            | Self::PackedResyncDataReply(ReadReply { payload, .. })
             | Self::WriteSame(Pattern { block: payload, .. })
             | Self::Bitmap(payload)
             | Self::CompressedBitmap(payload) => payload,
@@ -303,6 +311,7 @@ impl Packet {
             Self::Data(Data { digest, .. })
             | Self::DataReply(ReadReply { digest, .. })
             | Self::ResyncDataReply(ReadReply { digest, .. })
+            | Self::PackedResyncDataReply(ReadReply { digest, .. })
             | Self::WriteSame(Pattern { digest, .. }) => digest.len() as u32,
             _ => 0,
         };
@@ -321,6 +330,7 @@ impl Packet {
             Self::Sizes(sizes) => sizes.encode(features.contains(Features::WSAME), out),
             Self::Uuids(uuids) => uuids.encode(out),
             Self::Divergence(divergence) => divergence.encode(out),
+            Self::Checkpoint(word) => word.encode(out),
             Self::State(word) => out.put_u32(word.0),
             Self::StateChangeRequest(change) | Self::ConnectionStateChangeRequest(change) => change.encode(out),
             Self::StateChangeReply(code) | Self::ConnectionStateChangeReply(code) => out.put_i32(*code),
@@ -329,7 +339,9 @@ impl Packet {
             Self::Data(data) => data.encode(version, out),
             Self::Trim(trim) | Self::Zeroes(trim) => trim.encode(version, out),
             Self::WriteSame(pattern) => pattern.encode(version, out),
-            Self::DataReply(reply) | Self::ResyncDataReply(reply) => reply.encode(out),
+            Self::DataReply(reply) | Self::ResyncDataReply(reply) | Self::PackedResyncDataReply(reply) => {
+                reply.encode(out)
+            }
             Self::Barrier(barrier) => encode_barrier(*barrier, 0, out),
             Self::BarrierAck { barrier, writes } => encode_barrier(*barrier, *writes, out),
             Self::DataRequest(request)
@@ -374,6 +386,7 @@ impl Packet {
             Command::Sizes => Self::Sizes(Sizes::decode(fields, features.contains(Features::WSAME))?),
             Command::Uuids => Self::Uuids(Uuids::decode(fields)?),
             Command::Divergence => Self::Divergence(Divergence::decode(fields)?),
+            Command::Checkpoint => Self::Checkpoint(CheckpointWord::decode(fields)?),
             Command::Introduction => Self::Introduction(introduction::decode(fields)?),
             Command::State => Self::State(StateWord(fields.u32()?)),
             Command::StateChangeRequest => Self::StateChangeRequest(StateChange::decode(fields)?),
@@ -387,6 +400,10 @@ impl Packet {
             Command::WriteSame => Self::WriteSame(Pattern::decode(fields, payload)?),
             Command::DataReply => Self::DataReply(ReadReply::decode(fields, payload)?),
             Command::ResyncDataReply => Self::ResyncDataReply(ReadReply::decode(fields, payload)?),
+            Command::PackedResyncDataReply => {
+                let blocks = unpack(&payload, data_bytes_max(version)).ok_or(WireError::NotLz4 { command })?;
+                Self::ResyncDataReply(ReadReply::decode(fields, blocks)?)
+            }
             Command::Barrier => Self::Barrier(BarrierId(fields.array()?)),
             Command::BarrierAck => Self::BarrierAck { barrier: BarrierId(fields.array()?), writes: fields.u32()? },
             Command::UnplugRemote => Self::UnplugRemote,

@@ -163,19 +163,24 @@ fn clients_that_do_not_listen_share_one_budget() {
             client.begin_read(0, 8 << 20).expect("the daemon lives");
         }
     }
+    cluster.a.wait("the budget is taken", LONG, |status| status.volumes[0].read_kib >= 500 << 10);
     let mut other = open();
-    for round in 0..200 {
+    for round in 0..20 {
         other.write(round * 4096, &[round as u8; 4096]).expect("others are served");
     }
     let resident = cluster.a.resident_bytes();
-    // The budget, one request of each, what each has not taken, and the daemon itself.
-    assert!(resident < (512 + 24 * 16 + 256) << 20, "{} MiB", resident >> 20);
-    for client in &mut deaf {
-        for _ in 0..16 {
-            let (_, result) = client.reply().expect("everyone is served in the end");
-            assert_eq!(result.expect("the disk is good").len(), 8 << 20);
+    // The half of the budget that is for large requests, buffers kept for reuse, and the daemon itself.
+    assert!(resident < (512 + 256) << 20, "{} MiB", resident >> 20);
+    std::thread::scope(|scope| {
+        for client in &mut deaf {
+            scope.spawn(|| {
+                for _ in 0..16 {
+                    let (_, result) = client.reply().expect("everyone is served in the end");
+                    assert_eq!(result.expect("the disk is good").len(), 8 << 20);
+                }
+            });
         }
-    }
+    });
     drop((deaf, other));
     cluster.a.assert_alive();
     cluster.assert_in_sync_and_identical();

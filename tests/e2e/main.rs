@@ -4,11 +4,13 @@
 
 mod administration;
 mod agent;
+mod backup;
 mod bad_input;
 mod block_status;
 mod bring_up;
 mod cluster_agents;
 mod crashes;
+mod crowds;
 mod database;
 mod demo;
 mod drbdmeta;
@@ -20,6 +22,7 @@ mod harness;
 mod hostile;
 mod huge;
 mod lifecycle;
+mod link;
 mod names;
 mod nbd_clients;
 mod overlapping;

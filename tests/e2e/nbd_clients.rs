@@ -1,5 +1,6 @@
 //! Clients that others wrote find in the volume what a plain file would give them.
 
+use crate::crowds::primary_with;
 use crate::harness::clients::{fio_verify, nbdcopy, nbdinfo, nbdinfo_all, qemu_io, try_qemu_io};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::{first_difference, read_at};
@@ -7,6 +8,7 @@ use crate::harness::load::Dice;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::{address, inside};
 use crate::harness::tools::{nbd_script, run, tool};
+use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Options, is_full};
 use std::ffi::OsStr;
 use std::fs;
@@ -32,11 +34,13 @@ fn nbdinfo_sees_what_a_volume_can_do() {
     let cluster = Cluster::with_primary(Options::default());
     let info = nbdinfo(&cluster.a.nbd_uri(0));
     assert_eq!(info["export-size"], cluster.a.status().volumes[0].size_sectors * 512);
-    for can in ["can_flush", "can_fua", "can_trim", "can_zero", "can_cache", "can_df", "can_multi_conn"] {
+    for can in
+        ["can_flush", "can_fua", "can_trim", "can_zero", "can_cache", "can_df", "can_fast_zero", "can_multi_conn"]
+    {
         assert_eq!(info[can], true, "{can} in {info}");
     }
     assert_eq!(info["is_read_only"], false, "{info}");
-    for (which, bytes) in [("minimum", 512), ("preferred", 4096), ("maximum", 32 << 20)] {
+    for (which, bytes) in [("minimum", 1), ("preferred", 4096), ("maximum", 64 << 20)] {
         assert_eq!(info[format!("block_size_{which}")], bytes, "{which} in {info}");
     }
     let session = nbdinfo_all(&["--json", &cluster.a.nbd_uri(0)]);
@@ -77,8 +81,8 @@ fn a_volume_is_served_over_tcp() {
 
 /// The largest request there is, in both directions; what is larger is refused and harms nobody.
 #[test]
-fn requests_of_32_mib_are_served() {
-    const LARGEST: usize = 32 << 20;
+fn requests_of_64_mib_are_served() {
+    const LARGEST: usize = 64 << 20;
     let cluster = Cluster::with_primary(Options { disk_mib: 128, ..Options::default() });
     let mut dice = Dice::new(31);
     let block: Vec<u8> = (0..1 << 16).map(|_| dice.below(256) as u8).collect();
@@ -128,11 +132,13 @@ fn qemu_io_gets_the_same_from_a_volume_and_from_a_file() {
     let mut dice = Dice::new(21);
     let mut lines = Vec::new();
     for _ in 0..150 {
-        let (offset, length) = (dice.below(8 << 11) * 512, (dice.below(256) + 1) * 512);
+        let unit = [512, 512, 1, 99][dice.below(4) as usize];
+        let (offset, length) = (dice.below(8 << 11) * unit, (dice.below(256) + 1) * unit);
         lines.push(match dice.below(8) {
             0 => format!("write -z {offset} {length}"),
             1 => format!("write -z -u {offset} {length}"),
             2 => "flush".to_owned(),
+            4 if unit == 512 => format!("write -z -u -n {offset} {length}"),
             3 => format!("write -f -P {} {offset} {length}", dice.below(256)),
             _ => format!("write -P {} {offset} {length}", dice.below(256)),
         });
@@ -240,7 +246,19 @@ fn a_bench_counts_the_time_that_its_last_answers_take() {
 
 #[test]
 fn a_bench_with_more_connections_than_there_are_places_says_so() {
-    let cluster = Cluster::with_primary(Options::default());
+    let cluster = primary_with(&["--nbd-max-clients=128"]);
     let words = cluster.a.refused(&["bench", RESOURCE, "--connections", "130", "--seconds", "1"], 20);
-    assert!(words.contains("connection 129 of 130") && words.contains("128 clients"), "{words}");
+    assert!(words.contains("connection 129 of 130") && words.contains("--nbd-max-clients"), "{words}");
+}
+
+#[test]
+fn cache_reads_ahead_where_there_is_a_page_cache() {
+    let cluster = primary_with(&["--buffered"]);
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 7 0 8M", "flush"]);
+    run(tool("dd").arg(format!("if={}", cluster.a.disks[0].display())).args(["iflag=nocache", "count=0"]));
+    run(tool("/usr/bin/python3").args(["-m", "nbd", "-u", &cluster.a.nbd_uri(0), "-c", "h.cache(8 << 20, 0)"]));
+    until("it is in memory", LONG, || {
+        let bytes = run(tool("fincore").args(["--bytes", "--noheadings", "--output=RES"]).arg(&cluster.a.disks[0]));
+        if bytes.trim().parse::<u64>().expect("a number") >= 4 << 20 { Ok(()) } else { Err(bytes) }
+    });
 }

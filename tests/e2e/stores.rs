@@ -121,3 +121,11 @@ fn a_shared_metadata_device_is_taken_for_others_and_one_that_others_use_is_left_
     taken().expect("nobody has it any more");
     drop(cluster);
 }
+
+#[test]
+fn a_volume_rotates_if_its_disk_does() {
+    let (cluster, devices) = on_loop_devices(512);
+    let flag = format!("{}/queue/rotational", devices[0].path().replace("/dev", "/sys/block"));
+    let rotates = fs::read_to_string(flag).expect("each device has one").trim() == "1";
+    assert_eq!(nbdinfo(&cluster.a.nbd_uri(0))["is_rotational"], rotates);
+}

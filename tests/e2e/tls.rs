@@ -21,19 +21,19 @@ use crate::nbd_clients::sample_file;
 
 const HOST: &str = "127.0.0.1";
 /// A year in which certificates end that are good.
-const FAR: i32 = 2200;
+pub(crate) const FAR: i32 = 2200;
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
     }
 
     /// Fills a folder for a `server` or a `client`. The name is the serial number, too.
-    fn issue(&self, folder: &Path, side: &str, name: &str, last_year: i32) {
+    pub(crate) fn issue(&self, folder: &Path, side: &str, name: &str, last_year: i32) {
         let (mut parameters, key) = (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.serial_number = Some(name.as_bytes().to_vec().into());

@@ -61,6 +61,8 @@ const PACKAGES: &[(&str, &str)] = &[
     ("nginx", "nginx-light"),
     ("curl", "curl"),
     ("ipmi_sim", "openipmi"),
+    ("fincore", "util-linux-extra"),
+    ("systemd-socket-activate", "systemd"),
 ];
 
 /// Where programs are, besides `PATH`.

@@ -32,8 +32,8 @@ const MODULES: &[(&str, &str)] = &[
     ("drbd", "usermode_helper=/sbin/helper"),
     ("nbd", "nbds_max=4"),
 ];
-/// There for those who load them: disks in memory, and devices that pass requests on to others.
-const FURTHER_MODULES: &[&str] = &["brd", "dm-mod"];
+/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine.
+const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback"];
 /// Programs of other packages, with the libraries that they need.
 const PROGRAMS: &[&str] = &[
     "drbdadm",
@@ -47,6 +47,7 @@ const PROGRAMS: &[&str] = &[
     "blockdev",
     "dmsetup",
     "qemu-nbd",
+    "qemu-io",
 ];
 /// drbdadm and drbdsetup become these when they find a kernel with DRBD 8.4.
 const EIGHT_FOUR: &[&str] = &["/lib/drbd/drbdadm-84", "/lib/drbd/drbdsetup-84"];

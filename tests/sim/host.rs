@@ -136,6 +136,7 @@ impl World {
                 self.note(|| format!("{}: disk {device} #{} ended, well: {well}", name(node), ended.ticket.0));
             }
             self.deliver(node, Event::Disk { ticket: ended.ticket, result: ended.result });
+            self.tend_checkpoints();
         }
     }
 
@@ -191,6 +192,7 @@ impl World {
         }
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.holds[volume] = false;
+            self.checkpoints.kept.extend(process.resource.kept_checkpoints(volume).map(|kept| ((node, volume), kept)));
         }
     }
 }

@@ -3,13 +3,14 @@
 //! ```text
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ told worlds      script ─ faults by bytes
 //! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
-//! oracle ─ what was promised     laws, states, history (by zones) ─ what must hold     fork ─ what a disk would say after a power loss
+//! oracle ─ what was promised     laws, states, checkpoints, history (by zones) ─ what must hold     fork ─ what a disk would say after a power loss
 //! cluster ─ the same pair under the manager
 //! protocol ─ apart from all that: every order of steps in a small model of the generations
 //! ```
 //!
 //! Not here: processes, sockets and files (`tests/e2e`).
 
+mod checkpoints;
 mod client;
 mod clock;
 mod cluster;

@@ -5,8 +5,10 @@
 
 use std::process::Command;
 
+use shimai::replica::settings::OnIoError;
+
 use crate::cluster::{self, faults::Profile as Cluster};
-use crate::profile::{DiskManner, Fault, MILLISECOND, Profile, SECOND};
+use crate::profile::{DiskManner, FIRST_AMONG_OURS, Fault, MILLISECOND, Profile, SECOND};
 use crate::runner::{Outcome, run, run_each, setting};
 
 /// Number, planted bug, seeds within which it is found, and in what kind of worlds.
@@ -46,6 +48,8 @@ const PLANTED: &[Planted<Profile>] = &[
     (33, "the source misses the end of a resync", 500, Profile::draw),
     (34, "loser of a split brain overwritten without a snapshot", 500, split_brains),
     (35, "overwritten before the snapshot is durable", 500, split_brains),
+    (36, "a checkpoint is fetched without the writes that are under way", 5000, with_checkpoints),
+    (37, "checkpoints outlive a failed flush", 5000, checkpoints_on_bad_disks),
 ];
 
 /// The same for the manager, and for what the replica does under it.
@@ -121,6 +125,18 @@ pub(crate) fn crash_after_loss(seed: u64) -> Profile {
     profile.load.read = 0;
     profile.down_max = 100 * MILLISECOND;
     profile
+}
+
+/// They stay attached, whatever they lose.
+fn checkpoints_on_bad_disks(seed: u64) -> Profile {
+    let mut profile = with_checkpoints(seed);
+    profile.faults = [(Fault::DiskError, 100 * MILLISECOND)].into();
+    profile.volume.on_io_error = OnIoError::PassOn;
+    profile
+}
+
+fn with_checkpoints(seed: u64) -> Profile {
+    (FIRST_AMONG_OURS + (seed << 16)..).map(Profile::of).find(|it| it.makes_checkpoints).expect("there are such")
 }
 
 /// The first world from this seed on that is of some kind.

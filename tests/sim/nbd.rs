@@ -32,6 +32,7 @@ impl Catalogue for Volume {
             description: String::new(),
             bytes: self.0,
             read_only: false,
+            block_bytes_min: 512,
             rotational: false,
             may_trim: true,
             may_write_zeroes: true,

@@ -335,6 +335,7 @@ impl World {
             }
             // To the oracle what nobody has written is zeroes, and not old metadata.
             self.nodes.iter_mut().for_each(|node| node.disks[volume].blank((old, one)));
+            self.checkpoints.blank(volume, (old, one));
             self.layouts[volume].usable_sectors = one;
             self.profile.load.hot.extend([old, old + self.rng.operator.below(80), one - 1]);
         }
@@ -423,6 +424,7 @@ impl World {
                 discard_zeroes: self.profile.seed.is_multiple_of(2),
                 remembered,
             };
+            self.find_checkpoints(node, volume);
             self.command(node, Command::Attach { volume, facts });
         }
     }

@@ -30,6 +30,8 @@ pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
 pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
 /// In all from this one on nobody waits for a good moment: see [`Profile::make_restless`].
 pub(crate) const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
+/// From this seed on nodes use what only shimai has.
+pub(crate) const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
 
 /// Mostly the one that promises most.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -211,6 +213,7 @@ pub(crate) struct Profile {
     pub(crate) discards_blindly: bool,
     /// See [`Self::make_restless`].
     pub(crate) is_restless: bool,
+    pub(crate) makes_checkpoints: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -223,12 +226,30 @@ impl Profile {
         let is_storm = seed.is_multiple_of(2) || (FIRST_STORM..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
         let mut profile = Self::of_kind(seed, is_storm);
         match seed {
+            FIRST_AMONG_OURS.. => profile.go_beyond_drbd(),
             FIRST_RESTLESS.. => profile.make_restless(),
             FIRST_WITH_SPLIT_BRAINS.. => profile.invite_split_brains(),
             FIRST_WITH_TWO_PRIMARIES.. => profile.allow_two_primaries(),
             _ => {}
         }
         profile
+    }
+
+    /// A world of any kind in which barriers are delayed, resyncs may be compressed, and checkpoints be made.
+    fn go_beyond_drbd(&mut self) {
+        let rng = &mut Rng::new(mix(self.seed ^ 0x0be7_00d0));
+        match rng.below(8) {
+            0 => self.make_restless(),
+            1 => self.invite_split_brains(),
+            2 => self.allow_two_primaries(),
+            _ => {}
+        }
+        self.features = u32::MAX;
+        self.peer.barrier_delay = Duration::from_millis(rng.spread(1, 100));
+        self.peer.compresses_resync = self.device_bytes[0] < 2 << 20 && rng.chance(200);
+        // What changes a disk behind its node's back is not marked.
+        self.makes_checkpoints =
+            ![Fault::BitRot, Fault::Misdirected, Fault::Restore].iter().any(|it| self.has(*it)) && rng.coin();
     }
 
     /// Volumes grow often, and applications write what was added at once; they hang up with requests under way, and connect anew. The
@@ -341,6 +362,7 @@ impl Profile {
             promotes_both: false,
             discards_blindly: false,
             is_restless: false,
+            makes_checkpoints: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
@@ -551,6 +573,8 @@ impl Profile {
             ping_timeout: Duration::from_secs(10),
             connect_interval: Duration::from_millis(500),
             epoch_writes_max: 2048,
+            barrier_delay: Duration::ZERO,
+            compresses_resync: false,
             buffers_max: 2048,
             ..profile.peer
         };
@@ -755,6 +779,8 @@ fn draw_peer(several_volumes: bool, rng: &mut Rng) -> PeerSettings {
         ping_timeout: Duration::from_nanos(rng.spread(150 * MILLISECOND, 500 * MILLISECOND)),
         connect_interval: Duration::from_nanos(rng.spread(500 * MILLISECOND, 3 * SECOND)),
         epoch_writes_max: *rng.pick(&[2048, 2048, 20, 3]),
+        barrier_delay: Duration::ZERO,
+        compresses_resync: false,
         buffers_max: *rng.pick(&[2048, 8000, 256]),
         ..PeerSettings::with_defaults("", NodeId::new(0).expect("0 is a node id"))
     }

@@ -15,7 +15,8 @@ use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
 use crate::profile::{
-    FIRST_RESTLESS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND, name,
+    FIRST_AMONG_OURS, FIRST_RESTLESS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND,
+    name,
 };
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
@@ -161,6 +162,7 @@ impl World {
         self.client.outstanding.is_empty()
             && self.operator.is_answered()
             && self.operator.to_grow.is_empty()
+            && self.have_same_checkpoints()
             && (0..2).all(|node| {
                 (0..self.volumes()).all(|volume| {
                     self.nodes[node].is_idle(&self.profile, volume)
@@ -362,6 +364,11 @@ fn worlds_with_policies_for_split_brains_hold_every_law() {
 #[test]
 fn restless_worlds_hold_every_law() {
     try_kind(FIRST_RESTLESS, "additions taken into use", 10);
+}
+
+#[test]
+fn worlds_with_checkpoints_and_delayed_barriers_hold_every_law() {
+    try_kind(FIRST_AMONG_OURS, "checks: the peer's checkpoint", 100);
 }
 
 /// A law whose exceptions have swallowed it fails nothing.

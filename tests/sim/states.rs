@@ -254,6 +254,7 @@ impl World {
 
     /// The end of the world: everything is whole, stable and forgotten.
     pub(crate) fn check_end(&mut self) {
+        (0..2).for_each(|node| self.check_checkpoints(node));
         self.check_snapshots();
         for volume in 0..self.volumes() {
             self.check_same(volume, "at the end");

@@ -16,6 +16,7 @@ use shimai::replica::event::{Command, Event, RememberedSizes};
 use shimai::replica::handler::Handler;
 use shimai::replica::{Resource, mutant};
 
+use crate::checkpoints::Checkpoints;
 use crate::client::Client;
 use crate::history::History;
 use crate::host::{Node, Process};
@@ -224,6 +225,7 @@ pub(crate) struct World {
     /// By volume.
     pub(crate) histories: Vec<History>,
     pub(crate) watch: Watch,
+    pub(crate) checkpoints: Checkpoints,
     pub(crate) healing: bool,
     pub(crate) ambushes: u64,
     pub(crate) failure: Option<Failure>,
@@ -261,6 +263,7 @@ impl World {
             operator: Operator::new(&profile),
             oracle: Oracle::new(volumes),
             histories: vec![History::default(); volumes],
+            checkpoints: Checkpoints::default(),
             watch: Watch::new(volumes, profile.born_in_sync),
             layouts,
             now: 0,

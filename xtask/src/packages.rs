@@ -43,6 +43,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("curl", &["/usr/bin/curl"]),
     ("iputils-ping", &["/usr/bin/ping", "/bin/ping"]),
     ("faketime", &["/usr/bin/faketime"]),
+    ("util-linux-extra", &["/usr/bin/fincore"]),
+    ("systemd", &["/usr/bin/systemd-socket-activate"]),
 ];
 
 /// Names the kernel of the day, which has DRBD as a module.
@@ -57,6 +59,8 @@ const NBDFUSE: (&str, &[&str]) = ("nbdfuse", &["/usr/bin/nbdfuse"]);
 
 /// libFuzzer is C++; only the fuzz targets need it.
 const COMPILER: (&str, &[&str]) = ("g++", &["/usr/bin/g++", "/usr/bin/c++"]);
+
+const OPENSSL: (&str, &[&str]) = ("openssl", &["/usr/bin/openssl"]);
 
 /// Where Debian's PostgreSQL packages look before they make a cluster of their own.
 const CLUSTER_POLICY: &str = "/etc/postgresql-common/createcluster.conf";
@@ -138,13 +142,31 @@ fn unpack_kernel() -> Result<()> {
 
 /// Makes sure of the compiler that fuzzing needs.
 pub(crate) fn install_compiler() -> Result<()> {
-    if is_there(&COMPILER) { Ok(()) } else { apt_install(&[COMPILER.0]) }
+    install_missing(&[COMPILER])
 }
 
 /// Makes sure of what the benchmarks need besides.
 pub(crate) fn install_for_benchmarks() -> Result<()> {
     install()?;
-    let rows: [(&str, &[&str]); 2] = [("linux-perf", &["/usr/bin/perf"]), ("openssl", &["/usr/bin/openssl"])];
+    install_missing(&[("linux-perf", &["/usr/bin/perf"]), OPENSSL])
+}
+
+/// Builds the test programs of other projects.
+pub(crate) fn build_outside() -> Result<()> {
+    install_missing(&[
+        ("libglib2.0-dev", &["/usr/include/glib-2.0"]),
+        ("libgnutls28-dev", &["/usr/include/gnutls"]),
+        ("libnbd-dev", &["/usr/include/libnbd.h"]),
+        ("bison", &["/usr/bin/bison"]),
+        ("flex", &["/usr/bin/flex"]),
+        ("make", &["/usr/bin/make"]),
+        ("xz-utils", &["/usr/bin/xz"]),
+        OPENSSL,
+    ])?;
+    run(Command::new("tests/tools/build-outside").arg("target/outside"))
+}
+
+fn install_missing(rows: &[(&str, &[&str])]) -> Result<()> {
     rows.iter().filter(|row| !is_there(row)).try_for_each(|(package, _)| apt_install(&[package]))
 }
 

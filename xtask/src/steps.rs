@@ -54,6 +54,9 @@ const SPLIT_BRAINS_HELD: u64 = 50_000;
 /// Likewise of pairs whose people wait for no good moment.
 const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
 const RESTLESS_HELD: u64 = 20_000;
+/// Likewise of pairs that use what only shimai has.
+const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
+const AMONG_OURS_HELD: u64 = 100_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
@@ -185,6 +188,9 @@ pub(crate) const FULL: &[Step] = &[
         heading: "worlds in which volumes grow, copies are invalidated and clients hang up at any time (SHIMAI_SIM_SEEDS)",
         work: Work::Function(|| run(&mut seeds(FIRST_RESTLESS, RESTLESS_HELD))),
     },
+    function("ours", "worlds with checkpoints, delayed barriers and compressed resyncs (SHIMAI_SIM_SEEDS)", || {
+        run(&mut seeds(FIRST_AMONG_OURS, AMONG_OURS_HELD))
+    }),
     Step {
         name: "replay",
         heading: "a kernel's words, changed at random many times (SHIMAI_REPLAY_RUNS)",
@@ -231,6 +237,10 @@ pub(crate) const FULL: &[Step] = &[
         heading: "real daemons, many rounds (SHIMAI_E2E_ROUNDS)",
         work: Work::Target { target: "e2e", release: true, environment: &[("SHIMAI_E2E_ROUNDS", "20")] },
     },
+    function("outside", "the test programs of nbd and of libnbd, built from Debian's sources", || {
+        packages::build_outside()?;
+        run(&mut optimised(&["--test", "outside", "--", "--nocapture", "--test-threads=1"]))
+    }),
     Step {
         name: "failover",
         heading: "how long clients wait when a node is lost, here and under Pacemaker (SHIMAI_FAILOVER_RUNS)",

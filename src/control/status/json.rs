@@ -124,7 +124,7 @@ impl<'a> Connection<'a> {
             connection_state: status.connection_name(),
             congested: status.congested,
             peer_role: status.role.name(),
-            tls: false,
+            tls: status.path.as_ref().is_some_and(|path| path.has_tls),
             ap_in_flight: status.ap_in_flight,
             rs_in_flight: status.rs_in_flight,
             paths: status.path.iter().map(|path| Path::of(path, status.is_connected())).collect(),

@@ -48,6 +48,7 @@ pub(super) fn pair() -> ResourceStatus {
             reason: None,
             away_ms: None,
             path: Some(PathStatus {
+                has_tls: false,
                 this_host: "10.0.0.1:7789".parse().expect("an address"),
                 remote_host: "[fd00::2]:7788".parse().expect("an address"),
             }),

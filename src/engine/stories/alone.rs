@@ -10,9 +10,9 @@ use std::sync::mpsc;
 use nix::sys::socket::SockaddrStorage;
 
 use super::client::NbdClient;
-use super::node::{Node, addresses};
+use super::node::{NBD_CLIENTS_MAX, Node, addresses};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
-use crate::engine::{NBD_CLIENTS_MAX, NBD_HOST_CLIENTS_MAX, NbdListen};
+use crate::engine::NbdListen;
 use crate::io::tcp::{self, StreamOptions};
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::layout::{Format, Layout, Placement, Striping};
@@ -256,7 +256,7 @@ fn one_host_does_not_take_all_places() {
     node.command(Command::Primary { force: true }).unwrap();
     let server = tcp_place(&node);
     let open = || NbdClient::open_tcp(server, "data");
-    let mut clients: Vec<NbdClient> = (0..NBD_HOST_CLIENTS_MAX).map(|_| open().unwrap()).collect();
+    let mut clients: Vec<NbdClient> = (0..NBD_CLIENTS_MAX / 2).map(|_| open().unwrap()).collect();
     assert!(open().is_err());
     let other = tcp::connecting(server, Some([127, 0, 0, 2].into()), &StreamOptions::default()).unwrap();
     tcp::set_nonblocking(&other, false).unwrap();

@@ -12,13 +12,18 @@ use tokio::sync::broadcast;
 use super::client::NbdClient;
 use crate::control::status::ResourceStatus;
 use crate::engine::offline::{MetadataPlace, NewMetadata, create_md};
-use crate::engine::{Answer, BackingPaths, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder};
+use crate::engine::{
+    Answer, BackingPaths, NbdLimits, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder,
+};
 use crate::io::tcp::StreamOptions;
 use crate::metadata::layout::{Format, Placement};
 use crate::model::ids::{NodeId, VolumeNumber};
 use crate::replica::event::Command;
 use crate::replica::refusal::Refusal;
 use crate::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
+
+/// Of these nodes.
+pub(super) const NBD_CLIENTS_MAX: usize = 128;
 
 const DISK_BYTES: u64 = 16 << 20;
 
@@ -148,10 +153,14 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
             handlers: BTreeMap::new(),
             seed: [number; 32],
         },
-        peers: vec![PeerAddresses { mine, peer, stream: StreamOptions::default() }],
+        peers: vec![PeerAddresses { mine, peer, stream: StreamOptions::default(), tls_name: None }],
         backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
         nbd: vec![NbdListen::Unix(directory.path().join("nbd"))],
         nbd_tls: None,
+        nbd_passed: Vec::new(),
+        nbd_limits: NbdLimits { clients: NBD_CLIENTS_MAX, ..NbdLimits::DEFAULT },
+        link_tls: None,
+        busy_poll: Duration::ZERO,
         configuration: PathBuf::new(),
         tool_environment: Vec::new(),
         state_dir: None,

@@ -63,6 +63,9 @@ impl Flight {
             Operation::WriteBack { file } => on(files.target(file), |fd| {
                 opcode::SyncFileRange::new(fd, 0).flags(libc::SYNC_FILE_RANGE_WRITE).build()
             }),
+            Operation::ReadAhead { file, offset, len } => on(files.target(file), |fd| {
+                opcode::Fadvise::new(fd, (*len).into(), libc::POSIX_FADV_WILLNEED).offset(*offset).build()
+            }),
             Operation::Fallocate { file, offset, len, mode } => fallocate(files.target(file), *offset, *len, *mode),
             Operation::Discard { file, offset, len } => discard(files, file, *offset, *len),
             // A ring cannot seek: this only takes its turn, and the helper thread does the work.

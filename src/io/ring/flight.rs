@@ -174,6 +174,7 @@ impl Flight {
             | Operation::WriteAt { file, .. }
             | Operation::Fsync { file, .. }
             | Operation::WriteBack { file }
+            | Operation::ReadAhead { file, .. }
             | Operation::Fallocate { file, .. }
             | Operation::WriteZeroes { file, .. }
             | Operation::FindHoles { file, .. }

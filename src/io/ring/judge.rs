@@ -82,6 +82,7 @@ impl Flight {
             Operation::Timeout { .. } => Step::Finished(Ok(Outcome::Expired)),
             Operation::Fsync { .. }
             | Operation::WriteBack { .. }
+            | Operation::ReadAhead { .. }
             | Operation::Fallocate { .. }
             | Operation::Discard { .. }
             | Operation::Connect { .. }

@@ -131,6 +131,15 @@ pub enum Operation {
         /// Of what.
         file: Descriptor,
     },
+    /// Begins to read a range into the page cache, as far as the kernel sees fit.
+    ReadAhead {
+        /// Of what.
+        file: Descriptor,
+        /// First byte.
+        offset: u64,
+        /// How many bytes.
+        len: u32,
+    },
     /// Changes the space of a range, exactly as asked or an error.
     Fallocate {
         /// Of what: a regular file, or a block device for the modes that zero.
@@ -255,6 +264,7 @@ impl Operation {
             Self::WriteAt { durable: true, .. } => "durable write",
             Self::Fsync { .. } => "sync",
             Self::WriteBack { .. } => "write back",
+            Self::ReadAhead { .. } => "read ahead",
             Self::Fallocate { .. } => "fallocate",
             Self::WriteZeroes { .. } => "write zeroes",
             Self::Discard { .. } => "discard",

@@ -68,15 +68,15 @@ fn unknown_commands_and_refused_writes_keep_the_stream_in_step() {
 #[test]
 fn a_write_that_is_too_large_is_thrown_away_or_ends_the_session() {
     let mut session = opened(false);
-    let large = 33 << 20;
+    let large = 65 << 20;
     assert_eq!(feed(&mut session, request(CommandNumber::WRITE, CommandFlags::NONE, 9, 0, large)), []);
     assert_eq!(session.wants(), Wants { header_bytes_missing: large as usize, ..Wants::default() });
     let piece = Bytes::from(vec![0; MIB]);
-    for _ in 0..32 {
+    for _ in 0..64 {
         assert_eq!(feed(&mut session, piece.clone()), []);
     }
     assert_eq!(sent(&feed(&mut session, piece)), hex("67446698 00000016 0000000000000009"));
-    for bytes in [(64 << 20) + 1, u32::MAX] {
+    for bytes in [(128 << 20) + 1, u32::MAX] {
         let mut session = opened(false);
         let out = feed(&mut session, request(CommandNumber::WRITE, CommandFlags::NONE, 9, 0, bytes));
         assert_eq!(closed(&out), &CloseReason::PayloadTooLong { bytes: bytes.into() });
@@ -152,21 +152,23 @@ fn commands_in_flight_are_limited_in_number_and_bytes() {
 }
 
 #[test]
-fn a_session_that_is_allowed_nothing_takes_one_command_after_another() {
+fn a_session_takes_no_more_than_it_is_allowed() {
     let mut session = opened(false);
     let mut flood = BytesMut::new();
     for cookie in 0..4 {
         flood.put_slice(&request(CommandNumber::READ, CommandFlags::NONE, cookie, 0, 512));
     }
-    session.allow(0);
-    assert_eq!(command(&feed(&mut session, flood.freeze())).cookie, 0);
+    session.allow(0, 511);
+    assert_eq!((feed(&mut session, flood.freeze()), session.waits_for_memory()), (Vec::new(), true));
+    session.allow(1, 0);
+    assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 0);
     assert_eq!((session.wants_pause(), session.payload_bytes_held()), (true, 512));
     session.reply(0, Reply::Error(NbdErrno::EIO, String::new()), &mut BytesMut::new());
     assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 1);
-    session.allow(1024);
+    session.allow(0, 1024);
     assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 2, "and two where there is room");
     assert_eq!((session.wants_pause(), session.payload_bytes_held()), (true, 1024));
-    session.allow(u64::MAX);
+    session.allow(u64::MAX, 0);
     assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 3);
     session.check();
 }

@@ -98,6 +98,7 @@ fn settings() -> Settings {
         ping_interval: patience,
         ping_timeout: patience,
         connect_interval: patience,
+        barrier_delay: Duration::ZERO,
         ..PeerSettings::with_defaults("bob", NodeId::new(1).expect("a node id"))
     };
     Settings {

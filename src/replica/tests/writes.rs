@@ -299,3 +299,27 @@ fn a_copy_that_outlives_the_primarys_disk_has_changes_before_it_has_a_generation
         assert_eq!((has_parted, scene.bits() == [3]), (operations >= 2, has_written && operations >= 2));
     }
 }
+
+#[test]
+fn writes_that_both_disks_have_share_a_barrier_until_its_delay_is_over_or_a_flush_comes() {
+    for is_flushed in [false, true] {
+        let mut settings = settings();
+        settings.peers[0].barrier_delay = Duration::from_millis(10);
+        let mut scene = Scene::begin_with(settings);
+        scene.shake_hands(&EQUAL);
+        scene.promote();
+        for block in 0..3 {
+            scene.write(block, 1);
+            scene.acknowledge();
+            scene.pass(Duration::from_millis(3));
+        }
+        assert_eq!(scene.heard_all(barrier_of), []);
+        if is_flushed {
+            _ = scene.flush()
+        } else {
+            scene.pass(Duration::from_millis(1))
+        }
+        scene.confirm(3);
+        assert_eq!(scene.state().conn, ConnectionState::Connected);
+    }
+}

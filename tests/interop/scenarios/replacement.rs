@@ -50,7 +50,8 @@ fn replace(machine: &Machine, address: &str) {
     machine.put("/etc/drbd.conf", text(true).as_bytes());
     // What is there, libraries in use, is not written again.
     machine.sh("cd / && { cpio -id < /dev/vdc 2> /dev/null; [ -x /usr/sbin/shimai ]; }");
-    machine.sh(&format!("shimai daemon --nbd-listen {address}:{PORT} > /run/shimaid.log 2>&1 &"));
+    machine.sh("modprobe vsock_loopback");
+    machine.sh(&format!("shimai daemon --nbd-listen {address}:{PORT} --nbd-vsock {PORT} > /run/shimaid.log 2>&1 &"));
     wait(machine, "shimai version 2>&1; ls /run/shimai", "control.sock");
     machine.sh("shimai up data");
     wait(machine, OURS, "cs:Connected and ds:UpToDate/UpToDate and oos:0");
@@ -130,6 +131,9 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     });
     bravo.sh("echo 3 > /proc/sys/vm/drop_caches; md5sum -c /run/sums > /dev/null");
     bravo.sh("umount /mnt && fsck.ext4 -f -n /dev/dm-0");
+    // Only this kernel is sure to have vsock. The byte is of ext4's magic number.
+    let over_vsock = format!("driver=nbd,export=data,server.type=vsock,server.cid=1,server.port={PORT}");
+    bravo.sh(&format!("qemu-io -r -c 'read -P 0x53 1080 1' --image-opts {over_vsock}"));
     bravo.sh("dmsetup remove data && nbd-client -d /dev/nbd1 && shimai secondary data");
     // Alpha's daemon has taken part in every resync.
     let log = alpha.sh("cat /run/shimaid.log");

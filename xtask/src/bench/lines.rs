@@ -14,7 +14,13 @@ use crate::steps::output;
 /// A resync that nothing holds back.
 pub(super) const UNBRAKED: &str = "disk { c-max-rate 4G; c-fill-target 16M; c-min-rate 0; } net { max-buffers 8192; }";
 
-fn compare(store: Store, load: Load, ours: (&str, &Server), peer: (&str, &Server), goals: &[(Measure<Turn>, Goal)]) -> Result<()> {
+fn compare(
+    store: Store,
+    load: Load,
+    ours: (&str, &Server),
+    peer: (&str, &Server),
+    goals: &[(Measure<Turn>, Goal)],
+) -> Result<()> {
     let [own, theirs] = rounds(|side| load.on([ours.1, peer.1][side]))?;
     for (measure, goal) in goals {
         println!("{}", row(&format!("{}{load}, {}", ours.0, store.name()), *measure, &own, (peer.0, &theirs), *goal));

@@ -154,7 +154,8 @@ impl Server {
                     let minor = resource * setup.volumes + volume;
                     let image = self.path(&format!("{host}{minor}.img"));
                     make_image(&image, if setup.has_peer || host == HOSTS[0] { setup.bytes } else { 0 })?;
-                    text += &format!("volume {volume} {{ device minor {minor}; disk {image:?}; meta-disk internal; }}\n");
+                    text +=
+                        &format!("volume {volume} {{ device minor {minor}; disk {image:?}; meta-disk internal; }}\n");
                 }
                 text += "}\n";
             }

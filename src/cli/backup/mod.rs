@@ -1,0 +1,191 @@
+//! `backup`, `restore` and `checkpoint`: clients of the daemon and of its NBD exports like any other (`docs/backup.md`).
+//!
+//! ```text
+//!   FOLDER/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …
+//! ```
+//!
+//! Invariants: a backup has its number only when all of its volumes are durable, and only then is the checkpoint of the one before
+//! forgotten; nothing is restored before all that is needed has been read and found whole.
+
+mod pipeline;
+pub mod qcow2;
+mod restore;
+mod take;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Args, Subcommand};
+
+use self::qcow2::Reader;
+use super::arguments::Common;
+use super::client;
+use crate::control::status::ResourceStatus;
+use crate::control::{Request, Response, Verb};
+
+/// The commands about backups.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Backups {
+    /// Copy all volumes as they are at this instant, or what has changed since the last time; best on the Secondary
+    Backup(Backup),
+    /// Write a backup over the volumes, on the Primary
+    Restore(Restore),
+    /// Moments that incremental backups count from, for other backup programs
+    #[command(subcommand)]
+    Checkpoint(Checkpoint),
+}
+
+/// Options of `backup`.
+#[derive(Args, Clone, Debug)]
+pub struct Backup {
+    /// Of which resource
+    pub resource: String,
+    /// It goes to FOLDER/RESOURCE/NUMBER
+    pub folder: PathBuf,
+    /// Everything, so that no earlier backup is needed for it
+    #[arg(long)]
+    pub full: bool,
+    /// Do nothing if the peer is the better place: for the same timer on both nodes
+    #[arg(long)]
+    pub if_preferred: bool,
+}
+
+/// Options of `restore`.
+#[derive(Args, Clone, Debug)]
+pub struct Restore {
+    /// Which resource is overwritten
+    pub resource: String,
+    /// FOLDER/RESOURCE/NUMBER, or FOLDER/RESOURCE for the last one
+    pub backup: PathBuf,
+    /// Do not ask
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+    /// Only read the backup and check it; needs no daemon
+    #[arg(long, short = 'd')]
+    pub dry_run: bool,
+}
+
+/// What there is to do about checkpoints.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Checkpoint {
+    /// Mark what changes from now on, and export the volumes as they are now, read-only
+    Create {
+        /// Of which resource
+        resource: String,
+        /// Only what has changed since this checkpoint will be read, so writes elsewhere need no copy
+        #[arg(long, value_name = "NAME")]
+        since: Option<String>,
+        /// Print JSON
+        #[arg(long, short = 'j')]
+        json: bool,
+    },
+    /// Show them, the oldest first
+    List {
+        /// Of which resource
+        resource: String,
+        /// Print JSON
+        #[arg(long, short = 'j')]
+        json: bool,
+    },
+    /// End the exports of one; they end by themselves when nobody has had them open for a minute
+    Release(Named),
+    /// Drop one, on both nodes
+    Forget(Named),
+}
+
+/// One checkpoint.
+#[derive(Args, Clone, Debug)]
+pub struct Named {
+    /// Of which resource
+    pub resource: String,
+    /// As `checkpoint list` shows it
+    pub name: String,
+}
+
+impl Checkpoint {
+    pub(super) fn request(&self) -> Request {
+        let (verb, resource, name, json) = match self {
+            Self::Create { resource, since, json } => (Verb::CheckpointCreate, resource, since.as_ref(), *json),
+            Self::List { resource, json } => (Verb::CheckpointList, resource, None, *json),
+            Self::Release(Named { resource, name }) => (Verb::CheckpointRelease, resource, Some(name), false),
+            Self::Forget(Named { resource, name }) => (Verb::CheckpointForget, resource, Some(name), false),
+        };
+        let mut request = Request::new(verb, Some(resource));
+        (request.options.checkpoint, request.options.json) = (name.cloned(), json);
+        request
+    }
+}
+
+pub(super) use restore::restore;
+pub(super) use take::backup;
+
+fn ask(common: &Common, request: Request) -> Result<Vec<Response>> {
+    client::answered(&common.socket(), request, common.deadline(false).expect("none of them waits"))
+}
+
+fn status(common: &Common, resource: &str) -> Result<ResourceStatus> {
+    let lines = ask(common, Request::new(Verb::Status, Some(resource)))?.into_iter();
+    let mut all = lines.filter_map(|line| if let Response::Status(all) = line { Some(all) } else { None }).flatten();
+    all.next().with_context(|| format!("{resource} is not up"))
+}
+
+/// The backups of one resource.
+struct Shelf(PathBuf);
+
+/// The files that make up one volume of one backup, the newest first.
+type Chain = Vec<(PathBuf, Reader<File>)>;
+
+impl Shelf {
+    /// Of the last one; 0 if there is none.
+    fn last_number(&self) -> Result<u32> {
+        Ok(numbers(&self.0, |name| name.parse().ok())?.pop().unwrap_or(0))
+    }
+
+    fn folder(&self, number: u32) -> PathBuf {
+        self.0.join(format!("{number:06}"))
+    }
+
+    /// Of each volume of a backup, by its number.
+    fn chains(&self, number: u32) -> Result<Vec<(u16, Chain)>> {
+        // If it stays too low, a file says so.
+        let _ = crate::io::descriptor_limit::raise();
+        let folder = self.folder(number);
+        let volumes = numbers(&folder, |name| name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok())?;
+        ensure!(!volumes.is_empty(), "{} has no volume", folder.display());
+        let chains =
+            volumes.into_iter().map(|volume| Ok((volume, self.chain(number, volume)?))).collect::<Result<Vec<_>>>()?;
+        let all = chains[0].1[0].1.label.volumes;
+        ensure!(chains.len() as u64 == all, "{} has {} of {all} volumes", folder.display(), chains.len());
+        Ok(chains)
+    }
+
+    fn chain(&self, number: u32, volume: u16) -> Result<Chain> {
+        let mut chain = Chain::new();
+        for number in (1..=number).rev() {
+            let path = self.folder(number).join(file_name(volume));
+            let reader = File::open(&path).and_then(Reader::new).with_context(|| path.display().to_string())?;
+            let is_next = chain.last().is_none_or(|(_, child)| child.label.parent == Some(reader.label.checkpoint));
+            ensure!(is_next, "{} is not the backup that the next one has followed", path.display());
+            let is_full = reader.label.parent.is_none();
+            chain.push((path, reader));
+            if is_full {
+                return Ok(chain);
+            }
+        }
+        bail!("{} has no full backup", self.0.display())
+    }
+}
+
+fn file_name(volume: u16) -> String {
+    format!("volume-{volume}.qcow2")
+}
+
+/// What the names in a folder stand for, in order.
+fn numbers<T: Ord>(folder: &Path, number: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+    let entries: Vec<_> =
+        std::fs::read_dir(folder).and_then(Iterator::collect).with_context(|| folder.display().to_string())?;
+    let mut numbers: Vec<T> = entries.iter().filter_map(|entry| number(entry.file_name().to_str()?)).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}

@@ -1,0 +1,250 @@
+//! Backups are qcow2 images of version 3 (QEMU's `docs/interop/qcow2`), so that `qemu-img` reads them without us.
+//!
+//! ```text
+//!   | header | L1 table | data … | its L2 table | data … | its L2 table | … | refcount blocks | refcount table |
+//! ```
+//!
+//! An extension of the header, which others skip, names the checkpoints and has a CRC-32C of the size and of every cluster with its place.
+//! Only what is written here is read here: no compression, no snapshots, clusters of 64 KiB.
+
+use std::io::{self, Read, Seek, SeekFrom, Write};
+
+use bytes::{Buf, BufMut};
+use crc32c::{crc32c, crc32c_append};
+
+/// What an image is stored in units of.
+pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
+/// Clusters that one L2 table tells of.
+pub const TABLE_CLUSTERS: u64 = CLUSTER_BYTES / 8;
+
+const CLUSTER_BITS: u32 = 16;
+const MAGIC: &[u8; 8] = b"QFI\xfb\0\0\0\x03";
+const HEADER_BYTES: u32 = 104;
+const OUR_EXTENSION: u32 = u32::from_be_bytes(*b"shmi");
+const BACKING_FORMAT_EXTENSION: u32 = 0xe279_2aca;
+const BACKING_NAME_OFFSET: u64 = 512;
+/// Of a table's entry: nothing else refers to that cluster; it reads as zeroes.
+const COPIED: u64 = 1 << 63;
+const ZERO: u64 = 1;
+/// The largest volume there is.
+const BYTES_MAX: u64 = 1 << 50;
+
+/// What a backup is of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Label {
+    /// The size of the volume.
+    pub bytes: u64,
+    /// The checkpoint that it shows.
+    pub checkpoint: u64,
+    /// That of the backup which has all else.
+    pub parent: Option<u64>,
+    /// How many volumes the backup has.
+    pub volumes: u64,
+}
+
+impl Label {
+    /// How many L2 tables it may have.
+    #[must_use]
+    pub fn tables(&self) -> u64 {
+        self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES)
+    }
+
+    fn sum(&self) -> u32 {
+        crc32c(&[self.bytes, self.checkpoint, self.parent.unwrap_or(0), self.volumes].map(u64::to_be_bytes).concat())
+    }
+}
+
+/// What an image has of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cluster {
+    /// Zeroes.
+    Zero,
+    /// Data, at this byte of the file.
+    At(u64),
+}
+
+fn add_to_sum(sum: u32, number: u64, data: &[u8]) -> u32 {
+    crc32c_append(crc32c_append(sum, &number.to_be_bytes()), data)
+}
+
+/// Writes an image from its first cluster to its last.
+#[derive(Debug)]
+pub struct Writer<F> {
+    file: F,
+    label: Label,
+    l1: Vec<u64>,
+    /// The L2 table that is being filled, behind its number.
+    l2: Option<(u64, Vec<u64>)>,
+    /// Of the file so far.
+    clusters: u64,
+    sum: u32,
+}
+
+impl<F: Write + Seek> Writer<F> {
+    /// Into an empty file.
+    pub fn new(file: F, label: Label) -> Self {
+        let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
+        Self { file, label, l1: vec![0; label.tables() as usize], l2: None, clusters, sum: label.sum() }
+    }
+
+    /// A cluster behind all earlier ones; the volume's last may be short.
+    pub fn put(&mut self, number: u64, data: &[u8]) -> io::Result<()> {
+        let data = if data.iter().fold(0, |all, byte| all | byte) == 0 { &[] } else { data };
+        if data.is_empty() && self.label.parent.is_none() {
+            return Ok(());
+        }
+        let table = number / TABLE_CLUSTERS;
+        if self.l2.as_ref().is_some_and(|(open, _)| *open != table) {
+            self.end_table()?;
+        }
+        let entry = if data.is_empty() { ZERO } else { self.append(data)? | COPIED };
+        self.l2.get_or_insert_with(|| (table, vec![0; TABLE_CLUSTERS as usize])).1
+            [(number % TABLE_CLUSTERS) as usize] = entry;
+        self.sum = add_to_sum(self.sum, number, data);
+        Ok(())
+    }
+
+    /// `backing` is the parent's file, seen from this one's folder.
+    pub fn finish(mut self, backing: Option<&str>) -> io::Result<F> {
+        self.end_table()?;
+        let (refcounts, refcount_clusters) = self.append_refcounts()?;
+        let mut header = MAGIC.to_vec();
+        header.put_u64(backing.map_or(0, |_| BACKING_NAME_OFFSET));
+        header.put_u32(backing.map_or(0, str::len) as u32);
+        header.put_u32(CLUSTER_BITS);
+        header.put_u64(self.label.bytes);
+        // Behind 32 bits that say "not encrypted".
+        header.put_u64(self.label.tables());
+        header.put_u64(CLUSTER_BYTES);
+        header.put_u64(refcounts);
+        header.put_u32(refcount_clusters as u32);
+        // No snapshots, no features.
+        header.put_bytes(0, 36);
+        let ours =
+            encoded(&[self.label.checkpoint, self.label.parent.unwrap_or(0), self.label.volumes, self.sum.into()]);
+        header
+            .extend([u16::BITS.ilog2(), HEADER_BYTES, OUR_EXTENSION, ours.len() as u32].map(u32::to_be_bytes).concat());
+        header.extend(ours);
+        if let Some(backing) = backing {
+            header.put_u32(BACKING_FORMAT_EXTENSION);
+            header.put_slice(b"\0\0\0\x05qcow2");
+            header.resize(BACKING_NAME_OFFSET as usize, 0);
+            header.put_slice(backing.as_bytes());
+        }
+        header.resize(CLUSTER_BYTES as usize, 0);
+        self.file.rewind()?;
+        self.file.write_all(&[header, encoded(&self.l1)].concat()).map(|()| self.file)
+    }
+
+    fn end_table(&mut self) -> io::Result<()> {
+        let Some((table, entries)) = self.l2.take() else { return Ok(()) };
+        self.l1[table as usize] = self.append(&encoded(&entries))? | COPIED;
+        Ok(())
+    }
+
+    /// Every cluster is used once, these too. Where their table is, and its clusters.
+    fn append_refcounts(&mut self) -> io::Result<(u64, u64)> {
+        const COUNTS: u64 = CLUSTER_BYTES / 2;
+        let all = |blocks: u64| self.clusters + blocks + blocks.div_ceil(TABLE_CLUSTERS);
+        let blocks = (1..).find(|blocks| blocks * COUNTS >= all(*blocks)).expect("a block counts more than itself");
+        let all = all(blocks);
+        let block = |number: u64| self.append(&1u16.to_be_bytes().repeat(COUNTS.min(all - number * COUNTS) as usize));
+        let mut table = (0..blocks).map(block).collect::<io::Result<Vec<_>>>()?;
+        table.resize(blocks.next_multiple_of(TABLE_CLUSTERS) as usize, 0);
+        Ok((self.append(&encoded(&table))?, blocks.div_ceil(TABLE_CLUSTERS)))
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> io::Result<u64> {
+        let offset = self.file.seek(SeekFrom::Start(self.clusters * CLUSTER_BYTES))?;
+        self.clusters += (bytes.len() as u64).div_ceil(CLUSTER_BYTES);
+        self.file.write_all(bytes).map(|()| offset)
+    }
+}
+
+fn encoded(numbers: &[u64]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
+}
+
+/// Reads what a [`Writer`] has written.
+#[derive(Debug)]
+pub struct Reader<F> {
+    file: F,
+    /// What it is of.
+    pub label: Label,
+    l1: Vec<u64>,
+    sum: u64,
+}
+
+fn damaged<T>(what: &str) -> io::Result<T> {
+    Err(io::Error::new(io::ErrorKind::InvalidData, what))
+}
+
+impl<F: Read + Seek> Reader<F> {
+    /// Reads the header.
+    pub fn new(mut file: F) -> io::Result<Self> {
+        let header = read_at(&mut file, 0, BACKING_NAME_OFFSET)?;
+        let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
+        if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
+            return damaged("it is not as `shimai backup` has written it; `qemu-img convert` may still read it");
+        }
+        let label = Label {
+            bytes,
+            checkpoint: ours.get_u64(),
+            parent: Some(ours.get_u64()).filter(|it| *it != 0),
+            volumes: ours.get_u64(),
+        };
+        // The refcount table is the last thing in the file.
+        read_at(&mut file, (&header[48..]).get_u64(), CLUSTER_BYTES)?;
+        let l1 = read_table(&mut file, (&header[40..]).get_u64(), label.tables())?;
+        Ok(Self { file, label, l1, sum: ours.get_u64() })
+    }
+
+    /// The clusters that it has in one L2 table, by their numbers in the volume.
+    pub fn clusters(&mut self, table: u64) -> io::Result<Vec<(u64, Cluster)>> {
+        let Some(&offset) = self.l1.get(table as usize).filter(|offset| **offset != 0) else { return Ok(Vec::new()) };
+        let first = table * TABLE_CLUSTERS;
+        let entries =
+            read_table(&mut self.file, offset, TABLE_CLUSTERS.min(self.label.bytes.div_ceil(CLUSTER_BYTES) - first))?;
+        let cluster = |(number, entry)| (number, if entry == ZERO { Cluster::Zero } else { Cluster::At(entry) });
+        Ok((first..).zip(entries).filter(|(_, entry)| *entry != 0).map(cluster).collect())
+    }
+
+    /// The data of one of them; nothing of zeroes.
+    pub fn read(&mut self, number: u64, cluster: Cluster) -> io::Result<Vec<u8>> {
+        let Cluster::At(offset) = cluster else { return Ok(Vec::new()) };
+        read_at(&mut self.file, offset, CLUSTER_BYTES.min(self.label.bytes - number * CLUSTER_BYTES))
+    }
+
+    /// Reads all of it, and fails unless it is what was written.
+    pub fn verify(&mut self) -> io::Result<()> {
+        let (mut sum, mut last) = (self.label.sum(), 0);
+        // Each lies behind the one before, so that a small file does not take long.
+        let mut follow =
+            |offset| if std::mem::replace(&mut last, offset) < offset { Ok(()) } else { damaged("a table is damaged") };
+        for (table, offset) in (0..).zip(self.l1.clone()).filter(|(_, offset)| *offset != 0) {
+            for (number, cluster) in self.clusters(table)? {
+                if let Cluster::At(offset) = cluster {
+                    follow(offset)?;
+                }
+                sum = add_to_sum(sum, number, &self.read(number, cluster)?);
+            }
+            follow(offset)?;
+        }
+        if u64::from(sum) == self.sum { Ok(()) } else { damaged("its checksum is wrong") }
+    }
+}
+
+fn read_at(file: &mut (impl Read + Seek), offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut read = Vec::with_capacity(bytes.min(CLUSTER_BYTES) as usize);
+    file.seek(SeekFrom::Start(offset))?;
+    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes { Ok(read) } else { damaged("it is cut short") }
+}
+
+fn read_table(file: &mut (impl Read + Seek), offset: u64, entries: u64) -> io::Result<Vec<u64>> {
+    Ok(read_at(file, offset, entries * 8)?
+        .as_chunks()
+        .0
+        .iter()
+        .map(|entry| u64::from_be_bytes(*entry) & !COPIED)
+        .collect())
+}

@@ -1,0 +1,110 @@
+//! `restore`: each cluster from the newest file of the chain that has it, through the Primary's export, and so to both disks.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+
+use super::pipeline::Pipeline;
+use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
+use super::{Chain, Restore, Shelf, status};
+use crate::cli::arguments::Common;
+use crate::cli::consent;
+use crate::cli::nbd::Connection;
+use crate::io::date::date;
+use crate::model::ids::CheckpointId;
+use crate::model::state::Role;
+
+/// In flight.
+const WRITES: u64 = 32;
+
+pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
+    let path = options.backup.canonicalize().with_context(|| options.backup.display().to_string())?;
+    let (shelf, number) = match Shelf(path.clone()).last_number()? {
+        0 => (Shelf(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
+        last => (Shelf(path.clone()), Some(last)),
+    };
+    let number =
+        number.with_context(|| format!("{} is neither FOLDER/RESOURCE nor FOLDER/RESOURCE/NUMBER", path.display()))?;
+    let mut chains = shelf.chains(number)?;
+    let checkpoint = chains[0].1[0].1.label.checkpoint;
+    let (name, backup) =
+        (&options.resource, format!("{} of {}", shelf.folder(number).display(), date(CheckpointId(checkpoint).made())));
+    ensure!(
+        chains.iter().all(|(_, chain)| chain[0].1.label.checkpoint == checkpoint),
+        "{backup} has a volume of another backup"
+    );
+    if !options.dry_run {
+        exports(common, name, &chains)?;
+        let losses = Vec::from_iter(
+            (!options.yes).then(|| format!("all that is on {name} is replaced, on both nodes, by {backup}")),
+        );
+        if let Err(exit) = consent::agreed(&losses, "Restore it?", "restore --yes") {
+            return Ok(exit);
+        }
+    }
+    for (path, reader) in chains.iter_mut().flat_map(|(_, chain)| chain) {
+        reader.verify().with_context(|| format!("nothing was restored: {}", path.display()))?;
+    }
+    if options.dry_run {
+        tell!("{backup} is whole");
+        return Ok(0);
+    }
+    // Asked again: that may have taken hours.
+    for (uri, (volume, chain)) in exports(common, name, &chains)?.iter().zip(&mut chains) {
+        let written =
+            Connection::open(&uri.parse()?).and_then(|connection| write(&mut Pipeline::new(connection), chain));
+        written.with_context(|| format!("{name} is restored in part, and must be again: volume {volume}"))?;
+    }
+    tell!("{name} is {backup}");
+    Ok(0)
+}
+
+/// Where each volume is written, if all of them can be.
+fn exports(common: &Common, name: &str, chains: &[(u16, Chain)]) -> Result<Vec<String>> {
+    let status = status(common, name)?;
+    ensure!(status.role == Role::Primary, "{name} is {} here; restore it where it is Primary", status.role);
+    let (ours, theirs): (Vec<_>, Vec<_>) =
+        (status.volumes.iter().map(|it| it.number).collect(), chains.iter().map(|it| it.0).collect());
+    ensure!(ours == theirs, "{name} has the volumes {ours:?}, and the backup {theirs:?}");
+    let exports = status.volumes.into_iter().zip(chains).map(|(volume, (number, chain))| {
+        let (has, needs) = (volume.size_sectors * 512, chain[0].1.label.bytes);
+        ensure!(!volume.open, "{name}/{number} is in use; unmount it, and end its clients");
+        ensure!(has >= needs, "{name}/{number} has {has} bytes, and the backup {needs}; `shimai resize` it first");
+        volume.nbd.into_iter().next().context("it is not exported")
+    });
+    exports.collect()
+}
+
+fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
+    let (label, mut done) = (chain[0].1.label, 0);
+    for table in 0..label.tables() {
+        let mut newest = BTreeMap::new();
+        for (file, (_, reader)) in chain.iter_mut().enumerate().rev() {
+            newest.extend(reader.clusters(table)?.into_iter().map(|(number, cluster)| (number, (file, cluster))));
+        }
+        for (&number, &(file, cluster)) in newest.range(..label.bytes.div_ceil(CLUSTER_BYTES)) {
+            let (at, mut data) = (number * CLUSTER_BYTES, chain[file].1.read(number, cluster)?);
+            // The volume may have been larger then.
+            data.truncate(CLUSTER_BYTES.min(label.bytes - at) as usize);
+            if !data.is_empty() {
+                zero(pipeline, done, at)?;
+                pipeline.ask(|client, cookie, out| client.write(cookie, at, &data, false, out));
+                done = at + data.len() as u64;
+            }
+        }
+        let end = label.bytes.min((table + 1) * TABLE_CLUSTERS * CLUSTER_BYTES);
+        zero(pipeline, std::mem::replace(&mut done, end), end)?;
+        pipeline.drain(0)?;
+    }
+    pipeline.ask(|client, cookie, out| client.flush(cookie, out));
+    pipeline.drain(0)
+}
+
+/// What no file has data for; and makes room for the next write.
+fn zero(pipeline: &mut Pipeline, from: u64, to: u64) -> Result<()> {
+    if from < to {
+        pipeline.ask(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));
+    }
+    pipeline.show("restore", to);
+    pipeline.drain(WRITES)
+}

@@ -1,0 +1,55 @@
+//! The verbs about checkpoints.
+
+use super::node::Node;
+use super::problem::Problem;
+use super::server::Out;
+use crate::control::checkpoint::CheckpointStatus;
+use crate::control::{Request, Response, Verb};
+use crate::io::random::random_u64;
+use crate::io::{clock, date};
+use crate::model::ids::CheckpointId;
+use crate::replica::event::Command;
+
+pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+    let unknown = |sentence: String| Problem::Unknown { sentence };
+    let whole = || unknown("a checkpoint is of one whole resource; name that".into());
+    let name = request.resource.as_deref().ok_or_else(whole)?;
+    let running = node.need(name)?;
+    if request.volume.is_some() {
+        return super::running::volumes(&running.resource(), request.volume).and(Err(whole()));
+    }
+    let mut listed = running.checkpoints().await?;
+    let named = request.options.checkpoint.as_deref().map(|text| {
+        let id = CheckpointId::parse(text).filter(|_| listed.iter().any(|known| known.name == text));
+        id.ok_or_else(|| {
+            unknown(format!("{name} has no checkpoint {text:?} here; see `shimai checkpoint list {name}`"))
+        })
+    });
+    match (request.verb, named.transpose()?) {
+        (Verb::CheckpointCreate, since) => {
+            let random =
+                random_u64().map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
+            let id = CheckpointId(clock::time_of_day().as_secs() << 32 | random >> 32);
+            running.make_checkpoint(id, since).await?;
+            listed = running.checkpoints().await?;
+            listed.retain(|known| known.name == id.to_string());
+        }
+        (Verb::CheckpointList, _) => {}
+        (Verb::CheckpointRelease, Some(id)) => return running.release_images(id),
+        (Verb::CheckpointForget, Some(id)) => return running.command(Command::ForgetCheckpoint(id)).await,
+        (verb, _) => return Err(unknown(format!("{verb} needs the name of a checkpoint"))),
+    }
+    let text = match request.options.json {
+        true => serde_json::to_string(&listed).expect("it has no maps"),
+        false if listed.is_empty() => format!("{name} has no checkpoint here"),
+        false => listed.iter().map(lines).collect::<Vec<_>>().join("\n"),
+    };
+    out.say(Response::Text(text)).await;
+    Ok(())
+}
+
+fn lines(CheckpointStatus { name, made, changed_bytes, is_on_peer, images }: &CheckpointStatus) -> String {
+    let place = if *is_on_peer { "both nodes" } else { "this node" };
+    let head = format!("{name}  {}  on {place}  {} KiB changed since", date::date(*made), changed_bytes >> 10);
+    images.iter().fold(head, |text, image| format!("{text}\n  {image}"))
+}

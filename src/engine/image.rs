@@ -1,0 +1,285 @@
+//! The image of a checkpoint, kept while it is read: what a write is about to replace is first copied to a file without a name.
+//!
+//! ```text
+//!   a write ── needed and not saved? ──► held ──► thread: disk ─► scratch file ──► to the disk
+//!   a read  ────────────────────────────────────► thread: the disk, and over it what is saved
+//! ```
+//!
+//! Invariants: the thread touches nothing before the writes from before the checkpoint have ended; it does one thing at a time, so that
+//! no granule changes while it is read unsaved; whatever fails or takes long ends the image, never a write.
+//!
+//! Not here: what has changed since a checkpoint (`replica::checkpoints`).
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::sync::mpsc::{self, TryRecvError};
+
+use super::specification::UndoSpec;
+use crate::io::block_file::BlockFile;
+use crate::io::buffer::{AlignedBuffer, BufferPool};
+use crate::io::{files, holes};
+use crate::model::ids::{CheckpointId, RequestId, Ticket};
+use crate::model::time::Instant;
+use crate::model::zeroes::is_zero;
+use crate::nbd::session::CommandKind;
+use crate::nbd::status::{Context, Query};
+use crate::nbd::{NbdErrno, Reply};
+use crate::replica::action::DiskOperation;
+use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
+
+/// What is read at once to be saved.
+const PIECE_BYTES: u64 = 16 * GRANULE_BYTES;
+
+/// What an image is made of.
+pub(super) struct Source {
+    pub(super) disk: BlockFile,
+    pub(super) bytes: u64,
+    /// What had changed since each earlier checkpoint.
+    pub(super) changes: BTreeMap<CheckpointId, Changes>,
+    /// What can be read of it.
+    pub(super) needed: Changes,
+    pub(super) place: UndoSpec,
+    pub(super) pool: BufferPool,
+}
+
+/// From the thread.
+pub(super) enum Done {
+    /// The oldest write that is held may go.
+    Saved,
+    Answered(RequestId, Reply),
+    Failed(io::Error),
+}
+
+enum Job {
+    Begin,
+    Save(Range<u64>),
+    Answer(RequestId, CommandKind),
+}
+
+/// Of one volume, as the loop sees it.
+pub(super) struct Image {
+    pub(super) bytes: u64,
+    pub(super) earlier: Vec<CheckpointId>,
+    needed: Changes,
+    saved: Changes,
+    /// What was with the disk when the checkpoint was made, and has not ended.
+    unfinished: BTreeSet<Ticket>,
+    pub(super) held: VecDeque<(Instant, Ticket, DiskOperation)>,
+    pub(super) asked: BTreeSet<RequestId>,
+    jobs: mpsc::Sender<Job>,
+}
+
+impl Image {
+    /// Its thread ends when it is dropped.
+    pub(super) fn begin(
+        source: Source,
+        unfinished: BTreeSet<Ticket>,
+        tell: impl Fn(Done) + Send + 'static,
+    ) -> io::Result<Self> {
+        let (jobs, queue) = mpsc::channel();
+        let image = Self {
+            bytes: source.bytes,
+            earlier: source.changes.keys().copied().collect(),
+            needed: source.needed.clone(),
+            saved: Changes::new(source.bytes),
+            unfinished,
+            held: VecDeque::new(),
+            asked: BTreeSet::new(),
+            jobs,
+        };
+        std::thread::Builder::new().name("image".into()).spawn(move || {
+            if let Err(error) = Keeper::new(source).and_then(|keeper| keeper.run(&queue, &tell)) {
+                tell(Done::Failed(error));
+            }
+        })?;
+        if image.unfinished.is_empty() {
+            image.send(Job::Begin);
+        }
+        Ok(image)
+    }
+
+    /// An operation of any disk has ended well.
+    pub(super) fn on_ended(&mut self, ticket: Ticket) {
+        if self.unfinished.remove(&ticket) && self.unfinished.is_empty() {
+            self.send(Job::Begin);
+        }
+    }
+
+    /// The operation, if it may go to the disk now.
+    pub(super) fn admit(&mut self, now: Instant, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
+        let Some(bytes) = operation.changed_data().map(|bytes| whole_granules(bytes, self.bytes)) else {
+            return Some(operation);
+        };
+        if self.needed.within(bytes.clone()).all(|part| self.saved.covers(part)) {
+            return Some(operation);
+        }
+        self.held.push_back((now, ticket, operation));
+        self.send(Job::Save(bytes));
+        None
+    }
+
+    pub(super) fn on_saved(&mut self) -> (Ticket, DiskOperation) {
+        let (_, ticket, operation) = self.held.pop_front().expect("what was saved was asked for");
+        self.saved.mark(operation.changed_data().expect("nothing else is held"));
+        (ticket, operation)
+    }
+
+    pub(super) fn ask(&mut self, id: RequestId, command: CommandKind) {
+        self.asked.insert(id);
+        self.send(Job::Answer(id, command));
+    }
+
+    fn send(&self, job: Job) {
+        // A thread that has ended has said why.
+        let _ = self.jobs.send(job);
+    }
+}
+
+/// The granules that a range touches, as far as they lie before `end`.
+fn whole_granules(bytes: Range<u64>, end: u64) -> Range<u64> {
+    (bytes.start - bytes.start % GRANULE_BYTES).min(end)..bytes.end.next_multiple_of(GRANULE_BYTES).min(end)
+}
+
+/// The thread.
+struct Keeper {
+    source: Source,
+    scratch: File,
+    scratch_bytes: u64,
+    /// By the first byte of a granule: where it is, unless it is zeroes, and its CRC. Nothing is synced, so nobody else would tell of
+    /// a write that was lost.
+    saved: BTreeMap<u64, Option<(u64, u32)>>,
+}
+
+impl Keeper {
+    fn new(source: Source) -> io::Result<Self> {
+        let mut options = File::options();
+        let scratch = options
+            .read(true)
+            .write(true)
+            .mode(0o600)
+            .custom_flags(libc::O_TMPFILE)
+            .open(&source.place.state_directory)?;
+        Ok(Self { source, scratch, scratch_bytes: 0, saved: BTreeMap::new() })
+    }
+
+    /// All writes that wait, then one reader: neither starves the other.
+    fn run(mut self, queue: &mpsc::Receiver<Job>, tell: &impl Fn(Done)) -> io::Result<()> {
+        let (mut has_begun, mut saves, mut questions) = (false, VecDeque::new(), VecDeque::new());
+        let mut saves_first = 0;
+        loop {
+            let has_work = has_begun && !(saves.is_empty() && questions.is_empty());
+            match if has_work { queue.try_recv() } else { queue.recv().map_err(TryRecvError::from) } {
+                Ok(Job::Begin) => has_begun = true,
+                Ok(Job::Save(bytes)) => saves.push_back(bytes),
+                Ok(Job::Answer(id, command)) => questions.push_back((id, command)),
+                Err(TryRecvError::Disconnected) => return Ok(()),
+                Err(TryRecvError::Empty) if saves_first > 0 => {
+                    saves_first -= 1;
+                    self.save(saves.pop_front().expect("they were counted"))?;
+                    tell(Done::Saved);
+                }
+                Err(TryRecvError::Empty) => {
+                    saves_first = saves.len();
+                    if let Some((id, command)) = questions.pop_front() {
+                        tell(Done::Answered(id, self.answer(command)?));
+                    }
+                }
+            }
+        }
+    }
+
+    fn save(&mut self, bytes: Range<u64>) -> io::Result<()> {
+        let UndoSpec { state_directory, reserve_bytes, .. } = &self.source.place;
+        for start in bytes.clone().step_by(PIECE_BYTES as usize) {
+            let piece = start..bytes.end.min(start + PIECE_BYTES);
+            let granules = piece.clone().step_by(GRANULE_BYTES as usize);
+            if granules.clone().all(|at| self.saved.contains_key(&at) || !self.source.needed.covers(at..at + 1)) {
+                continue;
+            }
+            if self.source.disk.is_hole(&piece) {
+                granules.for_each(|at| _ = self.saved.entry(at).or_default());
+                continue;
+            }
+            if files::free_bytes(state_directory)? < reserve_bytes + PIECE_BYTES {
+                return Err(io::Error::other(format!("{} has no room left", state_directory.display())));
+            }
+            for (at, granule) in granules.zip(self.read_disk(piece)?.chunks(GRANULE_BYTES as usize)) {
+                let Entry::Vacant(entry) = self.saved.entry(at) else { continue };
+                if entry.insert((!is_zero(granule)).then(|| (self.scratch_bytes, crc32c::crc32c(granule)))).is_some() {
+                    self.scratch.write_all_at(granule, self.scratch_bytes)?;
+                    self.scratch_bytes += GRANULE_BYTES;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&self, command: CommandKind) -> io::Result<Reply> {
+        match command {
+            CommandKind::Read { offset, bytes } => self.read(offset..offset + u64::from(bytes)),
+            CommandKind::BlockStatus(query) => Ok(self.status(&query)),
+            // The export is read-only, so these ask for nothing.
+            _ => Ok(Reply::Done),
+        }
+    }
+
+    fn read(&self, bytes: Range<u64>) -> io::Result<Reply> {
+        let whole = whole_granules(bytes.clone(), self.source.bytes);
+        let is_kept = |at: u64| self.source.needed.within(at..whole.end.min(at + GRANULE_BYTES)).next().is_some();
+        let granules = whole.clone().step_by(GRANULE_BYTES as usize);
+        if !granules.clone().all(is_kept) {
+            return Ok(Reply::Error(NbdErrno::EINVAL, "this image has only what has changed (--since)".into()));
+        }
+        let mut buffer = self.read_disk(whole.clone())?;
+        for (at, granule) in granules.zip(buffer.chunks_mut(GRANULE_BYTES as usize)) {
+            let Some(saved) = self.saved.get(&at) else { continue };
+            let Some((offset, sum)) = saved else {
+                granule.fill(0);
+                continue;
+            };
+            self.scratch.read_exact_at(granule, *offset)?;
+            if crc32c::crc32c(granule) != *sum {
+                return Err(io::Error::other(format!("what was saved of byte {at} has come back changed")));
+            }
+        }
+        let part = &buffer[(bytes.start - whole.start) as usize..(bytes.end - whole.start) as usize];
+        // A reply is counted by its length, not by what it keeps alive.
+        Ok(Reply::Data(vec![if bytes == whole { buffer } else { self.source.pool.copy_of(part) }.freeze()]))
+    }
+
+    fn status(&self, query: &Query) -> Reply {
+        let status = |&context: &Context| match context {
+            Context::Bitmap { name, .. } => {
+                Some(query.answer(context, self.source.changes.get(&CheckpointId(name))?.within(query.range.clone())))
+            }
+            Context::Allocation => Some(query.answer(context, self.holes(query).into_iter())),
+            Context::Dirty => None,
+        };
+        let unknown = || Reply::Error(NbdErrno::EINVAL, "the image has no such context".into());
+        query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(unknown, Reply::Status)
+    }
+
+    /// Those of the disk, where that is still the image.
+    fn holes(&self, query: &Query) -> Vec<Range<u64>> {
+        let found =
+            holes::find(self.source.disk.descriptor(), query.range.clone(), query.extents_max).unwrap_or_default();
+        let mut holes = Vec::new();
+        for Range { mut start, end } in found.into_iter().flat_map(|hole| self.source.needed.within(hole)) {
+            for (&at, _) in self.saved.range(start - start % GRANULE_BYTES..end) {
+                holes.extend((start < at).then_some(start..at));
+                start = at + GRANULE_BYTES;
+            }
+            holes.extend((start < end).then_some(start..end));
+        }
+        holes
+    }
+
+    fn read_disk(&self, bytes: Range<u64>) -> io::Result<AlignedBuffer> {
+        let mut buffer = self.source.pool.take((bytes.end - bytes.start) as usize);
+        self.source.disk.read_at(&mut buffer, bytes.start).map(|()| buffer).map_err(io::Error::other)
+    }
+}

@@ -1,0 +1,219 @@
+//! What a resource's thread does about checkpoints: the images of the last one, and the file that has them while a disk is closed.
+//!
+//! Invariant: images of all volumes begin at one instant and end together.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::ResourceLoop;
+use crate::control::checkpoint::CheckpointStatus;
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::exports::image_name;
+use crate::engine::handle::{Answer, Control};
+use crate::engine::image::{Done, Image, Source};
+use crate::model::ids::{CheckpointId, CommandId};
+use crate::model::time::Instant;
+use crate::model::units::SECTOR_BYTES;
+use crate::nbd::{NbdErrno, Reply};
+use crate::replica::checkpoints::{CHECKPOINTS_MAX, Changes};
+use crate::replica::event::{Command, Event};
+use crate::replica::refusal::Refusal;
+
+/// How long images are kept that nobody has open: writes pay for them, and who has asked for them may be dead.
+const UNUSED_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a write waits for its copy at most.
+const HOLD_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Of one checkpoint.
+pub(in crate::engine) struct Images {
+    pub(in crate::engine) id: CheckpointId,
+    pub(in crate::engine) volumes: Vec<Image>,
+    unused_until: Instant,
+    hold_patience: Duration,
+}
+
+impl Images {
+    pub(super) fn deadline(&self) -> Instant {
+        let oldest = self.volumes.iter().filter_map(|image| image.held.front());
+        oldest.map(|(since, ..)| *since + self.hold_patience).fold(self.unused_until, Instant::min)
+    }
+}
+
+fn refusal(sentence: impl Into<String>) -> Refusal {
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
+}
+
+impl ResourceLoop {
+    /// With `since`, only what has changed from then on can be read of the images, and only that is copied.
+    pub(super) fn make_checkpoint(
+        &mut self,
+        command: CommandId,
+        id: CheckpointId,
+        since: Option<CheckpointId>,
+        answer: Answer,
+    ) {
+        self.handle_events();
+        let name = &self.spec.settings.name;
+        if let Some(images) = self.images.as_ref().filter(|_| self.nbd.has_image_readers()) {
+            let next = format!("checkpoint release {name} {}    (ends that backup)", images.id);
+            return answer(Err(refusal(format!("checkpoint {} is being read", images.id)).next(next)));
+        }
+        if let Some(since) = since.filter(|since| !self.has_checkpoint(*since)) {
+            return answer(Err(
+                refusal(format!("there is no checkpoint {since} here")).next(format!("checkpoint list {name}"))
+            ));
+        }
+        let all = self.resource.checkpoints(0);
+        // The oldest would make room, and is needed.
+        if all.len() >= CHECKPOINTS_MAX && all.range(..id.min(since.unwrap_or(id))).next().is_none() {
+            let next = format!("checkpoint forget {name} NAME");
+            return answer(Err(refusal(format!("there are {CHECKPOINTS_MAX} checkpoints already")).next(next)));
+        }
+        self.end_images("another checkpoint was made");
+        let (sender, made) = std::sync::mpsc::channel();
+        self.answers.insert(command, Box::new(move |result| drop(sender.send(result))));
+        // What the machine begins behind its answer is in the images and marked as well, which does no harm.
+        self.handle(Event::Command { id: command, command: Command::Checkpoint(id) });
+        answer(made.try_recv().expect("it is answered at once").and_then(|()| {
+            let volumes = (0..self.spec.settings.volumes.len()).map(|volume| self.begin_image(volume, id, since));
+            let volumes = volumes.collect::<Result<_, _>>()?;
+            self.images = Some(Images {
+                id,
+                volumes,
+                unused_until: self.now + UNUSED_PATIENCE,
+                hold_patience: self.hold_patience(),
+            });
+            Ok(())
+        }));
+    }
+
+    /// Half of what would cost the disk or the connection.
+    fn hold_patience(&self) -> Duration {
+        let disks = self.spec.settings.volumes.iter().map(|volume| volume.disk_timeout);
+        let all = disks.chain(self.spec.settings.peers.iter().map(|peer| peer.timeout * peer.ko_count));
+        all.filter(|limit| !limit.is_zero()).map(|limit| limit / 2).fold(HOLD_PATIENCE, Duration::min)
+    }
+
+    fn begin_image(&self, volume: usize, id: CheckpointId, since: Option<CheckpointId>) -> Result<Image, Refusal> {
+        let mut changes = self.resource.checkpoints(volume).clone();
+        changes.remove(&id);
+        let source = Source {
+            disk: self.disks.data(volume).expect("it is UpToDate").clone(),
+            bytes: self.resource.device_sectors(volume) * SECTOR_BYTES,
+            needed: since.and_then(|since| changes.get(&since).cloned()).unwrap_or_else(|| Changes::new(0)),
+            changes,
+            place: self.spec.undo.clone().ok_or_else(|| refusal("there is no state directory"))?,
+            pool: self.pool.clone(),
+        };
+        let post = self.post.clone();
+        Image::begin(source, self.disks.unfinished(volume), move |done| {
+            post.deliver(Control::Image { id, volume, done })
+        })
+        .map_err(|error| refusal(format!("no thread for an image: {error}")))
+    }
+
+    fn has_checkpoint(&self, id: CheckpointId) -> bool {
+        (0..self.spec.settings.volumes.len()).all(|volume| self.resource.checkpoints(volume).contains_key(&id))
+    }
+
+    pub(super) fn on_image(&mut self, id: CheckpointId, volume: usize, done: Done) {
+        let Some(images) = self.images.as_mut().filter(|images| images.id == id) else { return };
+        match done {
+            Done::Saved => {
+                let (ticket, operation) = images.volumes[volume].on_saved();
+                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+            }
+            Done::Answered(request, reply) => {
+                images.volumes[volume].asked.remove(&request);
+                self.nbd.answer(request, reply);
+            }
+            Done::Failed(error) => self.end_images(&error.to_string()),
+        }
+    }
+
+    /// Once in each pass, when the machine has heard everything.
+    pub(super) fn tend_images(&mut self) {
+        let Some(images) = &mut self.images else { return };
+        for (volume, id, command) in self.nbd.image_commands.drain(..) {
+            images.volumes[volume].ask(id, command);
+        }
+        if self.nbd.has_image_readers() {
+            images.unused_until = self.now + UNUSED_PATIENCE;
+        }
+        let is_whole = |(volume, image): (usize, &Image)| {
+            self.resource.checkpoints(volume).get(&images.id).is_some_and(|since| since.known_bytes() == image.bytes)
+        };
+        if !images.volumes.iter().enumerate().all(is_whole) {
+            self.end_images("the checkpoint was forgotten, or a disk has gone or shrunk");
+        } else if images.unused_until <= self.now {
+            self.end_images("nobody has read it for a minute");
+        } else if images.deadline() <= self.now {
+            self.end_images("a write has waited too long for its copy");
+        }
+    }
+
+    /// Writes go on, and readers are told why they do not.
+    pub(super) fn end_images(&mut self, reason: &str) {
+        let Some(Images { id, volumes, .. }) = self.images.take() else { return };
+        let reason = format!("the image of checkpoint {id} has ended: {reason}");
+        tracing::info!("{reason}");
+        let mut asked: Vec<_> = self.nbd.image_commands.drain(..).map(|(_, id, _)| id).collect();
+        for (volume, image) in volumes.into_iter().enumerate() {
+            asked.extend(image.asked);
+            for (_, ticket, operation) in image.held {
+                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+            }
+        }
+        asked.into_iter().for_each(|id| self.nbd.answer(id, Reply::Error(NbdErrno::EIO, reason.clone())));
+        self.nbd.close_images(&reason);
+    }
+
+    /// Those that all volumes have.
+    pub(super) fn checkpoints(&self) -> Vec<CheckpointStatus> {
+        let (settings, own) = (&self.spec.settings, self.spec.peers.first().map(|peer| peer.mine.ip()));
+        let volumes = || 0..settings.volumes.len();
+        let status = |&id: &CheckpointId| {
+            let changed = volumes().flat_map(|volume| {
+                self.resource.checkpoints(volume)[&id].within(0..self.resource.device_sectors(volume) * SECTOR_BYTES)
+            });
+            let shown = volumes().filter(|_| self.images.as_ref().is_some_and(|images| images.id == id));
+            CheckpointStatus {
+                name: id.to_string(),
+                made: id.made(),
+                changed_bytes: changed.map(|run| run.end - run.start).sum(),
+                is_on_peer: volumes().all(|volume| self.resource.peer_has_checkpoint(volume, id)),
+                images: shown
+                    .filter_map(|volume| self.nbd.uris(&image_name(settings, volume, id), own).next())
+                    .collect(),
+            }
+        };
+        let all = volumes().take(1).flat_map(|volume| self.resource.checkpoints(volume).keys());
+        all.filter(|id| self.has_checkpoint(**id)).map(status).collect()
+    }
+
+    pub(super) fn checkpoints_file(&self, volume: usize) -> Option<PathBuf> {
+        let minor = self.spec.settings.volumes.get(volume)?.minor;
+        Some(self.spec.state_dir.as_ref()?.join(format!("drbd-minor-{minor}.checkpoints")))
+    }
+
+    /// While the disk is still locked. Not synced: what a loss of power leaves of it fails its checksum.
+    pub(super) fn keep_checkpoints(&self, volume: usize) {
+        if let Some((kept, file)) = self.resource.kept_checkpoints(volume).zip(self.checkpoints_file(volume))
+            && let Err(error) = fs::write(&file, kept)
+        {
+            tracing::warn!(%error, "{} cannot be written: checkpoints will have to come from the peer", file.display());
+        }
+    }
+}
+
+/// What was kept. It blocks.
+pub(super) fn take_kept(file: &Path) -> Option<Bytes> {
+    let kept = fs::read(file).ok()?;
+    // One that stays does not fit its disk a second time.
+    let _ = fs::remove_file(file);
+    Some(kept.into())
+}

@@ -1,0 +1,257 @@
+//! Requests that begin or end inside a sector. The machine knows whole ones only.
+//!
+//! ```text
+//!   a read:   the sectors around it, cut to size
+//!   a write:  wait for the volume's other writes ─► for each edge: read, patch, write ─► the others go on, and so does its middle
+//! ```
+//!
+//! Invariant: from the read of an edge until its write is answered nothing else changes that volume. That is slow, and rare: file
+//! systems and QEMU's guests write whole sectors, and pay one counter.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+
+use crate::model::ids::RequestId;
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::nbd::session::CommandKind;
+use crate::replica::action::RequestError;
+use crate::replica::event::{Event, Request, RequestKind};
+
+type Outcome = Result<Vec<Bytes>, RequestError>;
+
+/// New bytes for a part of a sector.
+#[derive(Debug)]
+pub(super) struct Edge {
+    offset: u64,
+    bytes: Bytes,
+    fua: bool,
+}
+
+/// What is to be done besides a request for whole sectors.
+#[derive(Debug)]
+pub(super) enum Remainder {
+    /// Only these bytes of the read are wanted.
+    Cut(Range<usize>),
+    Edges(Vec<Edge>),
+}
+
+/// Makes a command one of whole sectors, perhaps of none.
+pub(super) fn align(command: &mut CommandKind) -> Option<Remainder> {
+    let bytes = span(command).filter(|bytes| !(bytes.start | bytes.end).is_multiple_of(SECTOR_BYTES))?;
+    let start = bytes.start.next_multiple_of(SECTOR_BYTES);
+    let end = (bytes.end - bytes.end % SECTOR_BYTES).max(start);
+    let within = |part: Range<u64>| {
+        (part.start.min(bytes.end) - bytes.start) as usize..(part.end.min(bytes.end) - bytes.start) as usize
+    };
+    let edges = |fua, content: &dyn Fn(Range<usize>) -> Bytes| {
+        let parts = [bytes.start..start, end..bytes.end].into_iter().filter(|part| !part.is_empty());
+        Remainder::Edges(parts.map(|part| Edge { offset: part.start, bytes: content(within(part)), fua }).collect())
+    };
+    match command {
+        CommandKind::Read { offset, bytes } => {
+            let before = (*offset % SECTOR_BYTES) as usize;
+            let wanted = before..before + *bytes as usize;
+            (*offset, *bytes) = (*offset - before as u64, wanted.end.next_multiple_of(SECTOR_BYTES as usize) as u32);
+            Some(Remainder::Cut(wanted))
+        }
+        CommandKind::Write { offset, payload, fua } => {
+            let edges = edges(*fua, &|part| payload.slice(part));
+            (*offset, *payload) = (start, payload.slice(within(start..end)));
+            Some(edges)
+        }
+        CommandKind::Trim { offset, bytes, fua } | CommandKind::WriteZeroes { offset, bytes, fua, .. } => {
+            (*offset, *bytes) = (start, end - start);
+            Some(edges(*fua, &|part| vec![0; part.len()].into()))
+        }
+        _ => None,
+    }
+}
+
+fn span(command: &CommandKind) -> Option<Range<u64>> {
+    match *command {
+        CommandKind::Read { offset, bytes } => Some(offset..offset + u64::from(bytes)),
+        CommandKind::Write { offset, ref payload, .. } => Some(offset..offset + payload.len() as u64),
+        CommandKind::Trim { offset, bytes, .. } | CommandKind::WriteZeroes { offset, bytes, .. } => {
+            Some(offset..offset + bytes)
+        }
+        _ => None,
+    }
+}
+
+/// All requests of one volume go through here, and all answers.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    /// Requests with the machine that are no reads.
+    running: usize,
+    /// The first one has edges.
+    waiting: VecDeque<(Request, Vec<Edge>)>,
+    /// What the machine does for its last edge.
+    step: Option<Step>,
+    cuts: BTreeMap<RequestId, Range<usize>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Read,
+    Write,
+    Abandoned,
+}
+
+impl Gate {
+    pub(super) fn submit(&mut self, request: Request, remainder: Option<Remainder>, events: &mut VecDeque<Event>) {
+        match remainder {
+            Some(Remainder::Cut(wanted)) => {
+                self.cuts.insert(request.id, wanted);
+                events.push_back(Event::Request(request));
+            }
+            Some(Remainder::Edges(edges)) => self.waiting.push_back((request, edges)),
+            None if matches!(request.kind, RequestKind::Read(_)) => events.push_back(Event::Request(request)),
+            None => self.waiting.push_back((request, Vec::new())),
+        }
+        self.advance(events);
+    }
+
+    /// The answer to what was submitted, if this is the end of it.
+    pub(super) fn on_reply(
+        &mut self,
+        id: RequestId,
+        is_read: bool,
+        result: Outcome,
+        events: &mut VecDeque<Event>,
+    ) -> Option<Outcome> {
+        if is_read {
+            let Some(wanted) = self.cuts.remove(&id) else { return Some(result) };
+            return Some(result.map(|pieces| cut(pieces, wanted)));
+        }
+        let answer = match (self.step.take(), result) {
+            (None, result) => {
+                self.running -= 1;
+                Some(result)
+            }
+            (Some(_), Err(error)) => self.waiting.pop_front().map(|_| Err(error)),
+            (Some(Step::Abandoned), Ok(_)) => self.waiting.pop_front().map(|_| Err(RequestError::NotPrimary)),
+            (Some(Step::Read), Ok(pieces)) => {
+                let (request, edges) = &mut self.waiting[0];
+                let (Edge { offset, bytes, fua }, mut sector) = (edges.pop().expect("it was read"), pieces.concat());
+                sector[(offset % SECTOR_BYTES) as usize..][..bytes.len()].copy_from_slice(&bytes);
+                let kind = RequestKind::Write { start: Sector(offset / SECTOR_BYTES), payload: sector.into(), fua };
+                events.push_back(Event::Request(Request { kind, ..*request }));
+                self.step = Some(Step::Write);
+                None
+            }
+            (Some(Step::Write), Ok(_)) => None,
+        };
+        self.advance(events);
+        answer
+    }
+
+    /// The tenure is over, and the next one is to do nothing for it. Those that the machine will not answer.
+    pub(super) fn abandon(&mut self) -> Vec<RequestId> {
+        self.step = self.step.map(|_| Step::Abandoned);
+        self.waiting.drain(usize::from(self.step.is_some())..).map(|(request, _)| request.id).collect()
+    }
+
+    fn advance(&mut self, events: &mut VecDeque<Event>) {
+        while let Some((request, edges)) = self.waiting.front().filter(|_| self.step.is_none()) {
+            match edges.last() {
+                Some(_) if self.running > 0 => return,
+                Some(edge) => {
+                    let kind = RequestKind::Read(SectorRange { start: Sector(edge.offset / SECTOR_BYTES), sectors: 1 });
+                    events.push_back(Event::Request(Request { kind, ..*request }));
+                    self.step = Some(Step::Read);
+                }
+                None => {
+                    events.extend(self.waiting.pop_front().map(|(request, _)| Event::Request(request)));
+                    self.running += 1;
+                }
+            }
+        }
+    }
+}
+
+/// Less than a sector goes at either end, and each piece has a whole one.
+fn cut(mut pieces: Vec<Bytes>, wanted: Range<usize>) -> Vec<Bytes> {
+    let excess = pieces.iter().map(Bytes::len).sum::<usize>() - wanted.end;
+    let last = pieces.last_mut().expect("no read is empty");
+    last.truncate(last.len() - excess);
+    pieces[0].advance(wanted.start);
+    pieces
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::engine::request_kind;
+
+    /// Submits all at once to a disk that does them in the order of `picks`; the answers.
+    fn perform(disk: &mut [u8], commands: Vec<CommandKind>, picks: &[usize], fails: bool) -> Vec<Outcome> {
+        let (mut gate, mut events, mut answers) = (Gate::default(), VecDeque::new(), Vec::new());
+        let is_read = matches!(commands[0], CommandKind::Read { .. });
+        for (id, mut command) in (0..).map(RequestId).zip(commands) {
+            let remainder = align(&mut command);
+            gate.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
+        }
+        for pick in picks.iter().cycle() {
+            let Some(Event::Request(Request { id, kind, .. })) = events.remove(pick % events.len().max(1)) else {
+                break;
+            };
+            let range = kind.range().unwrap();
+            let (place, mut read) = (&mut disk[range.start.byte() as usize..range.end().byte() as usize], Vec::new());
+            match kind {
+                RequestKind::Read(_) => read.extend(place.chunks(512).map(Bytes::copy_from_slice)),
+                RequestKind::Write { payload, .. } => place.copy_from_slice(&payload),
+                _ => place.fill(0),
+            }
+            let result = if fails && pick % 3 == 0 { Err(RequestError::Disk) } else { Ok(read) };
+            answers.extend(gate.on_reply(id, is_read, result, &mut events));
+        }
+        answers
+    }
+
+    #[test]
+    fn nothing_is_written_for_a_tenure_that_is_over() {
+        let (mut gate, mut events) = (Gate::default(), VecDeque::new());
+        for id in [RequestId(1), RequestId(2)] {
+            let mut command = CommandKind::Trim { offset: 1, bytes: 1, fua: false };
+            let remainder = align(&mut command);
+            gate.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
+        }
+        assert_eq!(gate.abandon(), [RequestId(2)]);
+        let answer = gate.on_reply(RequestId(1), false, Ok(vec![vec![0; 512].into()]), &mut events);
+        assert_eq!((answer, events.len()), (Some(Err(RequestError::NotPrimary)), 1));
+    }
+
+    fn spans() -> impl Strategy<Value = Range<usize>> {
+        let unit = || prop_oneof![Just(1), Just(512)];
+        (0..2048_usize, 1..1500_usize, unit(), unit())
+            .prop_map(|(at, bytes, first, last)| at - at % first..(at + bytes).next_multiple_of(last))
+    }
+
+    proptest! {
+        #[test]
+        fn each_byte_has_what_one_of_its_writers_gave_it_and_is_read_so(
+            writes in prop::collection::vec((spans(), 0..4_u8), 1..6),
+            read in spans(),
+            picks in prop::collection::vec(0..60_usize, 1..20),
+        ) {
+            let value = |at: usize, seed: u8| (at % 61 + 1) as u8 * seed;
+            let command = |(span, seed): &(Range<usize>, u8)| match (span.start as u64, *seed) {
+                (offset, 0) => CommandKind::Trim { offset, bytes: span.len() as u64, fua: false },
+                (offset, seed) => CommandKind::Write { offset, payload: span.clone().map(|at| value(at, seed)).collect(), fua: false },
+            };
+            let (mut disk, commands) = (vec![0xff; 4096], || writes.iter().map(command).collect());
+            assert_eq!(perform(&mut disk.clone(), commands(), &picks, true).len(), writes.len());
+            assert_eq!(perform(&mut disk, commands(), &picks, false), vec![Ok(Vec::new()); writes.len()]);
+            for (at, byte) in disk.iter().enumerate() {
+                let given: Vec<u8> = writes.iter().filter(|it| it.0.contains(&at)).map(|it| value(at, it.1)).collect();
+                assert!(given.contains(byte) || given.is_empty() && *byte == 0xff, "byte {at}");
+            }
+            let command = CommandKind::Read { offset: read.start as u64, bytes: read.len() as u32 };
+            assert_eq!(perform(&mut disk, vec![command], &picks, false).remove(0).unwrap().concat(), disk[read]);
+        }
+    }
+}

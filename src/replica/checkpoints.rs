@@ -1,0 +1,380 @@
+//! Checkpoints: for a few moments of the past, what may have changed on this disk since. Incremental backups go by them.
+//!
+//! A checkpoint stands for an *image*: what one disk held when all that had been asked of it until then was done. Each node marks what
+//! it writes, for whatever reason. One that lacks a checkpoint, because the other has made it or after a crash, fetches it:
+//!
+//! ```text
+//!   both UpToDate and Connected ─▶ Has ─▶ mark from now on ─▶ Wants ⇄ Page ─▶ End ─▶ whole
+//!                                                └ either is not so any more: begin anew when it is
+//! ```
+//!
+//! Two such disks differ only where a write is under way or a bit of the resync is set, and both nodes mark those too.
+//!
+//! Invariants: the disk differs from the image of a whole checkpoint only where that is marked; a disk that has failed anything, or was
+//! not closed in order, has none.
+//!
+//! Not here: keeping the image itself while it is read (`engine`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::Resource;
+use super::action::{Action, Area, DiskOperation, LogLevel};
+use super::random::Random;
+use super::refusal::Refusal;
+use super::request::Local;
+use super::volume::Disk;
+use super::wishes::SERVING_BYTES_MAX;
+pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
+use crate::control::refusal::StateRefusal;
+use crate::model::ids::{CheckpointId, Ticket};
+use crate::model::mutants::mutant;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{CheckpointWord, Packet, Says};
+
+/// Of a volume; with one more the oldest goes. A chain of backups needs one, and each costs every write a look-up.
+pub const CHECKPOINTS_MAX: usize = 16;
+
+/// Names that are remembered as forgotten, or as the peer's. One that falls out may come back from the peer, and is true all the same.
+const NAMES_MAX: usize = 256;
+
+/// Begins what is kept while a disk is closed.
+const MAGIC: u64 = u64::from_be_bytes(*b"shimaiC1");
+
+/// The upper bytes of a device UUID that was drawn when the disk was closed with checkpoints.
+const SEAL: u64 = 0x73_68_6d << 40;
+const SEAL_MASK: u64 = u64::MAX << 40;
+
+/// Of one volume.
+#[derive(Debug, Default)]
+pub(super) struct Checkpoints {
+    whole: BTreeMap<CheckpointId, Changes>,
+    fetching: Option<(CheckpointId, Changes)>,
+    round: u32,
+    /// The last one last.
+    forgotten: VecDeque<CheckpointId>,
+    theirs: BTreeSet<CheckpointId>,
+    /// The disks were in step when it was last looked.
+    was_in_step: bool,
+    /// There may be something to fetch.
+    has_news: bool,
+    /// From the close of the disk until its next attach.
+    pub(super) kept: Option<Bytes>,
+}
+
+impl Checkpoints {
+    fn all(&mut self) -> impl Iterator<Item = &mut Changes> {
+        self.whole.values_mut().chain(self.fetching.as_mut().map(|(_, changes)| changes))
+    }
+
+    fn mark(&mut self, bytes: &Range<u64>) {
+        self.all().for_each(|changes| changes.mark(bytes.clone()));
+    }
+
+    /// The volume has that size now.
+    pub(super) fn limit(&mut self, sectors: u64) {
+        self.all().for_each(|changes| changes.limit(sectors * SECTOR_BYTES));
+    }
+
+    /// Nobody knows any more what is on the disk.
+    pub(super) fn lose(&mut self) {
+        (self.whole, self.fetching, self.has_news) = (BTreeMap::new(), None, true);
+    }
+
+    fn forget(&mut self, id: CheckpointId) {
+        self.whole.remove(&id);
+        self.theirs.remove(&id);
+        self.has_news |= self.fetching.take_if(|(fetched, _)| *fetched == id).is_some();
+        if !self.forgotten.contains(&id) {
+            self.forgotten.push_back(id);
+            self.forgotten.drain(..self.forgotten.len().saturating_sub(NAMES_MAX));
+        }
+    }
+
+    /// The last superblock is about to be written: what is kept fits no earlier state of this disk, and no later one.
+    pub(super) fn seal(&self, disk: &mut Disk, random: &mut Random) {
+        if !self.whole.is_empty() {
+            disk.superblock.device_uuid = SEAL | random.next_u64() & !SEAL_MASK;
+        }
+    }
+
+    /// The disk is closed in order.
+    pub(super) fn keep(&mut self, disk: &Disk) {
+        self.kept = (is_sealed(disk) && !self.whole.is_empty()).then(|| encode(stamp(disk), &self.whole));
+    }
+
+    /// A disk is being attached, and nothing was written to it yet.
+    pub(super) fn recall(&mut self, disk: &mut Disk) {
+        let kept = self.kept.take().and_then(|bytes| decode(&bytes));
+        self.whole = kept.filter(|(of, _)| *of == stamp(disk)).map(|(_, whole)| whole).unwrap_or_default();
+        self.whole.retain(|id, _| !self.forgotten.contains(id));
+        if is_sealed(disk) {
+            disk.superblock.device_uuid = 0;
+        }
+    }
+}
+
+fn is_sealed(disk: &Disk) -> bool {
+    disk.superblock.device_uuid & SEAL_MASK == SEAL
+}
+
+/// Tells a disk from another, and from itself after it was in use elsewhere.
+type Stamp = [u64; 3];
+
+fn stamp(Disk { superblock, .. }: &Disk) -> Stamp {
+    [superblock.device_uuid, superblock.generations.current.masked(), superblock.generations.history[0].masked()]
+}
+
+/// Magic and stamp; for each checkpoint its name, known bytes, how many pages, and each behind its number; CRC-32C of all that.
+fn encode(stamp: Stamp, whole: &BTreeMap<CheckpointId, Changes>) -> Bytes {
+    let mut out: Vec<u8> = [MAGIC].into_iter().chain(stamp).flat_map(u64::to_be_bytes).collect();
+    for (id, changes) in whole {
+        out.extend([id.0, changes.known_bytes(), changes.pages(0).count() as u64].map(u64::to_be_bytes).concat());
+        for (number, page) in changes.pages(0) {
+            out.put_u64(number);
+            out.put_slice(page);
+        }
+    }
+    out.put_u32(crc32c::crc32c(&out));
+    out.into()
+}
+
+/// What was kept, and of which disk; `None` if it is damaged.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> {
+    let (mut rest, _) = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_be_bytes() == **sum)?;
+    let three = |rest: &mut &[u8]| Some([rest.try_get_u64().ok()?, rest.try_get_u64().ok()?, rest.try_get_u64().ok()?]);
+    rest.try_get_u64().ok().filter(|magic| *magic == MAGIC)?;
+    let (stamp, mut whole) = (three(&mut rest)?, BTreeMap::new());
+    while !rest.is_empty() && whole.len() < CHECKPOINTS_MAX {
+        let [id, known_bytes, pages] = three(&mut rest)?;
+        let mut changes = Changes::new(known_bytes);
+        for _ in 0..pages {
+            let (number, page) = (rest.try_get_u64().ok()?, rest.first_chunk()?);
+            changes.merge(number, page);
+            rest.advance(page.len());
+        }
+        whole.insert(CheckpointId(id), changes);
+    }
+    Some((stamp, whole))
+}
+
+impl Resource {
+    /// The checkpoints of a volume, the oldest first, each with what may have changed since.
+    #[must_use]
+    pub fn checkpoints(&self, volume: usize) -> &BTreeMap<CheckpointId, Changes> {
+        &self.volumes[volume].checkpoints.whole
+    }
+
+    /// Whether the peer has said that it has a checkpoint, too.
+    #[must_use]
+    pub fn peer_has_checkpoint(&self, volume: usize, id: CheckpointId) -> bool {
+        let checkpoints = &self.volumes[volume].checkpoints;
+        checkpoints.was_in_step && checkpoints.theirs.contains(&id)
+    }
+
+    /// After `ReleaseDisk`: what to keep for `Event::CheckpointsFound`.
+    #[must_use]
+    pub fn kept_checkpoints(&self, volume: usize) -> Option<Bytes> {
+        self.volumes[volume].checkpoints.kept.clone()
+    }
+
+    /// The one way to the disk for all that changes data.
+    pub(super) fn ask_disk(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
+        if let Some(bytes) = operation.changed_data() {
+            self.volumes[volume].checkpoints.mark(&bytes);
+        }
+        self.actions.push(Action::Disk { volume, ticket, operation });
+    }
+
+    /// The disks may differ there (`None`: anywhere) though nobody has written, and the last backup may be of the bad one.
+    pub(super) fn doubt_backups(&mut self, volume: usize, range: Option<SectorRange>) {
+        let state = &mut self.volumes[volume];
+        let all = 0..state.device_sectors * SECTOR_BYTES;
+        state.checkpoints.mark(&range.map_or(all, |range| range.start.byte()..range.end().byte()));
+    }
+
+    pub(super) fn make_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
+        if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
+            let sentence = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
+            let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
+            return Err(Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(next));
+        }
+        for volume in 0..self.volumes.len() {
+            self.add_checkpoint(volume, id, Changes::new(self.volumes[volume].device_sectors * SECTOR_BYTES));
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_checkpoint(&mut self, id: CheckpointId) {
+        for volume in 0..self.volumes.len() {
+            self.volumes[volume].checkpoints.forget(id);
+            self.say_of_checkpoint(volume, id, 0, Says::Forgot);
+        }
+    }
+
+    fn add_checkpoint(&mut self, volume: usize, id: CheckpointId, changes: Changes) {
+        let whole = &mut self.volumes[volume].checkpoints.whole;
+        whole.insert(id, changes);
+        let oldest = whole.keys().next().copied().filter(|_| whole.len() > CHECKPOINTS_MAX);
+        self.say_of_checkpoint(volume, id, 0, Says::Has);
+        if let Some(oldest) = oldest {
+            self.log(LogLevel::Warn, format!("checkpoint {oldest} is forgotten: {CHECKPOINTS_MAX} are kept"));
+            self.forget_checkpoint(oldest);
+        }
+    }
+
+    /// The peer whose disk is ours but for what is under way.
+    fn peer_in_step(&self, volume: usize) -> Option<usize> {
+        (0..self.peers.len()).find(|peer| {
+            let view = self.view(volume, *peer);
+            let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
+            view.conn == ConnectionState::Connected && are_good && self.has_feature(*peer, Features::WORDS)
+        })
+    }
+
+    /// What is not said now is when the two are in step again.
+    fn say_of_checkpoint(&mut self, volume: usize, id: CheckpointId, round: u32, says: Says) {
+        if let Some(peer) = self.peer_in_step(volume) {
+            self.send(peer, Stream::Data, volume, &Packet::Checkpoint(CheckpointWord { id, round, says }));
+        }
+    }
+
+    /// Called after each event.
+    pub(super) fn settle_checkpoints(&mut self, volume: usize) {
+        let Checkpoints { whole, theirs, forgotten, was_in_step, .. } = &self.volumes[volume].checkpoints;
+        if whole.is_empty() && theirs.is_empty() && forgotten.is_empty() && !was_in_step {
+            return;
+        }
+        let is_in_step = self.peer_in_step(volume).is_some();
+        let own = &mut self.volumes[volume].checkpoints;
+        if std::mem::replace(&mut own.was_in_step, is_in_step) != is_in_step {
+            (own.fetching, own.has_news) = (None, true);
+            let forgotten = own.forgotten.iter().map(|id| (*id, Says::Forgot));
+            for (id, says) in forgotten.chain(own.whole.keys().map(|id| (*id, Says::Has))).collect::<Vec<_>>() {
+                self.say_of_checkpoint(volume, id, 0, says);
+            }
+        }
+        let state = &mut self.volumes[volume];
+        let own = &mut state.checkpoints;
+        if is_in_step
+            && own.fetching.is_none()
+            && std::mem::take(&mut own.has_news)
+            && let Some(&id) = own.theirs.iter().rfind(|id| !own.whole.contains_key(id))
+        {
+            let round = own.round.wrapping_add(1);
+            (own.round, own.fetching) = (round, Some((id, Changes::new(state.device_sectors * SECTOR_BYTES))));
+            self.mark_differences(volume);
+            self.say_of_checkpoint(volume, id, round, Says::Wants(0));
+        }
+    }
+
+    pub(super) fn on_checkpoint_word(&mut self, volume: usize, peer: usize, word: CheckpointWord) {
+        if !self.has_feature(peer, Features::WORDS) {
+            return;
+        }
+        // The packet before this one may have changed a state.
+        self.settle_checkpoints(volume);
+        let CheckpointWord { id, round, says } = word;
+        let own = &mut self.volumes[volume].checkpoints;
+        own.has_news = true;
+        let fetched = own.fetching.as_mut().filter(|(fetched, _)| (*fetched, own.round) == (id, round));
+        match (says, fetched) {
+            (Says::Has, _) if !own.forgotten.contains(&id) => {
+                own.theirs.insert(id);
+                if own.theirs.len() > NAMES_MAX {
+                    own.theirs.pop_first();
+                }
+            }
+            (Says::Forgot, _) => own.forget(id),
+            (Says::Wants(from), _) => self.give_page(volume, peer, (id, round), from),
+            (Says::Page(number, page), Some((_, changes))) => {
+                changes.merge(number, &page);
+                self.say_of_checkpoint(volume, id, round, Says::Wants(number.saturating_add(1)));
+            }
+            (Says::End(known_bytes), Some((_, changes))) => {
+                changes.limit(known_bytes);
+                self.mark_differences(volume);
+                let (_, changes) = self.volumes[volume].checkpoints.fetching.take().expect("it was there just now");
+                self.add_checkpoint(volume, id, changes);
+            }
+            (Says::Lacks, Some(_)) => {
+                own.fetching = None;
+                own.theirs.remove(&id);
+            }
+            (Says::Has | Says::Page(..) | Says::End(_) | Says::Lacks, _) => {}
+        }
+    }
+
+    fn give_page(&mut self, volume: usize, peer: usize, (id, round): (CheckpointId, u32), from: u64) {
+        if self.peers[peer].link().is_some_and(|link| link.reply_bytes > 2 * SERVING_BYTES_MAX) {
+            return self.lose_connection(
+                peer,
+                ConnectionState::ProtocolError,
+                "it asks for pages that it does not read",
+            );
+        }
+        if from == 0 && self.checkpoints(volume).contains_key(&id) {
+            self.volumes[volume].checkpoints.theirs.remove(&id);
+            self.mark_differences(volume);
+        }
+        let says = match self.checkpoints(volume).get(&id).filter(|_| self.peer_in_step(volume) == Some(peer)) {
+            None => Says::Lacks,
+            Some(changes) => match changes.pages(from).next() {
+                Some((number, page)) => Says::Page(number, Box::new(*page)),
+                None => Says::End(changes.known_bytes()),
+            },
+        };
+        self.send(peer, Stream::Data, volume, &Packet::Checkpoint(CheckpointWord { id, round, says }));
+    }
+
+    /// Marks where this disk may not be as the peer's.
+    fn mark_differences(&mut self, volume: usize) {
+        if mutant(36) || self.peer_in_step(volume).is_none() {
+            return;
+        }
+        // One that is on this disk may be refused by another Primary, and sent again later.
+        let own =
+            self.writes.iter().filter(|(_, it)| it.volume == volume && (it.local == Local::Running || !it.completed));
+        let received = self.peer_writes.iter().filter(|(_, it)| it.volume == volume);
+        let unwritten = own.map(|(_, it)| it.range).chain(received.map(|(_, it)| it.range));
+        let ranges: Vec<SectorRange> =
+            unwritten.chain(self.out_of_sync_from(volume, Sector(0)).into_iter().flatten()).collect();
+        ranges
+            .iter()
+            .for_each(|range| self.volumes[volume].checkpoints.mark(&(range.start.byte()..range.end().byte())));
+    }
+}
+
+impl DiskOperation {
+    /// The bytes of a volume's data that it changes, if any.
+    #[must_use]
+    pub fn changed_data(&self) -> Option<Range<u64>> {
+        match self {
+            Self::Write { area: Area::Data, offset, payload, .. } => Some(*offset..offset + payload.len() as u64),
+            Self::Zero { area: Area::Data, offset, bytes, .. } => Some(*offset..offset + bytes),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_kept_comes_back_whole_or_not_at_all() {
+        let mut changes = Changes::new(1 << 40);
+        [0..1, 5 << 30..7 << 30].into_iter().for_each(|bytes| changes.mark(bytes));
+        let whole = BTreeMap::from([(CheckpointId(1), changes), (CheckpointId(2), Changes::new(512))]);
+        let mut bytes = encode([1, 2, 3], &whole).to_vec();
+        assert_eq!(decode(&bytes), Some(([1, 2, 3], whole)));
+        assert_eq!(decode(&bytes[..bytes.len() - 24]), None);
+        bytes[64] = 0;
+        assert_eq!(decode(&bytes), None);
+    }
+}

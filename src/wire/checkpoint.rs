@@ -1,0 +1,78 @@
+//! What two nodes of ours tell each other about checkpoints.
+//!
+//! ```text
+//!   | u64 checkpoint | u32 kind | u32 round | u64 number |   and of kind 3 a page of 4096 bytes
+//! ```
+
+use bytes::BufMut;
+
+use super::error::WireError;
+use super::fields::Fields;
+use crate::model::ids::CheckpointId;
+
+const PAGE_BYTES: usize = 4096;
+
+/// One sentence about one checkpoint of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointWord {
+    /// Which.
+    pub id: CheckpointId,
+    /// Counts the asker's attempts; an answer repeats it.
+    pub round: u32,
+    /// What is said.
+    pub says: Says,
+}
+
+/// What is said about a checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Says {
+    /// The sender knows what has changed since.
+    Has,
+    /// Nobody needs it any more.
+    Forgot,
+    /// Asks for the first page of changes that has this number or a higher one.
+    Wants(u64),
+    /// That page, and its number.
+    Page(u64, Box<[u8; PAGE_BYTES]>),
+    /// There is no further page. From this byte on everything counts as changed.
+    End(u64),
+    /// The sender cannot tell now, and will say `Has` when it can.
+    Lacks,
+}
+
+impl CheckpointWord {
+    pub(super) const BYTES_MIN: u32 = 24;
+    pub(super) const BYTES_MAX: u32 = Self::BYTES_MIN + PAGE_BYTES as u32;
+
+    pub(super) fn decode(fields: &mut Fields) -> Result<Self, WireError> {
+        let (id, kind, round, number) = (CheckpointId(fields.u64()?), fields.u32()?, fields.u32()?, fields.u64()?);
+        let says = match kind {
+            0 => Says::Has,
+            1 => Says::Forgot,
+            2 => Says::Wants(number),
+            3 => Says::Page(number, Box::new(fields.array()?)),
+            4 => Says::End(number),
+            5 => Says::Lacks,
+            value => return Err(WireError::UnknownValue { command: fields.command(), field: "kind", value }),
+        };
+        Ok(Self { id, round, says })
+    }
+
+    pub(super) fn encode(&self, out: &mut impl BufMut) {
+        let (kind, number) = match self.says {
+            Says::Has => (0, 0),
+            Says::Forgot => (1, 0),
+            Says::Wants(number) => (2, number),
+            Says::Page(number, _) => (3, number),
+            Says::End(number) => (4, number),
+            Says::Lacks => (5, 0),
+        };
+        out.put_u64(self.id.0);
+        out.put_u32(kind);
+        out.put_u32(self.round);
+        out.put_u64(number);
+        if let Says::Page(_, page) = &self.says {
+            out.put_slice(&page[..]);
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Backups hold what the volumes held at one instant, whichever node takes them, and QEMU reads them as we do.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use shimai::control::checkpoint::CheckpointStatus;
+
+use crate::harness::clients::{nbdcopy, nbdinfo_all, qemu_io, try_qemu_io};
+use crate::harness::cluster::{is_connected, out_of_sync_kib};
+use crate::harness::configuration::RESOURCE;
+use crate::harness::disks::{make_sparse, read_at, write_at};
+use crate::harness::nbd::Nbd;
+use crate::harness::node::Node;
+use crate::harness::tools::{run, tool};
+use crate::harness::wait::until;
+use crate::harness::{Cluster, LONG, MetaDisk, Options};
+use crate::nbd_clients::sample_file;
+
+fn checkpoints(node: &Node, verb: &str) -> Vec<CheckpointStatus> {
+    serde_json::from_str(&node.ok(&["checkpoint", verb, RESOURCE, "--json"])).unwrap()
+}
+
+/// Both nodes have the last checkpoint, and no other.
+fn wait_until_shared(node: &Node) {
+    until("the peer has the checkpoint", LONG, || match checkpoints(node, "list").as_slice() {
+        [one] if one.is_on_peer => Ok(()),
+        others => Err(format!("{others:?}")),
+    });
+}
+
+/// Takes a backup of that kind; the KiB that were read for it.
+fn backup(cluster: &Cluster, node: &Node, kind: &str) -> u64 {
+    let said = node.ok(&["backup", RESOURCE, cluster.scratch().to_str().unwrap()]);
+    let kib = said.split_once(&format!(": {kind}, ")).and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    kib.unwrap_or_else(|| panic!("not {kind}: {said}"))
+}
+
+fn folder(cluster: &Cluster, number: usize) -> String {
+    format!("{}/{RESOURCE}/{number:06}", cluster.scratch().display())
+}
+
+fn file(cluster: &Cluster, number: usize, volume: u64) -> PathBuf {
+    format!("{}/volume-{volume}.qcow2", folder(cluster, number)).into()
+}
+
+fn read_by_qemu(cluster: &Cluster, number: usize, volume: u64) -> Vec<u8> {
+    let (file, raw) = (file(cluster, number, volume), cluster.scratch().join("raw"));
+    run(tool("qemu-img").arg("check").arg(&file));
+    run(tool("qemu-img").arg("convert").args([&file, &raw]));
+    fs::read(raw).unwrap()
+}
+
+fn contents(node: &Node) -> Vec<u8> {
+    read_at(&node.disks[0], 0, node.status().volumes[0].size_sectors as usize * 512)
+}
+
+fn fail_over(from: &mut Node, to: &Node) {
+    from.kill9();
+    to.wait("the peer is missed", LONG, |status| !is_connected(status));
+    to.ok(&["primary", RESOURCE]);
+}
+
+#[test]
+fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
+    let mut cluster = Cluster::with_primary(Options::default());
+    nbdcopy(sample_file(&cluster, 32).to_str().unwrap(), &cluster.a.nbd_uri(0));
+    backup(&cluster, &cluster.b, "full");
+    let mut expected = vec![contents(&cluster.a)];
+
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 1M 4k", "write -z 2M 1M"]);
+    fail_over(&mut cluster.a, &cluster.b);
+    qemu_io(&cluster.b.nbd_uri(0), &["write -P 2 40M 512", "discard 8M 1M"]);
+    assert_eq!(backup(&cluster, &cluster.b, "incremental"), 2 * (1024 + 64));
+    expected.push(contents(&cluster.b));
+
+    // Alpha has neither made that checkpoint nor seen this write.
+    qemu_io(&cluster.b.nbd_uri(0), &["write -P 3 50M 100k"]);
+    cluster.a.start();
+    cluster.a.up();
+    wait_until_shared(&cluster.b);
+    qemu_io(&cluster.b.nbd_uri(0), &["write -P 4 2M 4k"]);
+    fail_over(&mut cluster.b, &cluster.a);
+    qemu_io(&cluster.a.nbd_uri(0), &[&format!("write -P 5 {} 512", expected[0].len() - 512)]);
+    cluster.b.start();
+    cluster.b.up();
+    wait_until_shared(&cluster.a);
+    assert!((193..=256).contains(&backup(&cluster, &cluster.b, "incremental")));
+    expected.push(contents(&cluster.a));
+
+    for (number, expected) in (1..).zip(expected) {
+        assert!(read_by_qemu(&cluster, number, 0) == expected, "QEMU reads {number}");
+        qemu_io(&cluster.a.nbd_uri(0), &["write -P 9 0 4M", "write -P 9 48M 8M"]);
+        cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+        cluster.a.ok(&["restore", "--yes", RESOURCE, &folder(&cluster, number)]);
+        assert!(cluster.nodes().iter().all(|node| contents(node) == expected), "{number} is restored");
+    }
+}
+
+/// Numbered writes, each after the answer to the one before, go round 512 places of two volumes.
+#[test]
+fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
+    const PLACES: u64 = 512;
+    let place = |number: u64| (number % 2, ((number % PLACES / 2 * 37 % 256) << 16) as usize);
+    let payload = |number: u64| number.to_le_bytes().repeat(512);
+    let mut cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 20, ..Options::default() });
+    let open = |volume| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{volume}")).unwrap();
+    let (mut clients, done) = ([0, 1].map(open), std::sync::Arc::new(AtomicU64::new(0)));
+    let written = done.clone();
+    let writer = std::thread::spawn(move || {
+        for (number, (volume, at)) in (1..).map(|number| (number, place(number))) {
+            if clients[volume as usize].write(at as u64, &payload(number)).is_err() {
+                return;
+            }
+            written.store(number, Ordering::SeqCst);
+        }
+    });
+    until("a round is written", LONG, || if done.load(Ordering::SeqCst) > PLACES { Ok(()) } else { Err("not yet") });
+    for (number, node) in (1..=4).zip(cluster.nodes().into_iter().cycle()) {
+        let before = done.load(Ordering::SeqCst);
+        backup(&cluster, node, if number == 1 { "full" } else { "incremental" });
+        let images = [0, 1].map(|volume| read_by_qemu(&cluster, number, volume));
+        let found = |(volume, at): (u64, usize)| &images[volume as usize][at..at + 4096];
+        let last = (0..PLACES).map(|it| u64::from_le_bytes(*found(place(it)).first_chunk().unwrap())).max().unwrap();
+        assert!(last >= before, "backup {number} ends with {last}, and {before} was acknowledged");
+        assert_eq!((last + 1 - PLACES..=last).find(|it| found(place(*it)) != payload(*it)), None, "before {last}");
+        wait_until_shared(node);
+    }
+    assert!(!writer.is_finished(), "no write has failed");
+    cluster.a.kill9();
+    writer.join().unwrap();
+}
+
+#[test]
+fn a_chain_goes_on_after_a_restart_and_a_resize_and_begins_anew_when_both_have_crashed() {
+    let mut cluster =
+        Cluster::with_primary(Options { meta_disk: MetaDisk::Flexible, disk_mib: 16, ..Options::default() });
+    backup(&cluster, &cluster.a, "full");
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 1M 4k"]);
+    let come_back = |cluster: &mut Cluster| {
+        cluster.start();
+        cluster.up();
+        cluster.wait_in_sync();
+        cluster.a.ok(&["primary", RESOURCE]);
+    };
+    assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
+    come_back(&mut cluster);
+    assert_eq!(backup(&cluster, &cluster.a, "incremental"), 64);
+
+    cluster.nodes().iter().for_each(|node| write_at(&node.disks[0], (20 << 20) - 4096, &[7; 4096]));
+    cluster.a.ok(&["resize", RESOURCE]);
+    cluster.wait_both("it has grown", |status| status.volumes[0].size_sectors == 20 << 11);
+    cluster.wait_in_sync();
+    assert_eq!(backup(&cluster, &cluster.a, "incremental"), 4096);
+    assert!(read_by_qemu(&cluster, 3, 0) == contents(&cluster.a));
+
+    cluster.a.kill9();
+    cluster.b.kill9();
+    come_back(&mut cluster);
+    backup(&cluster, &cluster.b, "full");
+}
+
+#[test]
+fn libnbd_and_qemu_read_a_dirty_bitmap_and_an_image() {
+    let cluster = Cluster::with_primary(Options::default());
+    let first = checkpoints(&cluster.b, "create").remove(0).name;
+    cluster.b.ok(&["checkpoint", "release", RESOURCE, &first]);
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 1M 65k"]);
+    let second = checkpoints(&cluster.b, "create").remove(0);
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 2 0 4M"]);
+    let (image, context) = (&second.images[0], format!("qemu:dirty-bitmap:{first}"));
+
+    let map = nbdinfo_all(&["--json", &format!("--map={context}"), image]);
+    let dirty = map.as_array().unwrap().iter().filter(|it| it["description"] == "dirty");
+    assert!(
+        dirty.map(|it| (it["offset"].as_u64(), it["length"].as_u64())).eq([(Some(1 << 20), Some(128 << 10))]),
+        "{map}"
+    );
+    let server = format!("server.type=unix,server.path={}", cluster.b.nbd_socket().display());
+    let options = format!("driver=nbd,{server},export={RESOURCE}/0/{},x-dirty-bitmap={context}", second.name);
+    let map = run(tool("qemu-img").args(["map", "--output=json", "--image-opts", &options]));
+    assert!(map.contains(r#""start": 1048576, "length": 131072"#), "{map}");
+    run(tool("qemu-io").args(["-r", "-f", "raw", "-c", "read -P 1 1M 65k", "-c", "read -P 0 0 1M", image]));
+    assert!(!try_qemu_io(image, "write 0 4k").status.success());
+}
+
+#[test]
+fn nothing_is_restored_unasked_under_a_client_or_from_a_damaged_chain() {
+    let cluster = Cluster::with_primary(Options::default());
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
+    for byte in [1, 2] {
+        client.write(u64::from(byte) << 20, &[byte; 4096]).unwrap();
+        let words = ["backup", "--if-preferred", RESOURCE, cluster.scratch().to_str().unwrap()];
+        assert_eq!(cluster.nodes().map(|node| node.ok(&words).contains("no backup here")), [true, false]);
+    }
+    client.write(0, &[3; 4096]).unwrap();
+    let (before, last) = (contents(&cluster.a), folder(&cluster, 2));
+    let refused = |node: &Node, why: &str| {
+        let said = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
+        assert!(said.contains(why), "{said}");
+    };
+    refused(&cluster.b, "where it is Primary");
+    refused(&cluster.a, "is in use");
+    drop(client);
+    cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+    assert!(cluster.a.refused(&["restore", RESOURCE, &last], 1).contains("--yes"));
+    assert!(cluster.b.ok(&["restore", "--dry-run", RESOURCE, &last]).contains("is whole"));
+    write_at(&file(&cluster, 1, 0), 2 << 16, &[0]);
+    refused(&cluster.a, "000001/volume-0.qcow2: its checksum is wrong");
+    make_sparse(&file(&cluster, 1, 0), 100);
+    refused(&cluster.a, "cut short");
+    assert!(contents(&cluster.a) == before);
+    backup(&cluster, &cluster.b, "full");
+}
+
+#[test]
+fn what_has_rotted_on_one_node_and_is_found_by_verify_is_backed_up_again_on_the_other() {
+    let cluster = Cluster::with_primary(Options { net: vec!["verify-alg crc32c"], disk_mib: 16, ..Options::default() });
+    write_at(&cluster.b.disks[0], 1 << 20, &[0xba; 4096]);
+    backup(&cluster, &cluster.b, "full");
+    wait_until_shared(&cluster.b);
+    cluster.a.ok(&["verify", RESOURCE]);
+    until("it is found", LONG, || if out_of_sync_kib(&cluster.a) > 0 { Ok(()) } else { Err("not yet") });
+    backup(&cluster, &cluster.a, "incremental");
+    assert!(read_by_qemu(&cluster, 2, 0) == contents(&cluster.a));
+}
+
+#[test]
+fn a_disk_that_is_put_back_to_an_earlier_state_has_no_checkpoints() {
+    let cluster = Cluster::ready(Options { disk_mib: 16, ..Options::default() });
+    cluster.b.ok(&["disconnect", RESOURCE]);
+    cluster.b.ok(&["detach", RESOURCE]);
+    let earlier = fs::read(&cluster.b.disks[0]).unwrap();
+    cluster.b.ok(&["attach", RESOURCE]);
+    checkpoints(&cluster.b, "create");
+    for is_put_back in [false, true] {
+        cluster.b.ok(&["detach", RESOURCE]);
+        if is_put_back {
+            write_at(&cluster.b.disks[0], 0, &earlier);
+        }
+        cluster.b.ok(&["attach", RESOURCE]);
+        assert_eq!(checkpoints(&cluster.b, "list").is_empty(), is_put_back);
+    }
+}

@@ -1,0 +1,89 @@
+//! Many clients and many volumes, and what limits them.
+
+use std::os::unix::net::UnixStream;
+
+use crate::harness::clients::qemu_io;
+use crate::harness::configuration::RESOURCE;
+use crate::harness::nbd::Nbd;
+use crate::harness::tools::{kill, spawn, tool};
+use crate::harness::wait::until;
+use crate::harness::{Cluster, LONG, Options, SHORT};
+
+pub(crate) fn primary_with(options: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(Options::default());
+    cluster.a.daemon_arguments = options.iter().map(ToString::to_string).collect();
+    let cluster = cluster.made_ready();
+    cluster.a.ok(&["primary", RESOURCE]);
+    cluster
+}
+
+fn open(cluster: &Cluster) -> Nbd {
+    Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary")
+}
+
+#[test]
+fn a_thousand_clients_write_to_a_hundred_volumes() {
+    shimai::io::descriptor_limit::raise().unwrap();
+    let cluster = Cluster::with_primary(Options { volumes: 100, disk_mib: 2, ..Options::default() });
+    let open = |number| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{}", number % 100)).unwrap();
+    let mut clients: Vec<_> =
+        (0..1000_u64).map(|it| (open(it), it / 100 * 4096, it.to_le_bytes().repeat(512))).collect();
+    for (client, at, payload) in &mut clients {
+        client.begin_write(*at, payload, false).unwrap();
+    }
+    for (client, at, payload) in &mut clients {
+        client.reply().unwrap().1.unwrap();
+        assert_eq!(client.read(*at, 4096).unwrap(), *payload);
+    }
+    let resident = cluster.a.peak_resident_bytes();
+    assert!(resident < 256 << 20, "{} MiB", resident >> 20);
+    cluster.assert_in_sync_and_identical();
+}
+
+#[test]
+fn an_idle_client_is_closed_on_and_a_busy_one_is_not() {
+    let cluster = primary_with(&["--nbd-idle-timeout=3", "--busy-poll=50"]);
+    let (mut busy, mut idle) = (open(&cluster), open(&cluster));
+    let end = std::thread::spawn(move || idle.reply().is_err());
+    until("the idle one is closed on", SHORT, || {
+        busy.write(0, &[1; 512]).expect("it is served");
+        if end.is_finished() { Ok(()) } else { Err("it is there") }
+    });
+    assert!(end.join().unwrap() && cluster.a.log_tail().contains("idle for too long"));
+    busy.flush().expect("it has come first, and stays");
+}
+
+#[test]
+fn who_sits_on_memory_that_another_waits_for_is_closed_on() {
+    let cluster = primary_with(&["--nbd-memory=256"]);
+    let mut deaf = [(); 4].map(|()| open(&cluster));
+    for client in &mut deaf {
+        client.begin_read(0, 40 << 20).unwrap();
+    }
+    cluster.a.wait("it is read", LONG, |status| status.volumes[0].read_kib >= 160 << 10);
+    let mut other = open(&cluster);
+    other.read(0, 1 << 20).expect("a small request does not wait");
+    assert!(!cluster.a.log_tail().contains("others wait for the memory"));
+    other.read(0, 32 << 20).expect("a large one has its turn");
+    assert!(deaf.iter_mut().any(|client| client.reply().is_err()));
+}
+
+#[test]
+fn a_socket_of_systemd_is_served_and_outlasts_a_down() {
+    let cluster = Cluster::new(Options::default());
+    cluster.create_md();
+    let (daemon, socket) = (cluster.a.daemon_command(), cluster.scratch().join("passed"));
+    let mut activator = tool("systemd-socket-activate");
+    activator.args(["--fdname", RESOURCE, "--listen"]).arg(&socket).arg(daemon.get_program()).args(daemon.get_args());
+    let mut child = spawn(activator.arg("--up"), &cluster.a.log());
+    until("it listens", SHORT, || UnixStream::connect(&socket));
+    until("that has started the daemon", SHORT, || cluster.a.try_status());
+    for line in ["write -P 7 0 4k", "read -P 7 0 4k"] {
+        cluster.a.ok(&["adjust", RESOURCE]);
+        cluster.a.ok(&["primary", "--force", RESOURCE]);
+        qemu_io(&format!("nbd+unix:///?socket={}", socket.display()), &[line]);
+        cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+        cluster.a.ok(&["down", RESOURCE]);
+    }
+    kill(&mut child);
+}

@@ -1,0 +1,106 @@
+//! What two nodes of shimai can do on their link beyond DRBD 8.4: TLS, and a compressed resync.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use crate::harness::clients::{nbdcopy, qemu_io};
+use crate::harness::cluster::{is_connected, peer};
+use crate::harness::configuration::RESOURCE;
+use crate::harness::load::{Dice, Ledger, Load};
+use crate::harness::nbd::Nbd;
+use crate::harness::node::Node;
+use crate::harness::wait::until;
+use crate::harness::{Cluster, LONG, Options};
+use crate::nbd_clients::sample_file;
+use crate::tls::{Authority, FAR};
+
+fn with_tls(authority: &Authority) -> Cluster {
+    let mut cluster = Cluster::new(Options { net: vec!["tls yes"], ..Options::default() });
+    let scratch = cluster.scratch().to_owned();
+    for node in [&mut cluster.a, &mut cluster.b] {
+        let folder = scratch.join("tls").join(node.name);
+        authority.issue(&folder, "server", node.name, FAR);
+        node.daemon_arguments = vec![format!("--link-tls-certificates={}", folder.display())];
+    }
+    cluster.made_ready()
+}
+
+/// Does something, and waits until a node's log says these words once more.
+fn provoke(node: &Node, words: &str, act: impl FnOnce()) {
+    let count = || fs::read_to_string(node.log()).unwrap().matches(words).count();
+    let before = count();
+    act();
+    until(words, LONG, || if count() > before { Ok(()) } else { Err(node.log_tail()) });
+}
+
+#[test]
+fn writes_and_a_resync_go_through_tls() {
+    let cluster = with_tls(&Authority::new());
+    cluster.a.ok(&["primary", RESOURCE]);
+    nbdcopy(sample_file(&cluster, 32).to_str().unwrap(), &cluster.a.nbd_uri(0));
+    let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 1, Ledger::default());
+    cluster.cut(&cluster.a);
+    qemu_io(&cluster.a.nbd_uri(0), &["write -P 7 16M 32M"]);
+    cluster.network.heal();
+    cluster.wait_in_sync();
+    load.wait_for(200);
+    load.stop();
+    cluster.assert_in_sync_and_identical();
+    assert!(cluster.nodes().iter().all(|node| peer(&node.status()).path.as_ref().unwrap().has_tls));
+}
+
+#[test]
+fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_refused() {
+    let (authority, forger) = (Authority::new(), Authority::new());
+    let mut cluster = with_tls(&authority);
+    let folder = cluster.scratch().join("tls/bravo");
+    let trusted = fs::read(folder.join("ca-cert.pem")).unwrap();
+    let come_as = |issuer: &Authority, name, last_year| {
+        cluster.b.ok(&["disconnect", RESOURCE]);
+        issuer.issue(&folder, "server", name, last_year);
+        fs::write(folder.join("ca-cert.pem"), &trusted).unwrap();
+        provoke(&cluster.b, "the certificates were read again", || cluster.b.signal(Signal::SIGHUP));
+        cluster.b.ok(&["adjust", RESOURCE]);
+    };
+    for (issuer, name, last_year, why) in [
+        (&authority, "mallory", FAR, "is not for bravo"),
+        (&authority, "bravo", 2001, "expired"),
+        (&forger, "bravo", FAR, "BadSignature"),
+    ] {
+        provoke(&cluster.a, why, || come_as(issuer, name, last_year));
+        assert!(!is_connected(&cluster.a.status()), "{why}");
+    }
+    cluster.b.edit_config("tls yes", "tls no");
+    provoke(&cluster.a, "corrupt message", || come_as(&authority, "bravo", FAR));
+    assert!(!is_connected(&cluster.a.status()));
+    cluster.b.edit_config("tls no", "tls yes");
+    come_as(&authority, "bravo", FAR);
+    cluster.wait_in_sync();
+
+    cluster.b.stop();
+    cluster.b.daemon_arguments.clear();
+    cluster.b.start();
+    assert!(cluster.b.refused(&["up", RESOURCE], 20).contains("--link-tls-certificates"));
+}
+
+#[test]
+fn a_resync_is_compressed_where_both_ask_for_it_and_it_gains() {
+    let cluster = Cluster::with_primary(Options { net: vec!["resync-compression lz4"], ..Options::default() });
+    let sent = || -> u64 {
+        let table = fs::read_to_string(format!("/proc/{}/net/dev", cluster.a.process())).unwrap();
+        table.lines().filter_map(|line| line.split_once(':')?.1.split_whitespace().nth(8)?.parse::<u64>().ok()).sum()
+    };
+    let (mut client, mut dice) = (Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap(), Dice::new(3));
+    for (theirs, mib) in [("lz4", 4..6), ("none", 20..24)] {
+        cluster.b.ok(&["disconnect", RESOURCE]);
+        cluster.a.wait("the peer has left", LONG, |status| !is_connected(status));
+        cluster.b.edit_config("compression lz4", &format!("compression {theirs}"));
+        let noise: Vec<u8> = (0..4 << 20).map(|_| dice.below(256) as u8).collect();
+        client.write(0, &[noise[..16].repeat(1 << 20), noise].concat()).unwrap();
+        let before = sent();
+        cluster.b.ok(&["adjust", RESOURCE]);
+        cluster.assert_in_sync_and_identical();
+        assert!(mib.contains(&((sent() - before) >> 20)), "{} bytes with {theirs}", sent() - before);
+    }
+}

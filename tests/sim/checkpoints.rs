@@ -1,0 +1,101 @@
+//! Checkpoints are made on either node, in the midst of writes. Law B1: a disk differs from the image of a checkpoint that its node has
+//! only where that is marked. A world is not whole (L1) before both nodes have the same ones.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shimai::model::ids::CheckpointId;
+use shimai::replica::event::{Command, Event};
+
+use crate::contents::{BLOCK, Contents};
+use crate::profile::name;
+use crate::world::World;
+
+#[derive(Default)]
+pub(crate) struct Checkpoints {
+    /// Who has made each, and what its volumes held.
+    images: BTreeMap<CheckpointId, (usize, Vec<Contents>)>,
+    /// By node and volume, while the disk is closed.
+    pub(crate) kept: BTreeMap<(usize, usize), Bytes>,
+}
+
+impl Checkpoints {
+    /// The world does so to the disks, behind the machines' backs.
+    pub(crate) fn blank(&mut self, volume: usize, (start, end): (u64, u64)) {
+        self.images.values_mut().for_each(|(_, images)| images[volume].zero(start, end - start));
+    }
+}
+
+impl World {
+    fn checkpoints_of(&self, node: usize, volume: usize) -> Vec<CheckpointId> {
+        let process = self.nodes[node].process.iter();
+        process.flat_map(|process| process.resource.checkpoints(volume).keys().copied()).collect()
+    }
+
+    /// Whether a node's disks hold all that was asked of them, and it has heard how that went.
+    fn is_at_rest(&self, node: usize) -> bool {
+        !self.is_paused(node) && self.nodes[node].disks.iter().all(|disk| disk.is_idle())
+    }
+
+    /// A disk has ended something, so others are likely to be busy.
+    pub(crate) fn tend_checkpoints(&mut self) {
+        if !self.profile.makes_checkpoints || !self.rng.operator.chance(100) {
+            return;
+        }
+        let node = self.rng.operator.below(2) as usize;
+        self.check_checkpoints(node);
+        let known = self.checkpoints_of(node, 0);
+        if self.healing || !self.is_at_rest(node) {
+            return;
+        }
+        if known.len() > 2 {
+            let id = *self.rng.operator.pick(&known);
+            self.command(node, Command::ForgetCheckpoint(id));
+        }
+        let id = CheckpointId(self.checkpoints.images.len() as u64);
+        let views = self.nodes[node].disks[..self.volumes()].iter().map(|disk| disk.view.clone()).collect();
+        self.checkpoints.images.insert(id, (node, views));
+        self.command(node, Command::Checkpoint(id));
+    }
+
+    /// Before an attach.
+    pub(crate) fn find_checkpoints(&mut self, node: usize, volume: usize) {
+        if self.profile.makes_checkpoints {
+            let kept = self.checkpoints.kept.remove(&(node, volume));
+            self.deliver(node, Event::CheckpointsFound { volume, kept });
+        }
+    }
+
+    pub(crate) fn check_checkpoints(&mut self, node: usize) {
+        if self.watch.void || !self.is_at_rest(node) {
+            return;
+        }
+        for volume in 0..self.volumes() {
+            for id in self.checkpoints_of(node, volume) {
+                let (host, (maker, images)) = (&self.nodes[node], &self.checkpoints.images[&id]);
+                let changes = &host.process.as_ref().expect("it has checkpoints").resource.checkpoints(volume)[&id];
+                let differing =
+                    host.disks[volume].view.differing_blocks(&images[volume], self.layouts[volume].usable_sectors);
+                let missed =
+                    differing.into_iter().find(|block| !changes.covers(block * BLOCK * 512..block * BLOCK * 512 + 1));
+                self.count(if *maker == node { "checks: own checkpoint" } else { "checks: the peer's checkpoint" });
+                if let Some(block) = missed {
+                    self.fail("B1", format!("block {block} of {} has changed since {id}, unmarked", name(node)));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn have_same_checkpoints(&self) -> bool {
+        (0..self.volumes()).all(|volume| self.checkpoints_of(0, volume) == self.checkpoints_of(1, volume))
+    }
+}
+
+#[test]
+fn a_checkpoint_that_is_fetched_has_the_writes_that_another_primary_has_refused() {
+    use crate::profile::{FIRST_AMONG_OURS, Profile};
+    for number in [5857, 5917, 197_132_291] {
+        let failure = crate::runner::run(Profile::of(FIRST_AMONG_OURS + number), false).failure;
+        assert!(failure.is_none(), "{number}: {failure:?}");
+    }
+}
