@@ -1,0 +1,96 @@
+//! The test programs of nbd and of libnbd against a replicated volume: `cargo xtask full outside`, which builds them first.
+
+#[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
+mod harness;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use harness::clients::qemu_io;
+use harness::configuration::RESOURCE;
+use harness::network::inside;
+use harness::tools::{ended, run, spawn, tool};
+use harness::wait::until;
+use harness::{Cluster, LONG, MetaDisk, Options};
+
+fn built(name: &str) -> String {
+    let path = format!("{}/target/outside/{name}", env!("CARGO_MANIFEST_DIR"));
+    assert!(Path::new(&path).exists(), "{path} is missing; `cargo xtask full outside` builds it");
+    path
+}
+
+fn exactly(disk_mib: u64) -> Options {
+    Options { disk_mib, meta_disk: MetaDisk::Flexible, ..Options::default() }
+}
+
+#[test]
+fn nbd_tester_client_passes_in_every_mode() {
+    let (mut cluster, certificates) = (Cluster::new(exactly(50)), built("certificates"));
+    cluster.a.daemon_arguments =
+        ["--nbd-listen=127.0.0.1:10809", "--nbd-tls=on", "--nbd-tls-certificates", &certificates]
+            .map(String::from)
+            .into();
+    let cluster = cluster.made_ready();
+    cluster.a.ok(&["primary", RESOURCE]);
+    let unix = format!("-w -u {}", cluster.a.nbd_socket().display());
+    let tls =
+        "-w -C certificates/server-cert.pem -K certificates/server-key.pem -A certificates/ca-cert.pem -H localhost";
+    let traces = ["-i -t integrity-test.tr", "-i -t integrityhuge-test.tr", "-l -i -t integrity-test.tr"];
+    for mode in ["", "-o", "-w", "-w -f", "-h", "-F -N missing", &unix, tls].into_iter().chain(traces) {
+        qemu_io(&cluster.a.nbd_uri(0), &["write -z 0 50M"]);
+        let mut client = inside(&cluster.a.namespace, "timeout");
+        // It waits for ever for the data of a read that was refused.
+        client.args(["600", &built("nbd-tester-client")]);
+        client.current_dir(built("")).args(["-N", RESOURCE]).args(mode.split_whitespace());
+        run(client.args(if mode == unix { &[][..] } else { &["127.0.0.1", "10809"] }));
+        cluster.assert_in_sync_and_identical();
+        println!("nbd-tester-client {mode}: ok");
+    }
+}
+
+/// It runs for ten seconds, so each misfortune has a run of its own.
+#[test]
+fn aio_parallel_passes_while_the_peer_is_cut_off_and_while_it_is_killed() {
+    let mut cluster = Cluster::with_primary(exactly(64));
+    let log = cluster.scratch().join("aio-parallel.log");
+    for is_killed in [false, true] {
+        run(tool("nbdcopy").args(["--", "[", "nbdkit", "pattern", "64M", "]", &cluster.a.nbd_uri(0)]));
+        let before = cluster.a.status().volumes[0].written_kib;
+        let mut client = spawn(Command::new(built("aio-parallel")).arg(cluster.a.nbd_socket()), &log);
+        cluster.a.wait("it writes", LONG, |status| status.volumes[0].written_kib > before + 1024);
+        if is_killed {
+            cluster.b.kill9();
+            cluster.b.start();
+            cluster.b.up();
+        } else {
+            cluster.cut(&cluster.a);
+            cluster.network.heal();
+        }
+        assert_eq!(client.try_wait().unwrap(), None, "it has seen all of that");
+        assert_eq!(ended("aio-parallel", &mut client, LONG), Some(0), "{}", fs::read_to_string(&log).unwrap());
+        cluster.assert_in_sync_and_identical();
+    }
+    print!("{}", fs::read_to_string(&log).unwrap());
+}
+
+/// It starts the daemon by socket activation, and is held until that is Primary.
+#[test]
+fn libnbds_interop_program_starts_the_daemon_and_reads() {
+    let cluster = Cluster::new(exactly(1));
+    cluster.create_md();
+    let daemon = cluster.a.daemon_command();
+    let words = daemon.get_args().take_while(|word| *word != "--parent").map(|word| word.to_string_lossy());
+    let line = format!("exec {} {} --parent $PPID", daemon.get_program().display(), Vec::from_iter(words).join(" "));
+    let mut client = spawn(Command::new(built("interop")).arg(line), &cluster.a.log());
+    until("the daemon is started", LONG, || fs::metadata(cluster.a.run_dir().join("control.sock")));
+    let process = Pid::from_raw(client.id().cast_signed());
+    kill(process, Signal::SIGSTOP).unwrap();
+    cluster.a.up();
+    cluster.a.ok(&["primary", "--force", RESOURCE]);
+    kill(process, Signal::SIGCONT).unwrap();
+    assert_eq!(ended("interop", &mut client, LONG), Some(0), "{}", cluster.a.log_tail());
+}
