@@ -91,7 +91,9 @@ impl BlockStatus {
         self.seek = Seek::Idle;
         let question = self.waiting.pop_front()?;
         let Question { volume, query, .. } = &question;
-        let find = |file| Operation::FindHoles { file, range: query.range.clone(), holes_max: query.extents_max };
+        // Only whole sectors are told of as holes.
+        let range = query.range.start / SECTOR_BYTES * SECTOR_BYTES..query.range.end.next_multiple_of(SECTOR_BYTES);
+        let find = |file| Operation::FindHoles { file, range, holes_max: query.extents_max };
         if query.contexts.contains(&Context::Allocation)
             && exports.now < question.since + SEEK_PATIENCE
             && let Some(stamp) = exports.resource.disk_stamp(exports.now, *volume)
