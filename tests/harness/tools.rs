@@ -41,6 +41,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("modprobe", "kmod"),
     ("depmod", "kmod"),
     ("cpio", "cpio"),
+    ("strip", "binutils"),
     ("nbd-client", "nbd-client"),
     ("drbdadm", "drbd-utils"),
     ("drbdsetup", "drbd-utils"),

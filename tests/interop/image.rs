@@ -131,6 +131,8 @@ fn pack_ours(folder: &Path) -> PathBuf {
         fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
         fs::copy(&from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
     }
+    // With its line tables it would fill the machine's file system, which is half of its memory.
+    run(tool("strip").arg("--strip-debug").arg(tree.join("usr/sbin/shimai")));
     pack(&tree, &archive);
     fs::remove_dir_all(&tree).expect("the folder is ours");
     archive
