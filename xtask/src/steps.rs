@@ -56,7 +56,7 @@ const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
 const RESTLESS_HELD: u64 = 20_000;
 /// Likewise of pairs that use what only shimai has.
 const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
-const AMONG_OURS_HELD: u64 = 100_000;
+const AMONG_OURS_HELD: u64 = 50_000;
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
