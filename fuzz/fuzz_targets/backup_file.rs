@@ -20,9 +20,9 @@ fn read(file: Vec<u8>) -> io::Result<(Label, BTreeMap<u64, Vec<u8>>)> {
 }
 
 /// Which cluster of the file, where in it, and what is there now.
-type Damage = (u8, u16, u8);
+type Damages = [Option<(u8, u16, u8)>; 4];
 
-fuzz_target!(|input: ([(u16, u8); 2], [Option<Damage>; 4], &[u8])| {
+fuzz_target!(|input: ([(u16, u8); 2], Damages, &[u8])| {
     let (clusters, damages, kept) = input;
     let found = checkpoints::decode(&[kept, &crc32c::crc32c(kept).to_be_bytes()].concat());
     for mut changes in found.into_iter().flat_map(|(_, all)| all.into_values()) {

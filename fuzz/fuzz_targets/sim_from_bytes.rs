@@ -4,6 +4,7 @@
 
 #[path = "../../tests/sim"]
 mod sim {
+    pub(crate) mod checkpoints;
     pub(crate) mod client;
     pub(crate) mod clock;
     pub(crate) mod contents;
