@@ -165,7 +165,7 @@ fn clients_that_do_not_listen_share_one_budget() {
     }
     cluster.a.wait("the budget is taken", LONG, |status| status.volumes[0].read_kib >= 500 << 10);
     let mut other = open();
-    for round in 0..20 {
+    for round in 0..200 {
         other.write(round * 4096, &[round as u8; 4096]).expect("others are served");
     }
     let resident = cluster.a.resident_bytes();
