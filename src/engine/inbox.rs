@@ -1,22 +1,22 @@
-//! Receives one stream so that payloads land at aligned addresses, in one piece, nearly always without a copy.
+//! Receives one stream so that each payload is one piece, and long ones, from the second on, land at aligned addresses without a copy.
 //!
-//! A stream is frames: a head of a few bytes, and behind some heads a payload. The frame that is being received is known
-//! by its head, so a receive asks for the rest of its payload, into an aligned place, and for the next frame's head, into
-//! another chunk: one receive a frame, whatever the sizes and the order (the stream does several of them in a pass). A stream
-//! that has been regular for long is taken to go on so: for every [`RUN_PER_FRAME`] frames of one shape in a row a receive asks for one frame more.
+//! A stream is frames: a head of a few bytes, and behind some heads a payload. Short frames are taken as they come, as many as are there:
+//! to copy a short payload for a disk that wants it aligned costs less than a system call for it would. The first of a receive
+//! needs not even that, since the receive begins a head's length before an aligned place.
+//!
+//! Behind a long payload more of them are expected. Then a receive asks for the rest of one payload, into an aligned place, and for the
+//! next frame's head, into another chunk (the stream does several such receives in a pass).
 //!
 //! ```text
-//!   stream:  | head | payload      | head | payload | head | head | pay...
-//!   heads:   | head | head | head | head |
-//!   main:    | payload      | payload | ... | pay...       (the next receive goes on behind)
+//!   short, main:   ..| head | payload | head | head | payload | head | pay...
+//!   long, heads:   | head | head | head |
+//!         main:    | payload      | payload | ... | pay...       (the next receive goes on behind)
 //! ```
 //!
-//! Where a frame that was asked for ahead turns out to be another, what lies wrong is put together by a copy at an aligned
-//! place; one that came in one piece is handed out where it lies. Either way the bytes come out in order.
+//! A payload of which only a part has come is held, if need be as a copy, where the rest has room behind it.
 //!
 //! Invariants: bytes come out in the order of the stream, none twice, none lost; a held payload is at the end of `main`
-//! when a receive begins, so that the receive goes on behind it; behind the receive that brought a peer's first payload not
-//! more than one frame in [`RUN_PER_FRAME`] finds its payload copied, and none where the stream is never so long regular.
+//! when a receive begins, so that the receive goes on behind it.
 
 #[cfg(test)]
 mod tests;
@@ -34,11 +34,12 @@ use crate::io::ring::{Operation, Span};
 const HEADS_BYTES: usize = 16 << 10;
 /// The least room worth a receive.
 const ROOM_BYTES_MIN: usize = 4 << 10;
-/// How many frames one receive asks for ahead: a queue depth that is common. More would fill the chunk anyway.
-const FRAMES_MAX: usize = 32;
-/// How many frames of one shape in a row allow one frame to be asked for ahead. It bounds what a change of shape costs: so
-/// many copied payloads as were asked for ahead.
-const RUN_PER_FRAME: usize = 32;
+/// A payload from which on a copy costs more than a receive of its own.
+const LONG_BYTES: usize = 32 << 10;
+/// How many frames behind a long payload are received one by one: as many system calls as it is worth not to copy a chunk.
+const SINGLE_FRAMES: usize = 8;
+/// What nearly every disk asks of the address of a payload.
+const DISK_ALIGNMENT: usize = 512;
 /// Which chunk of a scattered receive is which.
 const MAIN: usize = 0;
 const HEADS: usize = 1;
@@ -62,28 +63,6 @@ struct Held {
     len: usize,
 }
 
-/// The frames that came last.
-#[derive(Clone, Copy, Debug, Default)]
-struct Run {
-    /// What each of them had; `None`: no payload.
-    payload: Option<Payload>,
-    frames: usize,
-}
-
-impl Run {
-    fn count(&mut self, payload: Option<Payload>) {
-        if self.payload != payload {
-            *self = Self { payload, frames: 0 };
-        }
-        self.frames += 1;
-    }
-
-    /// How many more of them may be asked for.
-    fn ahead(&self) -> usize {
-        (self.frames / RUN_PER_FRAME).min(FRAMES_MAX)
-    }
-}
-
 /// Bytes received in one run, and where in `main` they lie (if there).
 struct Piece {
     bytes: Bytes,
@@ -101,7 +80,10 @@ pub(super) struct Inbox {
     head: Vec<u8>,
     /// Bytes of a head that has a payload behind it. `None`: not known before there was one; bytes are taken as they come.
     head_bytes: Option<usize>,
-    run: Run,
+    /// Of the last payload.
+    lead: usize,
+    /// So many more frames are received one by one.
+    single_frames: usize,
     /// `None` while the kernel has it.
     main: Option<Chunk>,
     heads: Option<Chunk>,
@@ -109,8 +91,6 @@ pub(super) struct Inbox {
     before: [usize; 2],
     /// The last receive brought all that it was laid out for.
     was_filled: bool,
-    /// The most pieces that a receive has brought of late, two for a frame. Laying out many more costs who sends one at a time.
-    pieces_lately: usize,
 }
 
 impl Inbox {
@@ -122,12 +102,12 @@ impl Inbox {
             expect: Expect::Anything,
             head: Vec::new(),
             head_bytes: None,
-            run: Run::default(),
+            lead: 0,
+            single_frames: 0,
             main: None,
             heads: None,
             before: [0; 2],
             was_filled: false,
-            pieces_lately: 2 * FRAMES_MAX,
         };
         inbox.track(framing);
         inbox
@@ -186,20 +166,19 @@ impl Inbox {
 
     /// The receive came back; the bytes it brought, in order, in as few pieces as they can be.
     pub(super) fn on_received(&mut self, operation: Operation, out: &mut Vec<Bytes>) {
-        self.was_filled = false;
-        let pieces = match operation {
+        match operation {
             Operation::Recv { mut chunk, .. } => {
                 let piece = piece(&mut chunk, MAIN, self.before[MAIN]..usize::MAX);
+                self.was_filled = chunk.remaining() == 0;
                 self.main = Some(chunk);
-                vec![piece]
+                self.absorb(piece, out);
             }
-            Operation::RecvMsg { chunks, layout, .. } => self.gathered(chunks, &layout),
-            _ => Vec::new(),
-        };
-        // Places in `main` mean nothing any more once it has been replaced.
-        let mut is_same_main = true;
-        for piece in pieces.into_iter().filter(|piece| !piece.bytes.is_empty()) {
-            is_same_main &= self.absorb(piece, is_same_main, out);
+            Operation::RecvMsg { chunks, layout, .. } => {
+                for piece in self.gathered(chunks, &layout) {
+                    self.absorb(piece, out);
+                }
+            }
+            _ => unreachable!("nothing else receives"),
         }
     }
 
@@ -215,17 +194,15 @@ impl Inbox {
             }
             pieces.push(piece(&mut chunks[span.chunk], span.chunk, start..start + span.len));
         }
-        self.pieces_lately = pieces.len().max(self.pieces_lately.saturating_sub(1));
         self.was_filled = cursors.iter().zip(&chunks).all(|(end, chunk)| *end == chunk.filled());
         self.heads = chunks.pop();
         self.main = chunks.pop();
         pieces
     }
 
-    /// Takes one run of bytes; whether `main` is still the chunk it was.
-    fn absorb(&mut self, piece: Piece, is_same_main: bool, out: &mut Vec<Bytes>) -> bool {
+    /// Takes one run of bytes. Only its end can make `main` another chunk, and no run in `main` comes behind it.
+    fn absorb(&mut self, piece: Piece, out: &mut Vec<Bytes>) {
         let Piece { bytes, in_main } = piece;
-        let mut is_same_main = is_same_main;
         // What goes out as it is: from `run` to `at`.
         let (mut run, mut at) = (0, 0);
         while at < bytes.len() {
@@ -245,15 +222,14 @@ impl Inbox {
                 Expect::Payload { payload, held } => {
                     emit(&bytes, run..at, out);
                     let part = (payload.bytes - held.map_or(0, |held| held.len)).min(left);
-                    let place = in_main.filter(|_| is_same_main).map(|start| start + at);
-                    is_same_main &= self.hold(payload, held, &bytes.slice(at..at + part), place, out);
+                    let place = in_main.map(|start| start + at);
+                    self.hold(payload, held, &bytes[at..at + part], place, out);
                     at += part;
                     run = at;
                 }
             }
         }
         emit(&bytes, run..at, out);
-        is_same_main
     }
 
     /// Looks at the head of a frame; how many bytes of it were here.
@@ -266,12 +242,13 @@ impl Inbox {
         match self.framing.judge(&self.head) {
             Frame::Head(wanted) => self.expect = Expect::Head { wanted },
             Frame::Plain(left) => {
-                self.run.count(None);
+                self.count(0);
                 self.expect_rest(left);
             }
             Frame::Payload(payload) => {
                 self.head_bytes = Some(self.head.len());
-                self.run.count(Some(payload));
+                self.lead = payload.lead;
+                self.count(payload.bytes);
                 self.expect = Expect::Payload { payload, held: None };
             }
             Frame::Lost => {
@@ -280,6 +257,11 @@ impl Inbox {
             }
         }
         part
+    }
+
+    fn count(&mut self, payload_bytes: usize) {
+        self.single_frames =
+            if payload_bytes >= LONG_BYTES { SINGLE_FRAMES } else { self.single_frames.saturating_sub(1) };
     }
 
     fn expect_rest(&mut self, left: usize) {
@@ -291,16 +273,8 @@ impl Inbox {
     }
 
     /// Keeps a part of a payload in `main` so that the payload becomes one aligned piece, and lets it go when complete.
-    fn hold(
-        &mut self,
-        payload: Payload,
-        held: Option<Held>,
-        part: &Bytes,
-        place: Option<usize>,
-        out: &mut Vec<Bytes>,
-    ) -> bool {
+    fn hold(&mut self, payload: Payload, held: Option<Held>, part: &[u8], place: Option<usize>, out: &mut Vec<Bytes>) {
         let mut main = self.main.take().unwrap_or_else(|| self.pool.chunk_of(self.chunk_bytes));
-        let mut is_same_main = true;
         let held = match (held, place) {
             (None, Some(start)) if is_good_start(&main, start, part.len(), payload) => Held { start, len: part.len() },
             (Some(held), Some(start)) if start == held.start + held.len => Held { len: held.len + part.len(), ..held },
@@ -310,7 +284,7 @@ impl Inbox {
             }
             (held, _) => {
                 let before = held.and_then(|held| main.bytes(held.start..held.start + held.len)).unwrap_or_default();
-                is_same_main = !self.reserve(&mut main, payload);
+                self.reserve(&mut main, payload);
                 let start = main.filled();
                 main.append(&before);
                 main.append(part);
@@ -323,34 +297,27 @@ impl Inbox {
             self.expect_rest(0);
         }
         self.main = Some(main);
-        is_same_main
     }
 
-    /// Makes the end of `main` a good place for a payload; whether it was replaced for that.
-    fn reserve(&self, main: &mut Chunk, payload: Payload) -> bool {
+    /// Makes the end of `main` a good place for a payload.
+    fn reserve(&self, main: &mut Chunk, payload: Payload) {
         let start = aligned_start(main.filled(), payload.lead);
-        let is_replaced = start + payload.bytes > main.capacity();
-        if is_replaced {
+        if start + payload.bytes > main.capacity() {
             let start = aligned_start(0, payload.lead);
             *main = self.pool.chunk_of(self.chunk_bytes.max(start + payload.bytes));
         }
         main.skip(aligned_start(main.filled(), payload.lead) - main.filled());
-        is_replaced
     }
 
+    /// From its beginning if nothing of it is in use: that memory is in the processor's cache.
     fn take_main(&mut self) -> Chunk {
         let is_held = matches!(self.expect, Expect::Payload { held: Some(_), .. });
-        match self.main.take() {
-            Some(main) if is_held || main.remaining() >= ROOM_BYTES_MIN => main,
-            Some(mut main) => {
-                if main.capacity() == self.chunk_bytes && main.rewind() {
-                    main
-                } else {
-                    self.pool.chunk_of(self.chunk_bytes)
-                }
-            }
-            None => self.pool.chunk_of(self.chunk_bytes),
+        if let Some(mut main) = self.main.take()
+            && (is_held || main.capacity() == self.chunk_bytes && main.rewind() || main.remaining() >= ROOM_BYTES_MIN)
+        {
+            return main;
         }
+        self.pool.chunk_of(self.chunk_bytes)
     }
 
     fn take_heads(&mut self) -> Chunk {
@@ -365,6 +332,17 @@ impl Inbox {
     /// Where the next bytes should go; empty: into `main`, as they come.
     fn layout(&self, main: &mut Chunk) -> Vec<Span> {
         let Some(head_bytes) = self.head_bytes else { return Vec::new() };
+        if self.single_frames == 0 {
+            match self.expect {
+                Expect::Head { .. } if self.head.is_empty() => {
+                    let start = main.filled() + head_bytes + self.lead;
+                    main.skip(start.next_multiple_of(DISK_ALIGNMENT) - start);
+                }
+                Expect::Payload { payload, held: None } => self.reserve(main, payload),
+                _ => {}
+            }
+            return Vec::new();
+        }
         let mut layout = Vec::new();
         let mut head = head_bytes;
         match self.expect {
@@ -381,29 +359,7 @@ impl Inbox {
             }
         }
         layout.push(Span { chunk: HEADS, len: head });
-        self.lay_out_ahead(&mut layout, main);
         layout
-    }
-
-    /// Frames behind the next head, if the stream has been regular.
-    fn lay_out_ahead(&self, layout: &mut Vec<Span>, main: &mut Chunk) {
-        let Some(head_bytes) = self.head_bytes else { return };
-        match self.run.payload {
-            None => layout.last_mut().expect("a head is asked for").len += self.run.ahead() * head_bytes,
-            // Behind a digest the next payload would not be aligned.
-            Some(payload) if payload.lead > 0 => {}
-            Some(payload) => {
-                if layout.len() == 1 && self.run.ahead() > 0 {
-                    self.reserve(main, payload);
-                }
-                let used: usize = layout.iter().filter(|span| span.chunk == MAIN).map(|span| span.len).sum();
-                let room = main.remaining().saturating_sub(used) / payload.bytes;
-                for _ in 0..self.run.ahead().min(room).min(self.pieces_lately + 1) {
-                    layout.push(Span { chunk: MAIN, len: payload.bytes });
-                    layout.push(Span { chunk: HEADS, len: head_bytes });
-                }
-            }
-        }
     }
 }
 
@@ -427,7 +383,7 @@ fn aligned_start(filled: usize, lead: usize) -> usize {
 
 /// Whether a payload whose first part was received here can be completed here.
 fn is_good_start(main: &Chunk, start: usize, len: usize, payload: Payload) -> bool {
-    (start + payload.lead).is_multiple_of(512)
+    (start + payload.lead).is_multiple_of(DISK_ALIGNMENT)
         && start + len == main.filled()
         && start + payload.bytes <= main.capacity()
 }

@@ -88,7 +88,7 @@ fn fill(operation: &mut Operation, mut bytes: &[u8], places: &mut Vec<Bytes>) ->
     bytes.len()
 }
 
-/// How many payloads of a stream of these frames are copied, behind the receive that brings the first frame.
+/// How many payloads of a stream of these frames are copied, here or for a disk, behind the receive that brings the first frame.
 fn copied(framing: Framing, frames: &[Vec<u8>]) -> usize {
     let mut inbox = Inbox::new(&BufferPool::new(), framing);
     let mut first = Some(frames[0].len());
@@ -102,15 +102,19 @@ fn copied(framing: Framing, frames: &[Vec<u8>]) -> usize {
         at += frame.len();
         let has_payload = payload.len() >= 512;
         let is_first = payload.start < frames[0].len();
-        copied += usize::from(has_payload && !is_first && !received.is_in_place(payload));
+        let is_aligned = (address(&received.out, at - 1).unwrap() + 1).is_multiple_of(DISK_ALIGNMENT);
+        copied += usize::from(has_payload && !is_first && !(is_aligned && received.is_in_place(payload)));
     }
     copied
 }
 
 #[test]
-fn no_payload_is_copied_whatever_the_sizes_and_the_order() {
+fn among_long_payloads_none_is_copied_whatever_the_sizes_and_the_order() {
     let sizes = [4096, 8192, 0, 512, 0, 0, 65_536, 4096, 4096, 8192, 0, 12_288, 1 << 20, 16_384];
-    let of = |at: usize| sizes[(at * 7 + at / 14 * 3) % sizes.len()];
+    let of = |at: usize| match at % SINGLE_FRAMES {
+        0 => LONG_BYTES as u32,
+        _ => sizes[(at * 5 + at / 14 * 3) % sizes.len()],
+    };
     let nbd: Vec<_> = (0..200).map(|at| nbd_frame(of(at), at as u8)).collect();
     assert_eq!(copied(Framing::Nbd, &nbd), 0);
     for lead in [0, 20] {
@@ -120,38 +124,34 @@ fn no_payload_is_copied_whatever_the_sizes_and_the_order() {
 }
 
 #[test]
-fn what_a_change_after_a_regular_stretch_costs_is_bounded() {
-    for stretch in [31, 32, 100, 320] {
-        let one_round = || {
-            let same = (0..stretch).map(|at| nbd_frame(4096, at as u8));
-            same.chain([nbd_frame(8192, 9), nbd_frame(0, 9)])
-        };
-        let frames: Vec<_> = (0..10).flat_map(|_| one_round()).collect();
-        let copied = copied(Framing::Nbd, &frames);
-        assert!(copied * RUN_PER_FRAME <= frames.len(), "{copied} of {} frames, {stretch} alike", frames.len());
-    }
-}
-
-#[test]
-fn a_regular_stream_takes_fewer_receives_than_it_has_frames() {
-    for frame in [nbd_frame(4096, 1), nbd_frame(0, 1)] {
-        let mut inbox = Inbox::new(&BufferPool::new(), Framing::Nbd);
-        receive(&mut inbox, &nbd_frame(512, 1), &mut || 1000);
-        let mut receives = 0;
-        let stream = frame.repeat(2000);
-        receive(&mut inbox, &stream, &mut || {
+fn short_frames_share_their_receives_however_they_are_mixed() {
+    let of = |at: usize| if at == 0 { 1 << 20 } else { [4096, 0, 8192, 512, 0, 0, 4096][at % 7] };
+    for (framing, lead) in [(Framing::Nbd, 0), (Framing::Link, 0), (Framing::Link, 4)] {
+        let frame = |at| if framing == Framing::Nbd { nbd_frame(of(at), 1) } else { link_frame(of(at), lead, 1) };
+        let (stream, mut receives) = ((0..2000).flat_map(frame).collect::<Vec<_>>(), 0);
+        receive(&mut Inbox::new(&BufferPool::new(), framing), &stream, &mut || {
             receives += 1;
             200_000
         });
-        assert!(receives < 400, "{receives} receives for 2000 frames of {} bytes", frame.len());
+        assert!(receives < 70, "{receives} receives for 2000 frames, {framing:?}");
     }
 }
 
 #[test]
-fn payloads_of_a_regular_stream_are_aligned_and_whole() {
+fn memory_that_nobody_uses_any_more_takes_the_next_frame() {
+    let (mut inbox, frame) = (Inbox::new(&BufferPool::new(), Framing::Nbd), nbd_frame(4096, 1));
+    let mut next = || receive(&mut inbox, &frame, &mut || frame.len()).remove(0);
+    let first = next().as_ptr();
+    let kept = next();
+    assert_eq!(kept.as_ptr(), first);
+    assert_ne!(next().as_ptr(), first);
+}
+
+#[test]
+fn long_payloads_are_aligned_and_whole() {
     for (framing, frame) in [
-        (Framing::Nbd, nbd_frame(4096, 1)),
-        (Framing::Link, link_frame(4096, 0, 1)),
+        (Framing::Nbd, nbd_frame(LONG_BYTES as u32, 1)),
+        (Framing::Link, link_frame(LONG_BYTES as u32, 0, 1)),
         (Framing::Nbd, nbd_frame(1 << 20, 1)),
     ] {
         let mut inbox = Inbox::new(&BufferPool::new(), framing);
@@ -174,7 +174,8 @@ fn a_frame_without_a_payload_does_not_make_the_next_payload_unexpected() {
         for frame in [nbd_frame(4096, seed), nbd_frame(0, seed)] {
             let out = receive(&mut inbox, &frame, &mut || frame.len());
             assert_eq!(out.concat(), frame);
-            aligned += out.iter().filter(|bytes| bytes.len() == 4096 && is_aligned(bytes, 512)).count();
+            aligned +=
+                out.iter().filter(|bytes| bytes.len() == 28 + 4096 && is_aligned(&bytes.slice(28..), 512)).count();
         }
     }
     assert!(aligned >= 19, "{aligned} of 20");

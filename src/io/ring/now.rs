@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 
 use super::entries::scatter;
 use super::judge::{distribute, is_passing};
-use super::operation::{Operation, RingError};
+use super::operation::{Operation, RingError, Span};
 use super::validate::why_invalid;
 
 /// Does a receive at once: how many bytes it has brought, or the error that the socket had and has told now. `None`: nothing is
@@ -16,7 +16,14 @@ pub fn receive_now(operation: &mut Operation) -> Option<Result<usize, RingError>
         return None;
     }
     let name = operation.name();
-    let Operation::RecvMsg { socket, chunks, layout } = operation else { return None };
+    let (socket, chunks, layout) = match operation {
+        Operation::RecvMsg { socket, chunks, layout } => (socket, &mut chunks[..], &layout[..]),
+        Operation::Recv { socket, chunk, len } => {
+            let len = chunk.remaining().min(*len);
+            (socket, std::slice::from_mut(chunk), &[Span { chunk: 0, len }][..])
+        }
+        _ => return None,
+    };
     let mut vectors: Vec<libc::iovec> = scatter(chunks, layout).collect();
     let mut message = libc::msghdr {
         msg_name: std::ptr::null_mut(),
