@@ -13,12 +13,17 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
 
+use crate::io::buffer::{AlignedBuffer, BufferPool};
 use crate::io::unix;
 use crate::nbd::client::{Client, ClientEvent};
 use crate::nbd::uri;
 
 /// What one receive takes at most.
 const RECEIVE_BYTES: usize = 256 << 10;
+/// Data from this length on is received in the place where it stays.
+const LONG_BYTES: usize = 64 << 10;
+/// What is asked for behind such data: the next is likely to be long, too.
+const BEHIND_LONG_BYTES: usize = 4 << 10;
 /// How long opening an export may take.
 const OPEN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long the first attempt to connect may take; each further one twice as long.
@@ -74,6 +79,11 @@ pub(super) struct Connection {
     client: Client,
     out: BytesMut,
     buffer: Box<[u8]>,
+    /// How much of it the next receive uses.
+    wanted: usize,
+    pool: BufferPool,
+    /// Long data, and how much of it has come.
+    long: Option<(AlignedBuffer, usize)>,
     events: Vec<ClientEvent>,
     /// Size of the export.
     pub(super) bytes: u64,
@@ -103,8 +113,17 @@ impl Connection {
         };
         let (client, greeting) = Client::with_context(&address.export, context);
         let buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
-        let mut connection =
-            Self { socket, client, out: BytesMut::from(&greeting[..]), buffer, events: Vec::new(), bytes: 0 };
+        let mut connection = Self {
+            socket,
+            client,
+            out: BytesMut::from(&greeting[..]),
+            buffer,
+            wanted: RECEIVE_BYTES,
+            pool: BufferPool::new(),
+            long: None,
+            events: Vec::new(),
+            bytes: 0,
+        };
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -159,16 +178,27 @@ impl Connection {
 
     /// True if something arrived.
     fn receive(&mut self) -> anyhow::Result<bool> {
-        match recv(self.socket.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
-            Ok(0) => bail!("the NBD server closed the connection"),
-            Ok(count) => {
-                let arrived = self.buffer.get(..count).unwrap_or_default();
-                self.client.push(Bytes::copy_from_slice(arrived));
-                Ok(true)
-            }
-            Err(Errno::EAGAIN | Errno::EINTR) => Ok(false),
-            Err(error) => Err(error).context("the connection to the NBD server broke"),
+        if self.long.is_none()
+            && let Some((come, whole)) = self.client.take_unfinished(LONG_BYTES)
+        {
+            let mut buffer = self.pool.take(whole);
+            buffer[..come.len()].copy_from_slice(&come);
+            self.long = Some((buffer, come.len()));
         }
+        let room = self.long.as_mut().map_or(&mut self.buffer[..self.wanted], |(buffer, come)| &mut buffer[*come..]);
+        let count = match recv(self.socket.as_raw_fd(), room, MsgFlags::MSG_DONTWAIT) {
+            Ok(0) => bail!("the NBD server closed the connection"),
+            Ok(count) => count,
+            Err(Errno::EAGAIN | Errno::EINTR) => return Ok(false),
+            Err(error) => return Err(error).context("the connection to the NBD server broke"),
+        };
+        self.wanted = if self.long.is_some() { BEHIND_LONG_BYTES } else { RECEIVE_BYTES };
+        match self.long.take() {
+            Some((buffer, come)) if come + count < buffer.len() => self.long = Some((buffer, come + count)),
+            Some((buffer, _)) => self.client.push(buffer.freeze()),
+            None => self.client.push(Bytes::copy_from_slice(&self.buffer[..count])),
+        }
+        Ok(true)
     }
 
     /// True if the patience is used up.

@@ -191,6 +191,17 @@ impl Client {
         Ok(())
     }
 
+    /// If `handle` waits for data of at least so many bytes: what has come of it, and its whole length. The caller receives the rest
+    /// behind that and pushes all as one chunk, which need not be put together then.
+    pub fn take_unfinished(&mut self, bytes_min: usize) -> Option<(Bytes, usize)> {
+        let whole = match self.expect {
+            Expect::SimpleData { bytes, .. } | Expect::Chunk(ChunkHeader { bytes, .. }) => bytes as usize,
+            _ => return None,
+        };
+        let come = self.input.len();
+        (whole >= bytes_min && come < whole).then(|| (self.input.take(come).unwrap_or_default(), whole))
+    }
+
     /// How many requests await a reply.
     #[must_use]
     pub fn in_flight(&self) -> usize {
