@@ -5,6 +5,7 @@
 //!   (of metadata on a device of its own: first the data's sync, then its own)
 //! ```
 //!
+//! What a pass has asked for begins together, in `pump`.
 //! At most [`JOBS_MAX`] jobs are with the ring, each with one step at a time; what is asked for beyond that waits here, first
 //! come, first served. A full ring is no error of a disk.
 //!
@@ -27,7 +28,6 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use nix::sys::uio::{pread, pwrite};
 use slab::Slab;
 
 use super::backing::Opened;
@@ -35,6 +35,7 @@ use super::tag::Tag;
 use crate::io::block_file::{BlockFile, Punted};
 use crate::io::buffer::{ALIGNMENT, BufferPool};
 use crate::io::descriptor::Descriptor;
+use crate::io::page_cache::{Copier, Direction, Transfer};
 use crate::io::ring::{Completion, OPERATIONS_MAX, Operation, Outcome, Refused, Ring, RingError};
 use crate::model::ids::Ticket;
 use crate::replica::action::{Area, DiskOperation};
@@ -51,6 +52,9 @@ const DIRTY_BYTES_MAX: u64 = 32 << 20;
 /// When a write to the page cache has kept the loop so long, or zeroes will hold the file's lock, the ring's workers do them for a while.
 const INLINE_PATIENCE: Duration = Duration::from_millis(20);
 const INLINE_PAUSE: Duration = Duration::from_secs(1);
+
+/// After so many bytes the clock is looked at for that.
+const INLINE_BATCH_BYTES: u64 = 256 << 10;
 
 /// The kernel reads no more ahead for one hint than a device's window, which is this by default.
 const AHEAD_PIECE_BYTES: u32 = 128 << 10;
@@ -80,7 +84,11 @@ pub(super) struct LocalDisks {
     errors: Vec<(usize, String)>,
     /// Registered descriptors of disks that were released, until the ring lets them go.
     retired: Vec<Descriptor>,
-    inline_from: Instant,
+    /// Until then the loop does not write to the page cache of a disk by itself.
+    inline_from: Option<Instant>,
+    copier: Copier,
+    /// Empty, and kept to be used again.
+    transfers: Vec<Transfer>,
 }
 
 /// Why something has failed, in words.
@@ -114,7 +122,7 @@ struct Syncs {
     is_clean: bool,
 }
 
-/// An operation that waits for a place.
+/// An operation that has not begun.
 #[derive(Debug)]
 struct Waiting {
     volume: usize,
@@ -163,7 +171,9 @@ impl LocalDisks {
             stalled,
             errors,
             retired,
-            inline_from: Instant::now(),
+            inline_from: None,
+            copier: Copier::default(),
+            transfers: Vec::new(),
         }
     }
 
@@ -283,21 +293,15 @@ impl LocalDisks {
         self.jobs.is_empty() && self.waiting.is_empty()
     }
 
-    /// Begins an operation, or lets it wait for its turn. What can never begin ends at once.
-    pub(super) fn submit(
-        &mut self,
-        volume: usize,
-        ticket: Ticket,
-        operation: DiskOperation,
-        ring: &mut Ring,
-        events: &mut VecDeque<Event>,
-    ) {
+    /// Takes an operation, for the next `pump`. What can never begin ends there.
+    pub(super) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         let doubt = self.unheard[volume].as_ref().map(|(_, reason)| reason.clone());
-        let waiting = Waiting { volume, ticket, operation, doubt };
-        if self.may_begin() && self.waiting.is_empty() {
-            return self.begin(waiting, ring, events);
-        }
-        self.waiting.push_back(waiting);
+        self.waiting.push_back(Waiting { volume, ticket, operation, doubt });
+    }
+
+    /// Whether the next `pump` begins with copies from and to the page cache.
+    pub(super) fn is_about_to_copy(&self) -> bool {
+        self.waiting.front().is_some_and(|waiting| self.is_inline(waiting))
     }
 
     /// The machine is being told that this operation has failed.
@@ -314,16 +318,78 @@ impl LocalDisks {
         {
             self.push(key, step, ring, events);
         }
-        while self.may_begin()
-            && let Some(waiting) = self.waiting.pop_front()
-        {
-            self.begin(waiting, ring, events);
+        self.inline_from.take_if(|from| *from <= Instant::now());
+        while self.may_begin() && !self.waiting.is_empty() {
+            if self.is_about_to_copy() {
+                self.copy(ring, events);
+            } else if let Some(waiting) = self.waiting.pop_front() {
+                self.begin(waiting, ring, events);
+            }
         }
         self.retire(ring);
     }
 
     fn may_begin(&self) -> bool {
         self.jobs.len() < JOBS_MAX && self.stalled.is_empty()
+    }
+
+    /// Whether it is a copy that the loop does by itself.
+    fn is_inline(&self, waiting: &Waiting) -> bool {
+        let Some(disk) = self.disks[waiting.volume].as_ref().filter(|_| waiting.doubt.is_none()) else { return false };
+        let writes_pages = || match &waiting.operation {
+            // A part of a page would have the rest read first.
+            DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false } => {
+                (offset | payload.len() as u64).is_multiple_of(ALIGNMENT as u64)
+            }
+            _ => false,
+        };
+        match disk.inline {
+            Punted::None => false,
+            // While ext4 commits, a write may wait for the disk.
+            Punted::Writes => {
+                writes_pages()
+                    && self.inline_from.is_none()
+                    && self.syncs[waiting.volume][Device::Data as usize].running.is_empty()
+            }
+            Punted::All => writes_pages() || matches!(waiting.operation, DiskOperation::Read { area: Area::Data, .. }),
+        }
+    }
+
+    /// Does those of them that are next. What fails here is left to the ring, which says why.
+    fn copy(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let (mut transfers, mut bytes) = (std::mem::take(&mut self.transfers), 0);
+        for waiting in self.waiting.iter().take(JOBS_MAX - self.jobs.len()) {
+            if bytes >= INLINE_BATCH_BYTES || !self.is_inline(waiting) {
+                break;
+            }
+            let (_, offset, length) = describe(&waiting.operation);
+            let direction = match &waiting.operation {
+                DiskOperation::Write { payload, .. } => Direction::Write(payload.clone()),
+                _ => Direction::Read(self.pool.take(length as usize)),
+            };
+            let file = self.data(waiting.volume).expect("it is inline").descriptor().clone();
+            transfers.push(Transfer { file, offset, direction, is_done: false });
+            bytes += length;
+        }
+        let begun = Instant::now();
+        self.copier.copy(&mut transfers);
+        if begun.elapsed() > INLINE_PATIENCE {
+            self.inline_from = Some(Instant::now() + INLINE_PAUSE);
+        }
+        for transfer in transfers.drain(..) {
+            let waiting = self.waiting.pop_front().expect("each is of one that waits");
+            let Waiting { volume, ticket, .. } = waiting;
+            match transfer.direction {
+                _ if !transfer.is_done => self.begin(waiting, ring, events),
+                Direction::Read(buffer) => events.push_back(Event::Disk { ticket, result: Ok(buffer.freeze()) }),
+                Direction::Write(payload) => {
+                    self.syncs[volume][Device::Data as usize].is_clean = false;
+                    self.gather(volume, payload.len() as u64, ring);
+                    events.push_back(Event::Disk { ticket, result: Ok(Bytes::new()) });
+                }
+            }
+        }
+        self.transfers = transfers;
     }
 
     fn begin(&mut self, waiting: Waiting, ring: &mut Ring, events: &mut VecDeque<Event>) {
@@ -334,29 +400,12 @@ impl LocalDisks {
         let (name, offset, bytes) = describe(&operation);
         let writes = matches!(operation, DiskOperation::Write { .. });
         let is_read = matches!(operation, DiskOperation::Read { .. });
-        let read = match disk.inline {
-            Punted::All if doubt.is_none() => transfer_inline(disk, &operation, &self.pool),
-            // While ext4 commits, a write may wait for the disk.
-            Punted::Writes
-                if doubt.is_none() && !is_read && self.syncs[volume][Device::Data as usize].running.is_empty() =>
-            {
-                let begun = Instant::now();
-                let read = (begun >= self.inline_from).then(|| transfer_inline(disk, &operation, &self.pool)).flatten();
-                if begun.elapsed() > INLINE_PATIENCE || matches!(operation, DiskOperation::Zero { .. }) {
-                    self.inline_from = Instant::now() + INLINE_PAUSE;
-                }
-                read
-            }
-            _ => None,
-        };
-        if let Some(read) = read {
-            self.syncs[volume][Device::Data as usize].is_clean &= is_read;
-            events.push_back(Event::Disk { ticket, result: Ok(read) });
-        } else {
-            let steps = plan(disk, operation, &self.pool);
-            let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
-            self.advance(key, Ok(Bytes::new()), ring, events);
+        if disk.inline == Punted::Writes && matches!(operation, DiskOperation::Zero { .. }) {
+            self.inline_from = Some(Instant::now() + INLINE_PAUSE);
         }
+        let steps = plan(disk, operation, &self.pool);
+        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
+        self.advance(key, Ok(Bytes::new()), ring, events);
         if writes {
             self.gather(volume, bytes, ring);
         }
@@ -493,25 +542,6 @@ fn describe(operation: &DiskOperation) -> (&'static str, u64, u64) {
         DiskOperation::Write { offset, payload, .. } => ("write", *offset, payload.len() as u64),
         DiskOperation::Zero { offset, bytes, .. } => ("discard", *offset, *bytes),
         DiskOperation::Flush { .. } => ("flush", 0, 0),
-    }
-}
-
-/// What was read, if it is done. What fails here is left to the ring, which says why.
-fn transfer_inline(disk: &Opened, operation: &DiskOperation, pool: &BufferPool) -> Option<Bytes> {
-    let file = disk.data.descriptor();
-    match (disk.inline, operation) {
-        (Punted::All, &DiskOperation::Read { area: Area::Data, offset, bytes }) => {
-            let mut buffer = pool.take(bytes as usize);
-            (pread(file, &mut buffer, offset.cast_signed()) == Ok(buffer.len())).then(|| buffer.freeze())
-        }
-        // A part of a page would have the rest read first.
-        (
-            Punted::Writes | Punted::All,
-            DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false },
-        ) if (offset | payload.len() as u64).is_multiple_of(ALIGNMENT as u64) => {
-            (pwrite(file, payload, offset.cast_signed()) == Ok(payload.len())).then(Bytes::new)
-        }
-        _ => None,
     }
 }
 

@@ -189,7 +189,10 @@ impl NbdServer {
         };
         let tls = self.tls.clone().filter(|_| !matches!(listener.place, NbdListen::Unix(_)));
         let host = match listener.place {
-            NbdListen::Unix(_) => None,
+            NbdListen::Unix(_) => {
+                unix::widen(&socket);
+                None
+            }
             NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
             NbdListen::Tcp(_) => {
                 if let Err(error) = tcp::configure(&socket, &CLIENT_OPTIONS) {

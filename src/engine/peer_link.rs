@@ -345,10 +345,16 @@ impl PeerLinks {
         }
     }
 
-    /// Begins sends and receives, and drops what has ended.
-    pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    /// Whether `pump` would begin a send.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.sockets.values().any(|socket| socket.stream.has_unsent())
+    }
+
+    /// Begins sends and receives, and drops what has ended. `is_awaited`: the machine has to hear at once of what has left.
+    pub(super) fn pump(&mut self, now: Instant, is_awaited: bool, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let mut broken = Vec::new();
         for (id, socket) in &mut self.sockets {
+            socket.stream.is_awaited = is_awaited;
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
                 broken.push(Ended { socket: SocketId(*id), reason });

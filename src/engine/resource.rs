@@ -6,11 +6,12 @@
 //!      └───────────────────────────────────────────────────────────────────┘ until no event is left
 //! ```
 //!
-//! Everything that a pass has made ready leaves in the one enter that waits for the next. The clock is read once a pass,
-//! after reaping.
+//! Everything that a pass has made ready leaves in the one enter that waits for the next; only before copies to the page cache, which the
+//! thread does by itself, there is one more, for the peer. The clock is read after reaping and after those copies.
 //!
-//! Invariants: an event is handled to its end before the next; a machine's `Action`s are begun in order; the thread sleeps
-//! only when no event waits.
+//! Invariants: an event is handled to its end before the next; a machine's `Action`s for one socket, and those for disks, are begun in order;
+//! the thread sleeps only when no event waits; completions are reaped between two pumps of a stream, or its next send would wait behind a
+//! quiet one.
 
 mod checkpoints;
 mod undo;
@@ -34,7 +35,7 @@ use super::peer_link::PeerLinks;
 use super::remembered;
 use super::snapshot_store::SnapshotStore;
 use super::specification::{PeerAddresses, ResourceSpec};
-use super::stream::{Break, Stream};
+use super::stream::{Break, QUIET_PATIENCE, Stream};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
@@ -50,6 +51,7 @@ use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::settings::Settings;
 use crate::replica::{Resource, TenureFacts};
+use crate::wire::packet::ReplicationProtocol;
 
 /// Places in the ring's queue: what one pass usually begins. More waits in the ring's backlog.
 const RING_ENTRIES: u32 = 512;
@@ -170,10 +172,8 @@ impl ResourceLoop {
             if matches!(self.stopping, Stopping::Now) {
                 return Ok(());
             }
-            self.wait(&mut completions)?;
-            for completion in completions.drain(..) {
-                self.on_completion(completion);
-            }
+            let patience = if self.events.is_empty() { self.patience() } else { Some(Duration::ZERO) };
+            self.wait(patience, &mut completions)?;
             if self.resource.next_deadline().is_some_and(|deadline| deadline <= self.now) {
                 self.events.push_back(Event::Timer);
             }
@@ -181,6 +181,9 @@ impl ResourceLoop {
                 self.tend_snapshots();
             }
             self.handle_events();
+            if self.disks.is_about_to_copy() {
+                self.copy(&mut completions)?;
+            }
             self.answer_block_status();
             self.tend_images();
             self.tell_resync_order();
@@ -192,17 +195,32 @@ impl ResourceLoop {
         }
     }
 
-    /// Until something has happened. Where that has lately been soon, the thread may stay awake for it.
-    fn wait(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
-        let patience = if self.events.is_empty() { self.patience() } else { Some(Duration::ZERO) };
+    /// All copies of a pass, one after the other: between the machine's steps each would find the processor's caches taken by the other.
+    /// The peer gets its part first, and does it meanwhile.
+    fn copy(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
+        if self.links.has_unsent() {
+            self.pump_links();
+            self.wait(Some(Duration::ZERO), completions)?;
+        }
+        self.disks.pump(&mut self.ring, &mut self.events);
+        self.now = clock::now();
+        self.handle_events();
+        Ok(())
+    }
+
+    /// Until something has happened, which becomes events. Where that has lately been soon, the thread may stay awake for it.
+    fn wait(&mut self, patience: Option<Duration>, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         let awake_until = self.now + self.spec.busy_poll;
         loop {
             let polls = self.is_busy && patience != Some(Duration::ZERO);
             self.ring.submit_and_wait(if polls { Some(Duration::ZERO) } else { patience })?;
             self.ring.completions(completions);
             self.now = clock::now();
-            self.is_busy = self.now < awake_until;
+            if patience != Some(Duration::ZERO) {
+                self.is_busy = self.now < awake_until;
+            }
             if !polls || !completions.is_empty() {
+                completions.drain(..).for_each(|completion| self.on_completion(completion));
                 return Ok(());
             }
         }
@@ -346,7 +364,7 @@ impl ResourceLoop {
                     None => Some(operation),
                 };
                 if let Some(operation) = admitted {
-                    self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+                    self.disks.submit(volume, ticket, operation);
                 }
             }
             Action::Store { volume, ticket, snapshot, operation } => {
@@ -389,17 +407,24 @@ impl ResourceLoop {
         self.end_stale_exports();
         let resource = &self.resource;
         self.links.listen(|peer| resource.expects(peer), self.now, &mut self.ring);
-        self.links.pump(self.now, &mut self.ring, &mut self.events);
+        self.pump_links();
         self.nbd.pump(self.now, &mut self.ring, &mut self.events);
         self.disks.pump(&mut self.ring, &mut self.events);
         self.handshakes.poll(&mut self.ring);
         self.poll_mailbox();
     }
 
+    fn pump_links(&mut self) {
+        // There a write is done when it has left.
+        let is_awaited = self.spec.settings.peers.iter().any(|peer| peer.protocol == ReplicationProtocol::A);
+        self.links.pump(self.now, is_awaited, &mut self.ring, &mut self.events);
+    }
+
     /// How long the thread may sleep; `None`: until something happens.
     fn patience(&mut self) -> Option<Duration> {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
-        let own = [self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
+        let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_PATIENCE);
+        let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
         let parts = [self.resource.next_deadline(), self.links.next_deadline(), self.nbd.next_deadline()];
         let deadlines = own.into_iter().chain(parts);
         let patience = self.alarm.patience(self.now, deadlines.flatten().min(), &mut self.ring);

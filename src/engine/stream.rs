@@ -34,6 +34,12 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long nobody is accepted after accepting failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
+/// A send of so few bytes nearly always finds room in its socket, and holds no memory that anybody misses.
+const QUIET_BYTES_MAX: usize = 20 << 10;
+
+/// How late the end of such a send is looked at if nothing else happens, and so how late it is tried again if it has found no room.
+pub(super) const QUIET_PATIENCE: Duration = Duration::from_millis(10);
+
 /// Why nothing more will be received.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Break {
@@ -69,6 +75,10 @@ pub(super) struct Stream {
     life: Life,
     is_receiving: bool,
     is_sending: bool,
+    /// Somebody waits for the end of each send.
+    pub(super) is_awaited: bool,
+    /// When the last send began, if it was short.
+    short_send_at: Option<Instant>,
 }
 
 impl Stream {
@@ -83,6 +93,8 @@ impl Stream {
             life,
             is_receiving: false,
             is_sending: false,
+            is_awaited: false,
+            short_send_at: None,
         }
     }
 
@@ -105,6 +117,11 @@ impl Stream {
     /// Bytes that the socket has not taken.
     pub(super) fn waiting_bytes(&self) -> usize {
         self.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
+    }
+
+    /// Whether `pump` would begin a send.
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.is_sending && self.waiting_bytes() > 0
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -168,8 +185,12 @@ impl Stream {
             && !ring.is_full()
             && let Some(batch) = self.outbox.take_batch()
         {
-            let operation = Operation::SendMsg { socket: self.descriptor.clone(), pieces: pieces(batch) };
-            ring.push_tagged(operation, tags.1.encode()).map_err(|refused| refused.to_string())?;
+            let (socket, pieces, tag) = (self.descriptor.clone(), pieces(batch), tags.1.encode());
+            let pushed = match self.may_be_quiet(now, pieces.len()) && may_receive {
+                true => ring.send_quietly(socket, pieces, tag),
+                false => ring.push_tagged(Operation::SendMsg { socket, pieces }, tag),
+            };
+            pushed.map_err(|refused| refused.to_string())?;
             self.is_sending = true;
         }
         if !self.is_receiving && !self.is_shaking && may_receive && self.life == Life::Open && !ring.is_full() {
@@ -178,6 +199,13 @@ impl Stream {
             self.is_receiving = true;
         }
         Ok(())
+    }
+
+    /// Of a send that begins now. Behind a long one the socket may be full; for one that comes alone the timer would cost more than is saved.
+    fn may_be_quiet(&mut self, now: Instant, bytes: usize) -> bool {
+        let is_short = bytes <= QUIET_BYTES_MAX && bytes == self.waiting_bytes();
+        let before = std::mem::replace(&mut self.short_send_at, is_short.then_some(now));
+        is_short && before.is_some_and(|at| now < at + QUIET_PATIENCE) && self.is_open() && !self.is_awaited
     }
 
     /// A receive ended: the bytes it brought, or why there will be no more. Nothing after `end`.
@@ -228,9 +256,12 @@ impl Stream {
     /// Takes the frames that have come meanwhile, while each receive brings all it asked for. A receive of a single frame
     /// costs less here than in a pass of the loop of its own.
     fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), Break> {
-        let mut left = CHUNK_BYTES;
-        while left > 0 && self.inbox.was_filled() {
+        let mut left = CHUNK_BYTES.saturating_sub(out.iter().map(Bytes::len).sum());
+        while left >= MORE_BYTES_MIN && self.inbox.was_filled() {
             let mut operation = self.inbox.receive(self.descriptor.clone());
+            if let Operation::Recv { len, .. } = &mut operation {
+                *len = left;
+            }
             let result = receive_now(&mut operation).transpose();
             self.inbox.on_received(operation, out);
             let count = result?.unwrap_or(0);
@@ -282,5 +313,33 @@ fn pieces(mut batch: Vec<Bytes>) -> Pieces {
             Pieces::Many(batch)
         }
         None => Pieces::Many(batch),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::framing::Framing;
+    use crate::io::buffer::BufferPool;
+    use crate::io::unix;
+
+    #[test]
+    fn only_a_short_send_soon_after_another_that_nobody_waits_for_is_quiet() {
+        let (near, _far) = unix::pair().unwrap();
+        let mut stream = Stream::new(near.into(), Inbox::new(&BufferPool::new(), Framing::Opaque));
+        let (mut ring, mut now) = (Ring::new(8).unwrap(), Instant::default());
+        let mut is_quiet = |bytes, after, is_awaited| {
+            (now, stream.is_awaited) = (now + after, is_awaited);
+            stream.outbox().push(vec![0; bytes].into());
+            stream.pump(now, true, (Tag::Ignored, Tag::Ignored), &mut ring).unwrap();
+            let (is_quiet, mut completions) = (ring.has_quiet_sends(), Vec::new());
+            ring.submit_and_wait(Some(Duration::ZERO)).unwrap();
+            ring.completions(&mut completions);
+            stream.on_sent(&completions[0]).unwrap();
+            is_quiet
+        };
+        let sizes = [16, 16, QUIET_BYTES_MAX + 1, 16, 16];
+        assert_eq!(sizes.map(|bytes| is_quiet(bytes, Duration::ZERO, false)), [false, true, false, false, true]);
+        assert!(!is_quiet(16, QUIET_PATIENCE, false) && !is_quiet(16, Duration::ZERO, true));
     }
 }

@@ -29,6 +29,7 @@ pub mod listeners;
 pub mod mapped;
 pub mod namespace;
 pub mod netlink;
+pub mod page_cache;
 pub mod process;
 pub mod random;
 pub mod raw_socket;

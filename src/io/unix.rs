@@ -6,12 +6,15 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
 
 use super::tcp::{SocketError, system};
 
 /// Who may connect unless the caller says otherwise: the owner.
 const OWNER_ONLY: u32 = 0o600;
+
+/// The kernel grants twice that. With its default a long send sleeps five times a MiB; more than this gains nothing.
+const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// A socket that listens at the path, for the owner only. A socket left there by a process that is gone is removed; one
 /// that somebody listens on, or a file of another kind, is left alone.
@@ -39,6 +42,12 @@ pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
 /// Nobody listens there.
 pub fn connect(path: &Path) -> Result<OwnedFd, SocketError> {
     UnixStream::connect(path).map(OwnedFd::from).map_err(|source| at(path, "connect to", source))
+}
+
+/// Lets a connection hold more of what is sent, as far as `net.core.wmem_max` allows. TCP does that by itself.
+pub fn widen(socket: &OwnedFd) {
+    // Without it everything works, a little slower.
+    let _ = setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES);
 }
 
 /// Two connected stream sockets.

@@ -49,7 +49,8 @@ impl Bench {
     }
 
     fn submit(&mut self, ticket: u64, operation: DiskOperation) {
-        self.disks.submit(0, Ticket(ticket), operation, &mut self.ring, &mut self.events);
+        self.disks.submit(0, Ticket(ticket), operation);
+        self.disks.pump(&mut self.ring, &mut self.events);
     }
 
     /// All steps that are with the ring end, and nobody hears of it yet. In the order of their jobs.
@@ -205,4 +206,24 @@ fn what_has_not_begun_ends_with_its_disk() {
         .collect();
     assert_eq!(gone, [JOBS_MAX as u64, JOBS_MAX as u64 + 1]);
     assert_eq!(bench.finish().len(), JOBS_MAX);
+}
+
+#[test]
+fn a_copy_that_fails_takes_no_other_of_its_batch_along_and_the_next_flush_syncs_these() {
+    let mut bench = Bench::new(false);
+    bench.disks.disks[0].as_mut().unwrap().inline = Punted::All;
+    bench.submit(100, FLUSH);
+    bench.finish();
+    let read = |offset| DiskOperation::Read { area: Area::Data, offset, bytes: 4096 };
+    let operations = (0..70).map(|block| write(block, false, false)).chain([read(DISK_BYTES), read(69 * 4096), FLUSH]);
+    for (ticket, operation) in (0..).zip(operations) {
+        bench.disks.submit(0, Ticket(ticket), operation);
+    }
+    bench.tell(Vec::new());
+    assert_eq!(bench.events.len(), 71);
+    assert!(matches!(bench.events.back(), Some(Event::Disk { result: Ok(read), .. }) if read[..] == [1; 4096]));
+    let steps = bench.reap();
+    assert!(steps.iter().any(|(_, step)| matches!(step.operation, Operation::Fsync { .. })));
+    bench.tell(steps);
+    assert_eq!(bench.finish(), (0..73).filter(|ticket| *ticket != 70).collect());
 }

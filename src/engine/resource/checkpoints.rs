@@ -125,7 +125,7 @@ impl ResourceLoop {
         match done {
             Done::Saved => {
                 let (ticket, operation) = images.volumes[volume].on_saved();
-                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+                self.disks.submit(volume, ticket, operation);
             }
             Done::Answered(request, reply) => {
                 images.volumes[volume].asked.remove(&request);
@@ -165,7 +165,7 @@ impl ResourceLoop {
         for (volume, image) in volumes.into_iter().enumerate() {
             asked.extend(image.asked);
             for (_, ticket, operation) in image.held {
-                self.disks.submit(volume, ticket, operation, &mut self.ring, &mut self.events);
+                self.disks.submit(volume, ticket, operation);
             }
         }
         asked.into_iter().for_each(|id| self.nbd.answer(id, Reply::Error(NbdErrno::EIO, reason.clone())));

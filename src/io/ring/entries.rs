@@ -82,9 +82,13 @@ impl Flight {
             }
             Operation::SendMsg { socket, pieces } => {
                 let target = files.target(socket);
+                // A peer that is gone is an error, not a signal; after a short send the kernel itself goes on, if it may wait.
+                let flags = libc::MSG_NOSIGNAL | if self.is_quiet { libc::MSG_DONTWAIT } else { libc::MSG_WAITALL };
                 match pieces {
-                    Pieces::One(bytes) => send(target, bytes, done),
-                    Pieces::Many(pieces) => send_many(target, pieces, done, pinned.get_or_insert_with(|| free.take())),
+                    Pieces::One(bytes) => send(target, flags, bytes, done),
+                    Pieces::Many(pieces) => {
+                        send_many(target, flags, pieces, done, pinned.get_or_insert_with(|| free.take()))
+                    }
                 }
             }
             Operation::Accept { listener } => on(files.target(listener), |fd| {
@@ -215,18 +219,15 @@ fn timeout(pinned: &mut Pinned, after: Duration) -> Entry {
     opcode::Timeout::new(pinned.set_time(after)).flags(TimeoutFlags::BOOTTIME).build()
 }
 
-/// Bytes go out whole: the kernel itself goes on after a short send, and a peer that is gone is an error, not a signal.
-const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-
-fn send(target: Target, bytes: &Bytes, done: usize) -> Entry {
+fn send(target: Target, flags: i32, bytes: &Bytes, done: usize) -> Entry {
     let rest = rest(bytes, done);
-    on(target, |fd| opcode::Send::new(fd, rest.as_ptr(), size(rest.len())).flags(SEND_FLAGS).build())
+    on(target, |fd| opcode::Send::new(fd, rest.as_ptr(), size(rest.len())).flags(flags).build())
 }
 
-fn send_many(target: Target, pieces: &[Bytes], done: usize, pinned: &mut Pinned) -> Entry {
+fn send_many(target: Target, flags: i32, pieces: &[Bytes], done: usize, pinned: &mut Pinned) -> Entry {
     pinned.set_vectors(gather(pieces, done));
     let header = pinned.header();
-    on(target, |fd| opcode::SendMsg::new(fd, header).flags(SEND_FLAGS.cast_unsigned()).build())
+    on(target, |fd| opcode::SendMsg::new(fd, header).flags(flags.cast_unsigned()).build())
 }
 
 /// What is left of one run of bytes, as much as one entry takes.

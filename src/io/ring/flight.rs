@@ -83,6 +83,8 @@ pub(super) struct Flight {
     pub(super) pending: u32,
     /// Nothing new may be begun for it.
     pub(super) cancelled: bool,
+    /// Its next entry waits for nothing, and wakes nobody.
+    pub(super) is_quiet: bool,
     pub(super) stage: Stage,
     /// Bytes moved by completed entries.
     pub(super) done: usize,
@@ -106,6 +108,7 @@ impl Flight {
             generation,
             pending: 0,
             cancelled: false,
+            is_quiet: false,
             stage: Stage::Main,
             done: 0,
             main: None,

@@ -6,7 +6,7 @@
 //!  completions <── finished <── judged: go on with the rest, or done <─────────────────────┘
 //! ```
 //!
-//! Everything that is ready goes to the kernel in one enter, and that enter waits for the next completion.
+//! Everything that is ready goes to the kernel in one enter, and that enter waits for the next completion but a quiet send's.
 //! Durability is asked for as a sync operation: a FLUSH is `Fsync`, a FUA write is `WriteAt { durable: true }`, which
 //! links a data sync behind the write. Write flags for that (RWF_DSYNC) are never used: on a file of a FUSE file system
 //! they are silently ignored.
@@ -72,6 +72,8 @@ pub struct Ring {
     /// Flights that wait for room in the queue, in order.
     backlog: VecDeque<OpKey>,
     finished: Vec<Completion>,
+    /// Quiet entries since the last reaping. Each has its completion as soon as the kernel sees it.
+    quiet: u32,
     /// Completions of the kernel being handled; kept to be used again.
     reaped: Vec<(u64, i32)>,
     files: FileTable,
@@ -109,6 +111,7 @@ impl Ring {
             next_generation: 0,
             backlog: VecDeque::new(),
             finished: Vec::new(),
+            quiet: 0,
             reaped: Vec::new(),
             files,
             free: FreeList::default(),
@@ -171,6 +174,27 @@ impl Ring {
     /// # Errors
     /// As for `push`.
     pub fn push_tagged(&mut self, operation: Operation, tag: u64) -> Result<OpKey, Refused> {
+        self.insert(operation, tag, false)
+    }
+
+    /// A send whose completion does not end a wait, which saves a system call: it is taken with the next one that does. What the socket has
+    /// no room for is sent from then on, so while the ring [has quiet sends](Self::has_quiet_sends) something else has to end the wait.
+    ///
+    /// # Errors
+    /// As for `push`.
+    pub fn send_quietly(&mut self, socket: Descriptor, pieces: Pieces, tag: u64) -> Result<OpKey, Refused> {
+        // One that has to wait for a place would be counted behind the caller's back.
+        let is_quiet = self.backlog.is_empty() && self.has_room();
+        self.insert(Operation::SendMsg { socket, pieces }, tag, is_quiet)
+    }
+
+    /// Whether the next wait overlooks completions.
+    #[must_use]
+    pub fn has_quiet_sends(&self) -> bool {
+        self.quiet > 0
+    }
+
+    fn insert(&mut self, operation: Operation, tag: u64, is_quiet: bool) -> Result<OpKey, Refused> {
         if let Err(reason) = self.validate(&operation) {
             return Err(Refused { reason, operation: Box::new(operation) });
         }
@@ -180,7 +204,7 @@ impl Ring {
         let generation = self.next_generation;
         // The topmost generation would make user data that means something else.
         self.next_generation = if generation == u32::MAX - 1 { 0 } else { generation + 1 };
-        let index = self.flights.insert(Flight::new(operation, tag, generation));
+        let index = self.flights.insert(Flight { is_quiet, ..Flight::new(operation, tag, generation) });
         let key = OpKey { index: u32::try_from(index).expect("the number of operations is limited"), generation };
         self.begin(key);
         Ok(key)
@@ -188,21 +212,21 @@ impl Ring {
 
     /// Gives everything that was pushed to the kernel and waits until at least one operation has made progress or the
     /// time is over: no time at all for zero, without limit for `None`. Returns at once if completions are waiting to be
-    /// taken, and for `None` also if there is nothing to wait for. May return early.
+    /// taken, and for `None` also if there is nothing to wait for. May return early. Quiet sends do not count.
     ///
     /// # Errors
     /// The kernel refused; nothing has been lost, but the ring is of no more use.
     pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> Result<(), RingError> {
         self.drain_backlog()?;
-        let has_completions = !self.finished.is_empty() || !self.ring.completion().is_empty();
-        let nothing_to_wait_for = timeout.is_none() && self.flights.is_empty();
+        let has_completions = !self.finished.is_empty() || self.ring.completion().len() > self.quiet as usize;
+        let nothing_to_wait_for = timeout.is_none() && self.flights.len() == self.quiet as usize;
         if has_completions && self.ring.submission().is_empty() {
             return Ok(());
         }
         if has_completions || nothing_to_wait_for || timeout == Some(Duration::ZERO) {
             self.enter(0, None)
         } else {
-            self.enter(1, timeout)
+            self.enter(self.quiet + 1, timeout)
         }
     }
 
@@ -256,6 +280,7 @@ impl Ring {
             return self.finish(key, Err(error));
         }
         let entries = flight.prepare(key.user_data(), &self.files, &mut self.free);
+        self.quiet += u32::from(std::mem::take(&mut flight.is_quiet));
         let mut queue = self.ring.submission();
         // SAFETY: what the entries point to is owned by the flight (see `entries`), which stays in the table until
         // `pending` completions have been reaped; descriptors are held by the operation or the table of files.
@@ -309,6 +334,7 @@ impl Ring {
     }
 
     fn reap(&mut self) {
+        self.quiet = 0;
         let mut reaped = std::mem::take(&mut self.reaped);
         reaped.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
         for (user_data, result) in reaped.drain(..) {
@@ -405,7 +431,7 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        self.closing = true;
+        (self.closing, self.quiet) = (true, 0);
         self.push_internal(&opcode::AsyncCancel2::new(CancelBuilder::any()).build().user_data(IGNORED));
         let deadline = crate::io::clock::now() + DROP_PATIENCE;
         while !self.flights.is_empty() {

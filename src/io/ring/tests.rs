@@ -1,5 +1,6 @@
 //! Rings against real files and sockets.
 
+use std::collections::BTreeSet;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -721,5 +722,36 @@ fn zeroes_go_on_by_the_next_means_where_one_is_refused() {
         assert_eq!(flight.zero_part(), (flight::ZeroMeans::Write, 4096));
         flight.prepare(0, &FileTable::new(&ring), &mut FreeList::default());
         assert!(matches!(flight.on_result(false, -errno), Step::Finished(Err(_))), "writing is the last means");
+    }
+}
+
+#[test]
+fn a_quiet_send_ends_no_wait_hides_no_other_completion_and_leaves_whole() {
+    use std::io::{Read, Write};
+    // It fits; a part of it does; the socket is full before it.
+    for (bytes, is_full) in [(10, false), (4 << 20, false), (10, true)] {
+        let (mut bench, (mut near, mut far)) = (Bench::new(), UnixStream::pair().unwrap());
+        let mut expected = Vec::new();
+        near.set_nonblocking(true).unwrap();
+        while is_full && near.write(&[0]).is_ok() {
+            expected.push(0);
+        }
+        near.set_nonblocking(false).unwrap();
+        let sent: Bytes = (0..bytes).map(|at: usize| (at % 251) as u8).collect();
+        expected.extend(&sent);
+        bench.ring.send_quietly(OwnedFd::from(near).into(), sent.into(), 1).unwrap();
+        bench.ring.push_tagged(Operation::Timeout { after: Duration::from_millis(20) }, 2).unwrap();
+        let (mut completions, begun) = (Vec::new(), std::time::Instant::now());
+        bench.ring.submit_and_wait(Some(PATIENCE)).unwrap();
+        assert!(bench.ring.has_quiet_sends() && begun.elapsed() < PATIENCE);
+        bench.ring.completions(&mut completions);
+        let tags: BTreeSet<_> = completions.drain(..).map(|completion| completion.tag).collect();
+        assert_eq!((tags.contains(&1), tags.contains(&2)), (expected.len() == 10, true));
+        let reader = std::thread::spawn(move || {
+            let mut received = Vec::new();
+            far.read_to_end(&mut received).map(|_| received).unwrap()
+        });
+        assert!(bench.wait(2 - tags.len()).iter().all(|completion| completion.result.is_ok()));
+        assert!(reader.join().unwrap() == expected && !bench.ring.has_quiet_sends());
     }
 }
