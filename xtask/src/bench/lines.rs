@@ -46,8 +46,11 @@ pub(crate) fn peers() -> Result<()> {
             println!("{}", row(&format!("{load}, {}", store.name()), CPU, &own, peer, AtMost(most)));
         }
     }
+    let polls = warm(Setup { arguments: &["--busy-poll", "50"], ..Setup::alone(store) })?;
     for load in [Load::WRITE, Load::READ] {
-        compare(store, Load { depth: 1, ..load }, ("", &ours), ("nbdkit", &nbdkit), &[(LATENCY, AtMost(0.8))])?;
+        let load = Load { depth: 1, ..load };
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(LATENCY, AtMost(0.8))])?;
+        compare(store, load, ("busy-poll 50: ", &polls), ("nbdkit", &nbdkit), &[(LATENCY, Stated), (CPU, Stated)])?;
     }
     for load in [Load::LONG_WRITE, Load::LONG_READ] {
         compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(RATE, AtLeast(1.0)), (CPU, AtMost(0.8))])?;
@@ -91,9 +94,7 @@ pub(crate) fn replication() -> Result<()> {
         let without = if setup.store == Store::Direct { &on_disk } else { &in_memory };
         compare(setup.store, load, (name, &warm(setup)?), ("C as it comes", without), &[goal])?;
     }
-    let alone = Setup::alone(Store::Memory);
-    let (polls, sleeps) = (warm(Setup { arguments: &["--busy-poll", "50"], ..alone })?, warm(alone)?);
-    compare(alone.store, shallow, ("busy-poll 50: ", &polls), ("without", &sleeps), &[(LATENCY, Stated), (CPU, Stated)])
+    Ok(())
 }
 
 /// All blocks of a volume, until they are durable.
