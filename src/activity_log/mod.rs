@@ -4,35 +4,35 @@
 //! named by the surviving records are resynchronised. A larger set: rarer records, longer resync.
 //!
 //! ```text
-//! begin ──► Hot: every extent is in a committed slot and none is held; they are pinned until complete
+//! begin ──► Hot: every extent is in a committed slot; they are pinned until complete
 //!      └──► Queued ── next_record ──► caller makes evicted extents' bitmap pages durable, writes the record
 //!                         ▲                                  │
 //!                         └── record_failed ◄────────────────┴──► record_written: admitted (pinned)
 //! ```
 //!
-//! Ask [`ActivityLog::next_record`] after each `Queued`, `complete`, `release`, `record_written` and `cancel`.
+//! Ask [`ActivityLog::next_record`] after each `Queued`, `complete`, `record_written` and `cancel`.
 //!
-//! Requests are admitted in order, except that one that is wholly hot does not wait behind one that needs a record, and
-//! none waits behind one that is held back by resync. So that hot requests cannot keep every slot pinned against a
-//! waiting one, they may pass it [`BYPASS_MAX`] times once it found no slot to evict.
+//! Requests are admitted in order, except that one that is wholly hot does not wait behind one that needs a record. So that
+//! hot requests cannot keep every slot pinned against a waiting one, they may pass it [`BYPASS_MAX`] times once it found no
+//! slot to evict.
 //!
 //! Invariants: a write is begun only in a hot extent (while recording); an extent leaves the set only when no request is
 //! in it; an extent has one slot; at most one record is being written.
 //!
 //! Not here: the record's bytes (`metadata::activity_record`), when to write (the caller performs the action).
 
-mod holds;
 mod idle;
+mod index;
 mod plan;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod tests_world;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use self::holds::Holds;
 use self::idle::IdleSlots;
+use self::index::SlotIndex;
 pub use self::plan::{CONTEXT_MAX, Plan, UPDATES_MAX};
 use crate::model::units::ExtentIndex;
 
@@ -50,7 +50,7 @@ pub const BYPASS_MAX: u32 = 256;
 pub enum Begin {
     /// Every extent is pinned; the write may go to disk and peers now.
     Hot,
-    /// The token waits, for a record or for resync; it will be named in a later `admitted`.
+    /// The token waits for a record; it will be named in a later `admitted`.
     Queued,
 }
 
@@ -61,7 +61,7 @@ pub enum Mode {
     #[default]
     Recording,
     /// No record is needed: all bits are set anyway, or the operator chose a full resync after a crash. Extents are
-    /// still pinned, because resync must know where writes are in flight.
+    /// still pinned, because records must name them once they are on again.
     Disabled,
 }
 
@@ -99,17 +99,16 @@ pub struct ActivityLog {
     /// What each slot holds, as the last durable record has it.
     slots: Vec<Option<ExtentIndex>>,
     /// Where each usable extent is; an extent that a planned record evicts is no longer here.
-    slot_of: BTreeMap<ExtentIndex, u16>,
-    /// Requests in flight per extent.
-    pins: BTreeMap<ExtentIndex, u32>,
-    /// Pinned extents without a slot: begun while records were off. Records must name them once they are on again.
-    strays: BTreeSet<ExtentIndex>,
+    slot_of: SlotIndex,
+    /// Requests in flight per slot.
+    pins: Vec<u32>,
+    /// The same per extent without a slot: begun while records were off. Records must name them once they are on again.
+    strays: BTreeMap<ExtentIndex, u32>,
     /// Committed slots whose extent nobody pins.
     idle: IdleSlots,
     /// Empty slots, the next to use last.
     free: Vec<u16>,
     waiting: VecDeque<Waiting>,
-    holds: Holds,
     /// The record being written.
     plan: Option<Plan>,
     /// The number of the next record.
@@ -130,13 +129,12 @@ impl ActivityLog {
         Self {
             mode: Mode::Recording,
             slots: vec![None; slots.into()],
-            slot_of: BTreeMap::new(),
-            pins: BTreeMap::new(),
-            strays: BTreeSet::new(),
+            slot_of: SlotIndex::new(slots),
+            pins: vec![0; slots.into()],
+            strays: BTreeMap::new(),
             idle: IdleSlots::new(slots),
             free: (0..slots).rev().collect(),
             waiting: VecDeque::new(),
-            holds: Holds::default(),
             plan: None,
             number: next_number,
             context_start: 0,
@@ -162,14 +160,13 @@ impl ActivityLog {
     /// A begun write has ended: durable here and settled with every peer.
     pub fn complete(&mut self, first: ExtentIndex, last: ExtentIndex) {
         for extent in extents(first, last) {
-            let pins = self.pins.get_mut(&extent).expect("only a begun request completes");
-            *pins -= 1;
-            if *pins == 0 {
-                self.pins.remove(&extent);
-                self.strays.remove(&extent);
-                if let Some(&slot) = self.slot_of.get(&extent) {
-                    self.idle.push(slot);
-                }
+            let slot = self.slot_of.get(extent);
+            let pins = self.pins_of(extent, slot);
+            *pins = pins.checked_sub(1).expect("only a begun request completes");
+            match slot {
+                _ if *pins > 0 => {}
+                Some(slot) => self.idle.push(slot),
+                None => drop(self.strays.remove(&extent)),
             }
         }
     }
@@ -210,32 +207,6 @@ impl ActivityLog {
         }
     }
 
-    /// Resync wants the extents `first..=last` for itself: from now on no write begins there. Returns whether none is in
-    /// flight there; if not, ask [`Self::is_held_free`] later. Holds nest: each needs its own [`Self::release`].
-    pub fn hold(&mut self, first: ExtentIndex, last: ExtentIndex) -> bool {
-        self.holds.add(first, last);
-        self.is_held_free(first, last)
-    }
-
-    /// Whether no write is in flight in `first..=last`.
-    #[must_use]
-    pub fn is_held_free(&self, first: ExtentIndex, last: ExtentIndex) -> bool {
-        self.pins.range(first..=last).next().is_none()
-    }
-
-    /// Resync is done with the extents; those who waited only for that are admitted.
-    pub fn release(&mut self, first: ExtentIndex, last: ExtentIndex, admitted: &mut Vec<u64>) {
-        if self.holds.remove(first, last) {
-            self.admit_waiting(admitted);
-        }
-    }
-
-    /// Whether a write waits that touches `first..=last`. Resync then hurries, or gives the extents back.
-    #[must_use]
-    pub fn waiters_on(&self, first: ExtentIndex, last: ExtentIndex) -> bool {
-        self.waiting.iter().any(|waiting| waiting.first <= last && first <= waiting.last)
-    }
-
     /// How many requests wait.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
@@ -244,7 +215,7 @@ impl ActivityLog {
 
     /// The extents that may be written without a record.
     pub fn hot_extents(&self) -> impl Iterator<Item = ExtentIndex> + '_ {
-        self.slot_of.keys().copied()
+        self.named_extents().filter(|extent| self.slot_of.contains(*extent))
     }
 
     /// The extents that the last durable record names. A record is preceded by a flush, so these are all that may have been
@@ -256,7 +227,7 @@ impl ActivityLog {
     /// How many extents have a write in flight.
     #[must_use]
     pub fn pinned_count(&self) -> usize {
-        self.pins.len()
+        self.slot_of.len() - self.idle.len() + self.strays.len()
     }
 
     /// What happened so far.
@@ -273,9 +244,7 @@ impl ActivityLog {
     }
 
     fn is_admissible(&self, first: ExtentIndex, last: ExtentIndex) -> bool {
-        let needs_no_record =
-            self.mode == Mode::Disabled || extents(first, last).all(|extent| self.slot_of.contains_key(&extent));
-        needs_no_record && !self.holds.touch(first, last)
+        self.mode == Mode::Disabled || extents(first, last).all(|extent| self.slot_of.contains(extent))
     }
 
     /// Whether a hot request may begin although some other waits for slots.
@@ -291,33 +260,38 @@ impl ActivityLog {
 
     fn pin(&mut self, first: ExtentIndex, last: ExtentIndex) {
         for extent in extents(first, last) {
-            let pins = self.pins.entry(extent).or_default();
+            let slot = self.slot_of.get(extent);
+            let pins = self.pins_of(extent, slot);
             *pins += 1;
-            if *pins > 1 {
-                continue;
+            if let (1, Some(slot)) = (*pins, slot) {
+                self.idle.remove(slot);
             }
-            match self.slot_of.get(&extent) {
-                Some(&slot) => self.idle.remove(slot),
-                None => drop(self.strays.insert(extent)),
-            }
+        }
+    }
+
+    fn pins_of(&mut self, extent: ExtentIndex, slot: Option<u16>) -> &mut u32 {
+        match slot {
+            Some(slot) => &mut self.pins[usize::from(slot)],
+            None => self.strays.entry(extent).or_default(),
         }
     }
 
     /// Asserts the invariants; slow.
     pub fn check(&self) {
-        for (&extent, &slot) in &self.slot_of {
-            assert_eq!(self.slots[usize::from(slot)], Some(extent), "the index points at the extent's slot");
-            let is_pinned = !self.pins.is_empty() && self.pins.contains_key(&extent);
-            assert_eq!(self.idle.contains(slot), !is_pinned, "idle means committed and unpinned");
-        }
-        for &extent in self.pins.keys() {
-            assert!(
-                self.slot_of.contains_key(&extent) != self.strays.contains(&extent),
-                "pinned: in a slot, or a stray"
+        let hot =
+            (0..).zip(&self.slots).filter(|&(slot, extent)| extent.and_then(|it| self.slot_of.get(it)) == Some(slot));
+        let mut found = 0;
+        for (slot, _) in hot.take(self.slot_of.len()) {
+            assert_eq!(
+                self.idle.contains(slot),
+                self.pins[usize::from(slot)] == 0,
+                "idle means committed and unpinned"
             );
+            found += 1;
         }
-        assert!(self.strays.iter().all(|extent| self.pins.contains_key(extent)), "a stray is pinned");
-        assert!(self.pins.values().all(|&pins| pins > 0), "no empty pins");
+        assert_eq!(found, self.slot_of.len(), "the index points at each extent's slot");
+        assert!(self.strays.keys().all(|extent| !self.slot_of.contains(*extent)), "pinned: in a slot, or a stray");
+        assert!(self.strays.values().all(|&pins| pins > 0), "a stray is pinned");
         let changing = self.plan.as_ref().map_or(0, |plan| plan.updates.len());
         assert_eq!(self.slot_of.len() + self.free.len() + changing, self.slots.len(), "each slot is in one place");
         assert_eq!(self.idle.len(), self.idle.iter().count(), "the idle list is whole");
@@ -328,7 +302,8 @@ impl ActivityLog {
         let Some(plan) = &self.plan else { return };
         assert!((1..=UPDATES_MAX).contains(&plan.updates.len()), "a record names 1 to 64 changes");
         for &(slot, extent) in &plan.updates {
-            assert!(!self.slot_of.contains_key(&extent), "an extent on its way is not hot yet");
+            assert!(!self.slot_of.contains(extent), "an extent on its way is not hot yet");
+            assert_eq!(self.pins[usize::from(slot)], 0, "nobody is in what goes");
             assert!(!self.idle.contains(slot) && !self.free.contains(&slot), "a slot being changed is not to be had");
         }
     }

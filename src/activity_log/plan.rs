@@ -32,8 +32,7 @@ impl ActivityLog {
     /// The next record to write, if one is due: `None` while one is being written, when nobody waits for one, and when
     /// no slot can be had for the first who waits.
     pub fn next_record(&mut self) -> Option<Plan> {
-        let is_idle = self.waiting.is_empty() && self.strays.is_empty() && self.starving.is_none();
-        if is_idle || self.plan.is_some() {
+        if self.is_content() || self.plan.is_some() {
             return None;
         }
         let (wanted, kept) = self.pick();
@@ -54,6 +53,12 @@ impl ActivityLog {
         Some(plan)
     }
 
+    /// Nobody waits for a record.
+    #[must_use]
+    pub fn is_content(&self) -> bool {
+        self.waiting.is_empty() && self.strays.is_empty() && self.starving.is_none()
+    }
+
     /// Whether a record is being written.
     #[must_use]
     pub fn is_writing(&self) -> bool {
@@ -69,9 +74,9 @@ impl ActivityLog {
         for &(slot, extent) in &plan.updates {
             self.slots[usize::from(slot)] = Some(extent);
             self.slot_of.insert(extent, slot);
-            self.strays.remove(&extent);
-            if !self.pins.contains_key(&extent) {
-                self.idle.push(slot);
+            match self.strays.remove(&extent) {
+                Some(pins) => self.pins[usize::from(slot)] = pins,
+                None => self.idle.push(slot),
             }
         }
         self.number = plan.number.wrapping_add(1);
@@ -98,18 +103,15 @@ impl ActivityLog {
     fn pick(&mut self) -> (Vec<ExtentIndex>, BTreeSet<ExtentIndex>) {
         let (mut wanted, mut kept) = (Vec::new(), BTreeSet::new());
         if self.mode == Mode::Recording {
-            wanted.extend(self.strays.iter().copied().take(UPDATES_MAX.min(self.free.len() + self.idle.len())));
+            wanted.extend(self.strays.keys().copied().take(UPDATES_MAX.min(self.free.len() + self.idle.len())));
             kept.extend(&wanted);
         }
         let mut evictable = self.idle.len();
         let starving = self.starving.take();
         for waiting in &self.waiting {
-            if self.holds.touch(waiting.first, waiting.last) {
-                continue;
-            }
             let added: Vec<ExtentIndex> =
                 extents(waiting.first, waiting.last).filter(|extent| !kept.contains(extent)).collect();
-            let cold = added.iter().copied().filter(|extent| !self.slot_of.contains_key(extent));
+            let cold = added.iter().copied().filter(|extent| !self.slot_of.contains(*extent));
             let needed = wanted.len() + cold.clone().count();
             let staying = added.iter().filter(|&extent| self.is_idle(*extent)).count();
             if needed > UPDATES_MAX {
@@ -128,7 +130,7 @@ impl ActivityLog {
     }
 
     fn is_idle(&self, extent: ExtentIndex) -> bool {
-        self.slot_of.get(&extent).is_some_and(|&slot| self.idle.contains(slot))
+        self.slot_of.get(extent).is_some_and(|slot| self.idle.contains(slot))
     }
 
     /// Gives each wanted extent a slot: empty ones first, then the least recently used ones whose extent may go.
@@ -144,7 +146,7 @@ impl ActivityLog {
         let mut evicted = Vec::with_capacity(reused.len());
         for &slot in &reused {
             let extent = self.slots[usize::from(slot)].expect("an idle slot holds an extent");
-            self.slot_of.remove(&extent);
+            self.slot_of.remove(extent);
             self.idle.remove(slot);
             evicted.push(extent);
         }

@@ -89,22 +89,6 @@ fn hot_requests_pass_a_starving_one_only_so_often() {
 }
 
 #[test]
-fn resync_holds_writes_back_and_others_go_on() {
-    let mut log = ActivityLog::new(67, 0);
-    run(&mut log, 1, one(2));
-    assert!(!log.hold(ExtentIndex(0), ExtentIndex(3)), "a write is in flight there");
-    assert_eq!(log.begin(2, ExtentIndex(2), ExtentIndex(2)), Begin::Queued, "hot, but held");
-    assert!(log.waiters_on(ExtentIndex(0), ExtentIndex(3)));
-    assert!(log.next_record().is_none(), "no record helps it");
-    run(&mut log, 3, one(9));
-    log.complete(ExtentIndex(2), ExtentIndex(2));
-    assert!(log.is_held_free(ExtentIndex(0), ExtentIndex(3)));
-    let mut admitted = Vec::new();
-    log.release(ExtentIndex(0), ExtentIndex(3), &mut admitted);
-    assert_eq!(admitted, [2]);
-}
-
-#[test]
 fn a_failed_record_makes_nothing_hot_and_is_repeated_in_the_same_place() {
     let mut log = ActivityLog::new(67, 7);
     log.begin(1, ExtentIndex(4), ExtentIndex(4));
@@ -125,8 +109,7 @@ fn writes_begun_without_records_are_recorded_when_records_are_on_again() {
     log.admit_waiting(&mut admitted);
     assert_eq!(admitted, [1]);
     assert_eq!(log.begin(2, ExtentIndex(40), ExtentIndex(41)), Begin::Hot);
-    assert!(!log.hold(ExtentIndex(40), ExtentIndex(43)), "resync sees it all the same");
-    log.release(ExtentIndex(40), ExtentIndex(43), &mut admitted);
+    assert_eq!(log.pinned_count(), 3);
     assert!(log.next_record().is_none());
     log.check();
     log.set_mode(Mode::Recording);

@@ -62,7 +62,6 @@ struct World {
     device_extents: u32,
     waiting: VecDeque<(u64, Range)>,
     running: Vec<Range>,
-    held: Vec<Range>,
     writing: Option<Plan>,
     tokens: u64,
 }
@@ -77,7 +76,6 @@ impl World {
             device_extents,
             waiting: VecDeque::new(),
             running: Vec::new(),
-            held: Vec::new(),
             writing: None,
             tokens: 0,
         }
@@ -92,13 +90,11 @@ impl World {
     }
 
     fn step(&mut self) {
-        match self.random.below(16) {
+        match self.random.below(14) {
             0..=5 => self.begin(),
             6..=8 => self.complete(),
             9 | 10 => self.plan(),
             11 | 12 => self.end_record(),
-            13 => self.hold(),
-            14 => self.release(),
             _ => self.cancel(),
         }
         self.check();
@@ -108,14 +104,9 @@ impl World {
         let range = self.range();
         self.tokens += 1;
         match self.log.begin(self.tokens, range.0, range.1) {
-            Begin::Hot => self.start(range),
+            Begin::Hot => self.running.push(range),
             Begin::Queued => self.waiting.push_back((self.tokens, range)),
         }
-    }
-
-    fn start(&mut self, range: Range) {
-        assert!(!self.held.iter().any(|&held| overlap(held, range)), "no write begins where resync holds");
-        self.running.push(range);
     }
 
     fn complete(&mut self) {
@@ -159,27 +150,8 @@ impl World {
         for token in admitted {
             let index = self.waiting.iter().position(|&(waiting, _)| waiting == token).expect("it waited");
             let (_, range) = self.waiting.remove(index).expect("just found");
-            self.start(range);
+            self.running.push(range);
         }
-    }
-
-    fn hold(&mut self) {
-        if self.held.len() < 2 {
-            let first = ExtentIndex(self.random.below(self.device_extents / 4) * 4);
-            let range = (first, ExtentIndex(first.0 + 3));
-            let is_free = self.log.hold(range.0, range.1);
-            assert_eq!(is_free, !self.running.iter().any(|&running| overlap(running, range)));
-            self.held.push(range);
-        }
-    }
-
-    fn release(&mut self) {
-        let Some(range) = self.held.pop() else { return };
-        let expected = self.waiting.iter().any(|&(_, waiting)| overlap(waiting, range));
-        assert_eq!(self.log.waiters_on(range.0, range.1), expected);
-        let mut admitted = Vec::new();
-        self.log.release(range.0, range.1, &mut admitted);
-        self.admit(admitted);
     }
 
     fn cancel(&mut self) {
@@ -208,9 +180,6 @@ impl World {
 
     /// With disks that work and writes that end, everybody who waits is served.
     fn drain(&mut self) {
-        while !self.held.is_empty() {
-            self.release();
-        }
         for _ in 0..10_000 {
             if self.waiting.is_empty() && self.running.is_empty() && self.writing.is_none() {
                 return;
