@@ -482,7 +482,9 @@ impl Resource {
             self.leave(peer);
         }
         self.settle_promotion();
-        self.settle_demotion();
+        if self.commands.demotion.is_some() {
+            self.settle_demotion();
+        }
         self.settle_detaching();
         self.settle_waiting();
         self.settle_parting();

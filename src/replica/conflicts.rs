@@ -96,13 +96,15 @@ pub(super) struct Conflicts<T> {
     next_number: u64,
     /// The longest interval since the set was last empty; bounds the search to the left.
     longest: u64,
+    /// How many entries have blockers. Mostly none, and then nobody has to be looked for.
+    waiting: usize,
     /// Intervals that a peer may have to end and a local write waits for, since then.
     awaited: BTreeMap<Held, Instant>,
 }
 
 impl<T: Copy + PartialEq> Conflicts<T> {
     pub(super) fn new() -> Self {
-        Self { entries: BTreeMap::new(), next_number: 0, longest: 0, awaited: BTreeMap::new() }
+        Self { entries: BTreeMap::new(), next_number: 0, longest: 0, waiting: 0, awaited: BTreeMap::new() }
     }
 
     #[cfg(test)]
@@ -118,6 +120,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         self.next_number += 1;
         self.longest = if self.entries.is_empty() { range.sectors } else { self.longest.max(range.sectors) };
         self.entries.insert(held, Entry { sectors: range.sectors, since: held.number, kind, blockers, owner });
+        self.waiting += usize::from(blockers > 0);
         (held, blockers == 0)
     }
 
@@ -131,6 +134,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         let turned = &self.entries[&held];
         let blockers =
             self.overlapping(range).filter(|&(other, entry)| turned.waits(held, *other, entry)).count() as u32;
+        self.waiting = self.waiting + usize::from(blockers > 0) - usize::from(turned.blockers > 0);
         self.entries.get_mut(&held).expect("it has just been looked at").blockers = blockers;
         blockers == 0
     }
@@ -144,7 +148,10 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     pub(super) fn release(&mut self, held: Held, ready: &mut Vec<T>) {
         let gone = self.entries.remove(&held).expect("an interval is released once");
         self.awaited.remove(&held);
-        let first = ready.len();
+        self.waiting -= usize::from(gone.blockers > 0);
+        if self.waiting == 0 {
+            return;
+        }
         let mut freed: Vec<(u64, T)> = Vec::new();
         let left = gone_range(held, gone.sectors);
         let from = Held { start: held.start.saturating_sub(self.longest), number: 0 };
@@ -157,9 +164,9 @@ impl<T: Copy + PartialEq> Conflicts<T> {
                 }
             }
         }
+        self.waiting -= freed.len();
         freed.sort_unstable_by_key(|(number, _)| *number);
         ready.extend(freed.into_iter().map(|(_, owner)| owner));
-        debug_assert!(ready.len() >= first, "release only adds");
     }
 
     /// The holders, none of which is at work, go behind everybody else, in the order given. Returns their new names; owners
@@ -201,15 +208,16 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         self.awaited.iter().map(|(held, since)| (self.entries[held].owner, *since))
     }
 
-    /// Whether the holder may be at work.
+    /// Whether the holder, who has not released it, may be at work.
     pub(super) fn is_running(&self, held: Held) -> bool {
-        self.entries.get(&held).is_some_and(|entry| entry.blockers == 0)
+        self.waiting == 0 || self.entries[&held].blockers == 0
     }
 
     fn overlapping(&self, range: SectorRange) -> impl Iterator<Item = (&Held, &Entry<T>)> {
         let from = Held { start: range.start.0.saturating_sub(self.longest), number: 0 };
-        let to = Held { start: range.end().0, number: 0 };
-        self.entries.range(from..to).filter(move |(held, entry)| held.start + entry.sectors > range.start.0)
+        // One descent of the tree: an upper bound would be another.
+        let near = self.entries.range(from..).take_while(move |(held, _)| held.start < range.end().0);
+        near.filter(move |(held, entry)| held.start + entry.sectors > range.start.0)
     }
 }
 
@@ -342,7 +350,7 @@ mod tests {
                 }
             }
             prop_assert_eq!(started, all.len());
-            prop_assert_eq!(set.len(), 0);
+            prop_assert_eq!((set.len(), set.waiting), (0, 0));
         }
     }
 }

@@ -338,6 +338,9 @@ impl Resource {
     /// Stops reading the data stream while too much of what came waits; goes on at half of that. What ends the waiting comes
     /// from our disks and goes out by itself: two nodes that have stopped do not wait for each other.
     pub(super) fn regulate(&mut self, peer: usize) {
+        if self.peers[peer].link().is_none() {
+            return;
+        }
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
         // Writes of a source that wait for the name of its resync wait for a packet behind them, and those of other volumes may
         // be in an epoch after theirs.

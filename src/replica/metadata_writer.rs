@@ -130,6 +130,16 @@ enum RoleOver {
 }
 
 impl MetadataWriter {
+    /// Something is wanted or waited for. This is asked after each event, and mostly nothing is.
+    fn has_work(&self) -> bool {
+        self.moving.is_some()
+            || self.wanted != self.durable
+            || self.record.is_some()
+            || !self.pages_wanted.is_empty()
+            || !self.page_waiters.is_empty()
+            || !self.superblock_waiters.is_empty()
+    }
+
     /// The superblock in memory has changed. Returns the version that will be durable when it has been written.
     pub(super) fn superblock_changed(&mut self) -> u64 {
         self.wanted += 1;
@@ -295,7 +305,14 @@ fn encode_record(plan: &Plan) -> Bytes {
 
 impl Resource {
     /// Begins every metadata write that may begin.
+    #[inline]
     pub(super) fn settle_disk(&mut self, volume: usize) {
+        if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.writer.has_work() || !disk.log.is_content()) {
+            self.advance_metadata(volume);
+        }
+    }
+
+    fn advance_metadata(&mut self, volume: usize) {
         self.settle_move(volume);
         self.begin_superblock(volume);
         self.begin_record(volume);

@@ -363,7 +363,10 @@ impl Resource {
     /// Takes the next steps that nothing stands in the way of.
     pub(super) fn settle_snapshot(&mut self, volume: usize) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else {
-            return self.pump_copies(volume);
+            if self.volumes[volume].snapshots.live.is_some() {
+                self.pump_copies(volume);
+            }
+            return;
         };
         let (peer, stage) = (making.peer, making.stage);
         if !self.volumes[volume].has_disk() || self.view(volume, peer).conn != ConnectionState::WfBitMapT {

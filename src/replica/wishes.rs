@@ -74,7 +74,8 @@ impl Resource {
                 self.grant(volume, peer, wish);
             }
         }
-        while self.may_serve(peer)
+        while !self.peers[peer].wishes.is_empty()
+            && self.may_serve(peer)
             && let Some((volume, wish)) = self.peers[peer].wishes.pop_front()
         {
             let is_behind = !self.peers[peer].volumes[volume].sparing.held.is_empty();
