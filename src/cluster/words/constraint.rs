@@ -177,7 +177,7 @@ pub(super) fn order(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
         return Err(word.unfit(Unfit::IsItself));
     }
     let first_action = first_action.unwrap_or(OrderedAction::Start);
-    let then_action = then_action.unwrap_or(first_action);
+    let then_action = then_action.unwrap_or(OrderedAction::Start);
     let (mut id, mut kind, mut is_symmetric, mut needs_all) = (None, OrderKind::Mandatory, true, true);
     for pair in phrase.pairs() {
         match pair.name {
