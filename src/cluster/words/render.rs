@@ -464,5 +464,5 @@ pub fn without_secret_words(words: &[String]) -> Vec<String> {
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_place = ["_script", "-script", "_file", "-file", "_path"].iter().any(|end| name.ends_with(end));
-    !is_place && ["passw", "secret", "community", "token", "private_key"].iter().any(|part| name.contains(part))
+    !is_place && (crate::cluster::fencing::parameters::is_secret(&name) || name.contains("private_key"))
 }
