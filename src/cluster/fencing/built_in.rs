@@ -7,13 +7,16 @@ use std::time::Duration;
 use super::device::Device;
 use super::metadata::{Metadata, Offer, Parameter};
 use super::parameters::Parameters;
-use crate::cluster::cib::values::duration;
+use crate::cluster::cib::values::{boolean, duration};
 
 /// A node reads its slot on a shared disk, and ends itself if that says so.
 pub const POISON_PILL: &str = "poison-pill";
 
 /// A node that has lost its lease does not feed its watchdog any more, which resets it.
 pub const WATCHDOG: &str = "watchdog";
+
+/// A parameter of [`WATCHDOG`].
+const WHOLE_NODE: &str = "whole-node";
 
 /// How long a lost node may still believe in its lease, and feed.
 const LEASE: Duration = Duration::from_secs(2);
@@ -44,7 +47,13 @@ pub(super) fn metadata(agent: &str) -> Option<Metadata> {
         ),
         WATCHDOG => (
             "A node that has lost its lease is reset by its own watchdog",
-            vec![parameter("timeout", "The time-out of the nodes' watchdogs")],
+            vec![
+                parameter("timeout", "The time-out of the nodes' watchdogs"),
+                Parameter {
+                    is_required: false,
+                    ..parameter(WHOLE_NODE, "Others run things on the nodes too: reset also one where we run nothing")
+                },
+            ],
             offers(&["off", "reboot", "monitor"]),
         ),
         _ => return None,
@@ -62,6 +71,12 @@ pub fn watchdog_wait(timeout: Duration) -> Duration {
 #[must_use]
 pub fn timeout_of(parameters: &Parameters) -> Option<Duration> {
     parameters.0.get("timeout").and_then(|timeout| duration(timeout))
+}
+
+/// Whether the watchdog answers for what others run on a node, too.
+#[must_use]
+pub fn guards_whole_node(parameters: &Parameters) -> bool {
+    parameters.0.get(WHOLE_NODE).and_then(|said| boolean(said)) == Some(true)
 }
 
 /// How long the wait is with these parameters; `None`: they do not say it.

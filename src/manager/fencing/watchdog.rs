@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::fencing::built_in::{timeout_of, watchdog_wait};
+use crate::cluster::fencing::built_in::{guards_whole_node, timeout_of, watchdog_wait};
 use crate::cluster::fencing::call::{Answer, Call};
 use crate::cluster::fencing::device::Verb;
 use crate::cluster::history::Report;
@@ -22,6 +22,9 @@ use crate::manager::outlook::is_heard;
 /// The attribute by which a node says that its watchdog is open: the time-out that the driver has taken, in milliseconds.
 pub(in crate::manager) const TIMEOUT: &str = "#watchdog";
 
+/// The attribute by which a node says that it knows of `whole-node`.
+pub(in crate::manager) const WHOLE: &str = "#whole-node";
+
 /// The attribute by which a node is told to feed no more.
 pub(in crate::manager) const STARVE: &str = "#starve";
 
@@ -30,6 +33,11 @@ pub(super) async fn run(cluster: Option<&Consensus>, call: &Call) -> Answer {
     let done = match (timeout_of(&call.input), call.verb, cluster.zip(call.target.as_deref())) {
         (None, ..) => Err("timeout must be the time-out of the watchdogs".to_owned()),
         (_, Verb::Monitor, _) => Ok(()),
+        (.., Some((cluster, node)))
+            if guards_whole_node(&call.input) && cluster.latest().attribute(node, WHOLE).is_none() =>
+        {
+            Err(format!("{node} has not said that its watchdog guards all of it"))
+        }
         (Some(least), Verb::Off | Verb::Reboot, Some((cluster, node))) => {
             starve(cluster, node, least, call.timeout).await
         }

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use super::{Event, Member, Rest};
 use crate::cluster::effective;
-use crate::cluster::fencing::built_in::{POISON_PILL, WATCHDOG, timeout_of};
+use crate::cluster::fencing::built_in::{POISON_PILL, WATCHDOG, guards_whole_node, timeout_of};
 use crate::cluster::fencing::device::Device;
 use crate::cluster::fencing::slot::Ending;
 use crate::io::clock;
 use crate::io::watchdog::{Watchdog, end_machine};
 use crate::manager::fencing::keeper::Keeper;
-use crate::manager::fencing::watchdog::{STARVE, TIMEOUT};
+use crate::manager::fencing::watchdog::{STARVE, TIMEOUT, WHOLE};
 use crate::manager::fencing::watcher::{Listener, Watcher};
 use crate::model::time::Instant;
 
@@ -32,6 +32,8 @@ const REST: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Guard {
     keeper: Option<Keeper>,
+    /// Another manager runs things here, so the node is never empty.
+    is_whole: bool,
     /// By the disk; `None`: it is being reached.
     slots: BTreeMap<PathBuf, Option<Watcher>>,
     /// When was last looked at what is wanted.
@@ -56,10 +58,14 @@ impl Member {
         }
         self.guard.looked = Some(now);
         let devices = Device::all_of(&effective::configuration(&self.state), &self.node).0;
-        let timeouts = devices.iter().filter(|device| device.agent == WATCHDOG && device.hosts.names(&self.node));
-        let timeout = timeouts.filter_map(|device| timeout_of(&device.parameters)).min();
-        if let Some(timeout) = timeout.filter(|_| self.guard.keeper.is_none()) {
-            self.open_watchdog(timeout);
+        let dogs = || devices.iter().filter(|device| device.agent == WATCHDOG && device.hosts.names(&self.node));
+        self.guard.is_whole = dogs().any(|device| guards_whole_node(&device.parameters));
+        match dogs().filter_map(|device| timeout_of(&device.parameters)).min().filter(|_| self.guard.keeper.is_none()) {
+            // Opening feeds it; and a node that starts alone would be reset again and again. Its slots wait too: they say once
+            // whether there is a watchdog.
+            Some(_) if self.guard.is_whole && !self.is_in_good_standing() => return self.guard.has_news(),
+            Some(timeout) => self.open_watchdog(timeout),
+            None => {}
         }
         let pills = devices.iter().filter(|device| device.agent == POISON_PILL);
         let disks: Vec<PathBuf> =
@@ -71,6 +77,11 @@ impl Member {
                 self.listen_at(disk, self.guard.keeper.as_ref().map_or(Duration::ZERO, Keeper::timeout));
             }
         }
+    }
+
+    /// Nobody can be waiting for this node's watchdog.
+    fn is_in_good_standing(&self) -> bool {
+        clock::now() < self.quorate_until && self.state.attribute(&self.node, STARVE).is_none()
     }
 
     /// It is not fed before this node is known to have a right to live.
@@ -116,13 +127,16 @@ impl Member {
         let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
         if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.controller.may_feed_watchdog(now)) {
             match self.controller.rest() {
-                Some(Rest::Empty) => keeper.feed_until(now + REST),
+                Some(Rest::Empty) if !self.guard.is_whole && self.state.attribute(&self.node, WHOLE).is_none() => {
+                    keeper.feed_until(now + REST)
+                }
                 _ if is_wanted => {}
                 _ => keeper.feed_until(lent),
             }
         }
         self.guard.slots.values().flatten().for_each(|watcher| watcher.leased_until(lent));
         self.announce(TIMEOUT, self.guard.keeper.as_ref().map(|keeper| keeper.timeout().as_millis().to_string()));
+        self.announce(WHOLE, self.guard.is_whole.then(|| true.to_string()));
     }
 
     pub(super) fn end_itself(&self, why: &'static str) {
@@ -134,6 +148,9 @@ impl Member {
     pub(super) fn stand_down(&mut self) {
         self.guard.slots.clear();
         self.guard.is_over = true;
+        if self.guard.is_whole && self.guard.keeper.is_some() && self.state.attribute(&self.node, TIMEOUT).is_some() {
+            return tracing::error!("others still count on the watchdog: it goes on, and ends this machine soon");
+        }
         if let Some(Err(error)) = self.guard.keeper.take().map(Keeper::stop) {
             tracing::error!("the watchdog goes on, and ends this machine soon: {error}");
         }
