@@ -199,7 +199,7 @@ fn constraints_are_said_as_pcs_says_them() {
             "constraint order web then shop kind=Optional symmetrical=no",
             vec!["+ constraint order web then shop kind=Optional symmetrical=false"],
         ),
-        ("constraint order stop web then shop", vec!["+ constraint order stop web then stop shop"]),
+        ("constraint order stop web then shop", vec!["+ constraint order stop web then start shop"]),
         ("constraint location remove location-web-a-50", vec!["- constraint location web prefers a=50"]),
         ("resource move web b", vec!["+ constraint location add cli-prefer-web web b INFINITY temporary"]),
         ("resource move address c", vec!["+ constraint location add cli-prefer-shop shop c INFINITY temporary"]),
