@@ -20,4 +20,5 @@ pub mod metadata;
 pub mod model;
 pub mod nbd;
 pub mod replica;
+pub mod watch;
 pub mod wire;

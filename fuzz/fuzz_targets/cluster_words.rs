@@ -1,4 +1,4 @@
-//! Arbitrary bytes as commands of the cluster, and as the answer of its policy: what is taken makes sense, and can be shown.
+//! Arbitrary bytes as commands of the cluster, as files of other managers, and as the answer of its policy: what is taken makes sense, and can be shown.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -16,6 +16,9 @@ fuzz_target!(|input: &[u8]| {
     if let Some(change) = Wishes::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
         assert_eq!(words::check(&change.configuration), Ok(()), "what a policy may want makes sense");
     }
+    let mut importer = words::foreign::Importer::default();
+    importer.read("file", &text);
+    let _ = importer.finish();
     if let Ok(change) = words::import(&nodes, &text, false) {
         assert_eq!(words::check(&change.configuration), Ok(()), "what is taken makes sense");
         assert!(!words::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());

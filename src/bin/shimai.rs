@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::CommandFactory;
 use shimai::cli::{self, arguments::Arguments};
 use shimai::daemon;
 
@@ -17,7 +18,13 @@ fn main() -> ExitCode {
     if let Some(tool) = program.as_deref().and_then(cli::Tool::named) {
         return tool.run(words);
     }
-    if words.next().is_some_and(|word| word == "daemon") {
+    let first = words.next().unwrap_or_default();
+    if first == "manuals"
+        && let Some(folder) = words.next()
+    {
+        return cli::write_manuals(folder.as_ref(), daemon::Arguments::command());
+    }
+    if first == "daemon" {
         return cli::parsed(program.into_iter().chain(words)).map_or_else(|exit| exit, daemon::run);
     }
     cli::parsed(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))

@@ -11,10 +11,13 @@ use super::backup::Backups;
 use super::changes::{self, Changes};
 use super::configuration::StandardInput;
 use super::demo::Demo;
+use super::device::Devices;
 use super::drill::{DRILL, Drill};
 use super::groups::{Group, Words};
+use super::import::Import;
 use super::simulate::{SIMULATE, Simulate};
 pub use super::target::Target;
+use super::watching::Watching;
 use crate::control::{Options, Request, Verb};
 
 /// Administers volumes that are replicated between two machines.
@@ -187,6 +190,14 @@ pub enum Command {
     /// Backups
     #[command(flatten)]
     Backups(Backups),
+    /// Block devices
+    #[command(flatten)]
+    Devices(Devices),
+    /// Monitoring
+    #[command(flatten)]
+    Watching(Watching),
+    /// Make our configuration of that of DRBD, Pacemaker, Corosync, rgmanager or keepalived, and name its hazards
+    Import(Import),
     /// End the daemon, after bringing everything down
     Shutdown,
     /// Show a pair, or a whole cluster, at work on this machine, with files for disks
@@ -479,6 +490,9 @@ pub struct Events {
     /// For each line `n` on standard input, print what has other counters than the last time
     #[arg(long, conflicts_with_all = ["now", "diff"])]
     pub poll: bool,
+    /// A JSON object a line, with the time; what happens to the cluster too
+    #[arg(long, conflicts_with = "poll")]
+    pub json: bool,
 }
 
 /// The target of a command that can do without.
@@ -628,6 +642,7 @@ impl Command {
                 options.timestamps = events.timestamps;
                 options.full = events.full;
                 options.diff = events.diff;
+                options.json = events.json;
             }
             Self::WaitConnect(wait) | Self::WaitSync(wait) => options.wait_after_sb = wait.wait_after_sb,
             Self::Manager(group) => options.words = group.words(),
@@ -692,6 +707,9 @@ impl Command {
             | Self::Drill(_)
             | Self::Bench(_)
             | Self::Backups(_)
+            | Self::Devices(_)
+            | Self::Watching(_)
+            | Self::Import(_)
             | Self::Simulate(_)
             | Self::Manager(_)
             | Self::Help(_) => return None,
@@ -756,6 +774,9 @@ impl Command {
             | Self::Drill(_)
             | Self::Bench(_)
             | Self::Backups(_)
+            | Self::Devices(_)
+            | Self::Watching(_)
+            | Self::Import(_)
             | Self::Simulate(_)
             | Self::Help(_) => return None,
         })
@@ -823,7 +844,8 @@ mod tests {
                 verb.name().rsplit_once('-').and_then(|(group, name)| Some((name, command.find_subcommand(group)?)));
             let is_part = part.is_some_and(|(name, command)| command.find_subcommand(name).is_some());
             let is_command = is_part || command.find_subcommand(verb.name()).is_some();
-            let is_internal = matches!(verb, Verb::AdjustPlan | Verb::AgentTool | Verb::Version);
+            let is_internal =
+                matches!(verb, Verb::AdjustPlan | Verb::AgentTool | Verb::Report | Verb::DrillPassed | Verb::Version);
             assert!(is_command || is_internal, "{verb} cannot be typed");
         }
     }

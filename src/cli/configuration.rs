@@ -226,12 +226,7 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
         remark!("there is no resource {name} in {}", config.main_file());
         return Ok(EXIT_USAGE);
     }
-    let served = Served {
-        peers_max: PEERS_MAX,
-        macs: HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
-        digests: DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
-    };
-    for lint in config.lint(target.resource.as_deref(), &served) {
+    for lint in config.lint(target.resource.as_deref(), &served()) {
         tell!("{lint}");
     }
     // What this node cannot make sense of is among the remarks already.
@@ -239,6 +234,15 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let names = config.resources().iter().map(|resource| resource.name.as_str());
     let has_fault = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name)).any(is_fault);
     Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
+}
+
+/// What this version can do of all that a configuration may ask for.
+pub(super) fn served() -> Served {
+    Served {
+        peers_max: PEERS_MAX,
+        macs: HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
+        digests: DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
+    }
 }
 
 /// `lint --file`: who has no resources yet can have other files looked through all the same.

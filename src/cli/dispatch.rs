@@ -12,7 +12,8 @@ use super::backup::{self, Backups};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
-    administer, bench, configuration, consent, demo, drill, help, metadata, monitor, named, saved, simulate, timeline,
+    administer, bench, configuration, consent, demo, device, drill, help, import, metadata, monitor, named, saved,
+    simulate, timeline, watching,
 };
 
 /// Exit code: it could not be tried.
@@ -156,6 +157,9 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::ApplyAl(on) => metadata::apply_al(common, &on.target),
         Command::Backups(Backups::Backup(options)) => backup::backup(common, options),
         Command::Backups(Backups::Restore(options)) => backup::restore(common, options),
+        Command::Devices(command) => device::perform(common, command),
+        Command::Watching(command) => watching::perform(common, command),
+        Command::Import(options) => import::import(common, options),
         Command::Demo(options) => demo::demo(options),
         Command::DemoPage => demo::serve_page(common),
         Command::Drill(options) => drill::drill(common, options),

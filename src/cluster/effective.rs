@@ -3,13 +3,14 @@
 //! Nodes are those that are members. Which instance of a replicated volume may be promoted stands in its record, and nowhere else: it
 //! is said here in the form in which agents say it, as a promotion score.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::agent::{Call, Class, Name, Native};
 use super::configuration::{Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind};
 use super::domain;
 use super::fencing::unfencing::NOT_UNFENCED;
+use super::score::Score;
 use super::state::{ClusterState, MemberKind};
 use super::status::Status;
 use super::words::draft;
@@ -194,6 +195,25 @@ pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, St
     volumes_with(configuration, |parameters| !has_grants(parameters))
 }
 
+/// For each volume's resource, the primitives that mandatory colocations tie to it, at once or through others. Sets are not looked at.
+#[must_use]
+pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>> {
+    let mut followers = BTreeMap::<String, Vec<String>>::new();
+    for tie in configuration.colocations.iter().filter(|it| it.score == Score::ALWAYS) {
+        for leader in primitives(configuration, &tie.primary) {
+            followers.entry(leader).or_default().extend(primitives(configuration, &tie.dependent));
+        }
+    }
+    let all_behind = |(volume, resource)| {
+        let (mut found, mut left) = (BTreeSet::new(), vec![&volume]);
+        while let Some(leader) = left.pop() {
+            left.extend(followers.get(leader).into_iter().flatten().filter(|it| found.insert((*it).clone())));
+        }
+        (resource, found.into_iter().collect())
+    };
+    volumes(configuration).into_iter().map(all_behind).collect()
+}
+
 /// Whether a volume with these parameters is granted. A kernel's DRBD knows no grants, and can be promoted by hand at any time: beside it
 /// the manager only watches.
 #[must_use]
@@ -250,6 +270,15 @@ pub(super) mod tests {
         let revision = Revision { number: 0, at, by, sentence, configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
         state
+    }
+
+    #[test]
+    fn what_follows_a_follower_depends_on_the_volume_too() {
+        let state = state(
+            "resource create data volume promotable\nresource create db Dummy --group site --with data\n\
+             resource create web Dummy --with site\nresource create mail Dummy\n",
+        );
+        assert_eq!(dependents(&configuration(&state))["data"], ["db", "web"]);
     }
 
     #[test]

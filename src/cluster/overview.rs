@@ -6,6 +6,7 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
+use super::effective;
 use super::plan::{Fate, Place, Plan};
 use super::state::ClusterState;
 
@@ -127,7 +128,7 @@ pub struct ServiceLine {
 }
 
 /// A replicated volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeLine {
     /// Its resource.
     pub resource: String,
@@ -135,6 +136,9 @@ pub struct VolumeLine {
     pub granted_to: Option<String>,
     /// Who has the current data.
     pub current_on: Vec<String>,
+    /// The primitives that have to run where it is.
+    #[serde(default)]
+    pub dependents: Vec<String>,
 }
 
 /// What has failed on a node.
@@ -160,10 +164,12 @@ impl Overview {
         let node = |(name, state): &(String, &str)| NodeLine { name: name.clone(), state: (*state).to_owned() };
         self.nodes = plan.nodes.iter().map(node).collect();
         self.services = plan.fates.iter().map(service_line).collect();
+        let mut dependents = effective::dependents(&effective::configuration(state));
         let volume = |(resource, record): (&str, &super::grants::Record)| VolumeLine {
             resource: resource.to_owned(),
             granted_to: record.holder.as_ref().map(|holder| holder.node.clone()),
             current_on: record.counted.keys().cloned().collect(),
+            dependents: dependents.remove(resource).unwrap_or_default(),
         };
         self.volumes = state.grants.records().map(volume).collect();
         for (node, known) in &state.status.nodes {

@@ -14,14 +14,15 @@ pub trait Files {
     fn canonical(&self, path: &str) -> String;
 }
 
-/// Where DRBD's tools look for the configuration, in their order.
-const DEFAULT_FILES: [&str; 6] = [
+/// Where DRBD's tools look for the configuration, in their order; then the file of our package.
+const DEFAULT_FILES: [&str; 7] = [
     "/etc/drbd-90.conf",
     "/etc/drbd-84.conf",
     "/etc/drbd-83.conf",
     "/etc/drbd-82.conf",
     "/etc/drbd-08.conf",
     DEFAULT_FILE,
+    "/etc/shimai.conf",
 ];
 /// The one that is missed where none of them exists.
 const DEFAULT_FILE: &str = "/etc/drbd.conf";

@@ -116,6 +116,10 @@ verbs! {
     CheckpointRelease "checkpoint-release",
     /// Mark no more.
     CheckpointForget "checkpoint-forget",
+    /// All that monitoring wants to know, as JSON.
+    Report "report",
+    /// A whole drill has passed just now.
+    DrillPassed "drill-passed",
     /// The daemon's version.
     Version "version",
     /// Bring everything down and end the daemon.
@@ -157,6 +161,7 @@ impl Verb {
                 | Self::Events
                 | Self::SplitBrainShow
                 | Self::CheckpointList
+                | Self::Report
                 | Self::Version
         )
     }
@@ -224,7 +229,7 @@ pub struct Options {
     /// `split-brain-show`: all ranges.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub all: bool,
-    /// `split-brain-show`, `checkpoint-create`, `checkpoint-list`: as JSON.
+    /// `split-brain-show`, `checkpoint-create`, `checkpoint-list`, `events`: as JSON.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub json: bool,
     /// `split-brain-undo`: end the export.

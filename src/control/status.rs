@@ -303,7 +303,8 @@ impl PeerStatus {
 
 impl PeerVolumeStatus {
     /// The replication state in the terms of DRBD 9's tools.
-    fn replication_name(&self) -> &'static str {
+    #[must_use]
+    pub fn replication_name(&self) -> &'static str {
         match self.replication {
             ConnectionState::Connected => "Established",
             state if state < ConnectionState::Connected => "Off",

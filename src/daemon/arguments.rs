@@ -55,6 +55,21 @@ pub struct Arguments {
     /// For `net { tls yes; }`: a folder as for NBD, with a certificate for this node's name; read again at SIGHUP
     #[arg(long, value_name = "DIR", env = "SHIMAI_LINK_TLS_CERTIFICATES")]
     pub link_tls_certificates: Option<PathBuf>,
+    /// Serve health checks, metrics, events and the status page
+    #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_HTTP_LISTEN")]
+    pub http_listen: Option<SocketAddr>,
+    /// Serve them with TLS: a folder with server-cert.pem and server-key.pem; read again at SIGHUP
+    #[arg(long, value_name = "DIR", env = "SHIMAI_HTTP_TLS_CERTIFICATES", requires = "http_listen")]
+    pub http_tls_certificates: Option<PathBuf>,
+    /// Ask for a password for all but health checks: lines `viewer NAME:PASSWORD` and `operator NAME:PASSWORD`; read again at SIGHUP
+    #[arg(long, value_name = "FILE", env = "SHIMAI_HTTP_USERS", requires = "http_listen")]
+    pub http_users: Option<PathBuf>,
+    /// Names by which that port is called, besides addresses, localhost and the node's name
+    #[arg(long, value_name = "NAME", env = "SHIMAI_HTTP_HOSTS", value_delimiter = ',', requires = "http_listen")]
+    pub http_host: Vec<String>,
+    /// Answer HAProxy's agent-check
+    #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_AGENT_LISTEN")]
+    pub agent_listen: Option<SocketAddr>,
     /// Look for work so long before sleeping, while it comes that soon: less latency for more CPU
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=10_000))]
     pub busy_poll: u64,

@@ -1,4 +1,4 @@
-//! The certificates of the NBD ports and of the replication link, each from a folder whose files are called as QEMU and nbdkit call them.
+//! The certificates of the NBD ports, of HTTP and of the replication link, each from a folder whose files are called as QEMU and nbdkit call them.
 //!
 //! ```text
 //!   server-cert.pem  server-key.pem             ours, with its chain
@@ -78,6 +78,11 @@ impl Certificates {
             Err(error) => tracing::error!("the certificates stay as they were: {error}"),
         }
     }
+}
+
+/// Browsers and balancers show no certificate.
+pub(super) fn read_for_http(folder: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
+    read(folder, TlsMode::Require)
 }
 
 /// A node shows the same certificate whether it dials or accepts.

@@ -9,8 +9,9 @@ use tokio::sync::broadcast::error::TryRecvError;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
+use crate::cluster::timeline::{Language, words};
 use crate::control::status::ResourceStatus;
-use crate::control::status::events::{EventOptions, HandlerCall, changes, initial};
+use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use crate::control::{Options, Request, Response};
 use crate::io::clock;
 
@@ -32,12 +33,18 @@ pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(
     let Options { statistics, full, diff, .. } = request.options;
     let options = EventOptions { statistics, full, diff };
     let mut calls = node.handler_calls();
+    let mut told = None;
     let mut before = statuses(node, only).await;
     say(initial(&before, options), request, out).await;
     if request.options.now {
         return Ok(());
     }
     loop {
+        if request.options.json && only.is_none() {
+            for line in happenings(node, &mut told) {
+                out.say(Response::Text(line)).await;
+            }
+        }
         tokio::time::sleep(INTERVAL).await;
         let after = statuses(node, only).await;
         // Asked for after the states, so that what has followed a call is never told before it.
@@ -45,6 +52,19 @@ pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(
         say([known, changes(&before, &after, options), others].concat(), request, out).await;
         before = after;
     }
+}
+
+/// What has happened to the cluster since the happening that was `told` last; nothing at the first look.
+fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
+    let Some(state) = node.manager_now().map(|manager| manager.consensus().latest()) else { return Vec::new() };
+    let lines = state.timeline.after(told.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
+        let mut line = serde_json::to_value(it).expect("a happening has text for keys");
+        (line["event"], line["object"]) = ("happening".into(), "cluster".into());
+        line["time"] = timestamp(Duration::from_secs(it.at.0)).into();
+        line["sentence"] = words(it, Language::English).into();
+        line.to_string()
+    });
+    lines.collect()
 }
 
 /// How all that is up looks; what ends while it is asked is not up.
@@ -77,7 +97,12 @@ fn handler_lines(calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: 
 async fn say(lines: Vec<String>, request: &Request, out: &Out) {
     let now = timestamp(clock::time_of_day());
     for line in lines {
-        out.say(Response::Text(if request.options.timestamps { format!("{now} {line}") } else { line })).await;
+        let line = match request.options {
+            Options { json: true, .. } => as_json(&line, &now),
+            Options { timestamps: true, .. } => format!("{now} {line}"),
+            _ => line,
+        };
+        out.say(Response::Text(line)).await;
     }
 }
 

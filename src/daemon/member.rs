@@ -24,8 +24,9 @@ use super::problem::Problem;
 use super::server::Out;
 use super::{operate, rollout, tenure};
 use crate::cluster::grants::Timing;
+use crate::cluster::timeline::{Language, words};
 use crate::cluster::words::Hazard;
-use crate::io::{files, stack};
+use crate::io::{date::date, files, stack};
 use crate::manager::agents::Host;
 use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::{self, StoreError};
@@ -166,13 +167,17 @@ async fn take_part(node: &Arc<Node>, mut manager: Option<Weak<Manager>>) -> Resu
     }
 }
 
-/// Notes meanwhile where the others are. `None`: the manager has ended.
+/// Notes meanwhile where the others are, and logs what happens. `None`: the manager has ended.
 async fn until_superseded(node: &Node, manager: &Weak<Manager>) -> Option<Arc<Manager>> {
     let ways = |manager: Arc<Manager>| (manager.consensus().is_superseded(), manager.consensus().state());
     let (mut superseded, mut state) = manager.upgrade().map(ways)?;
     let mut noted = Vec::new();
+    let mut told = state.borrow().timeline.last();
     loop {
         let latest = Arc::clone(&state.borrow_and_update());
+        for it in latest.timeline.after(std::mem::replace(&mut told, latest.timeline.last())) {
+            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it, Language::English));
+        }
         let others = latest.members.iter().filter(|(name, _)| *name != node.name());
         let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();
         if others != noted {

@@ -17,13 +17,17 @@
 mod adjust;
 mod alone;
 mod arguments;
+mod callers;
 mod certificates;
 mod checkpoints;
 mod cluster;
 mod events;
 mod files;
+mod http;
 mod identifiers;
+mod journal;
 mod life;
+mod lookout;
 mod member;
 mod node;
 mod operate;

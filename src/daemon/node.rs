@@ -20,6 +20,7 @@ use super::arguments::Arguments;
 use super::certificates::Certificates;
 use super::files;
 use super::life::Lives;
+use super::lookout::Lookout;
 use super::problem::Problem;
 use super::resync_circle;
 use super::running::Running;
@@ -50,6 +51,7 @@ pub(super) struct Node {
     pub(super) manager: tokio::sync::RwLock<Option<Arc<Manager>>>,
     /// Whose turn it is to bring which resource up or down.
     pub(super) lives: Lives,
+    pub(super) lookout: Lookout,
     /// Shared by all that begin to run a resource; the end of the daemon, which wants to know them all, has it once for itself.
     starting: tokio::sync::RwLock<()>,
     /// How far the end of the daemon has come. Who asks for it and who does it are not the same: an asker may leave.
@@ -87,6 +89,7 @@ impl Node {
             managed: Mutex::default(),
             manager: tokio::sync::RwLock::default(),
             lives: Lives::default(),
+            lookout: Lookout::default(),
             starting: tokio::sync::RwLock::default(),
             ending: watch::Sender::new(Ending::No),
         }
@@ -110,6 +113,11 @@ impl Node {
     /// Where sockets are, and what a restart of the machine may forget.
     pub(super) fn run_dir(&self) -> &Path {
         &self.arguments.run_dir
+    }
+
+    /// The cluster manager, for who cannot wait while it starts.
+    pub(super) fn manager_now(&self) -> Option<Arc<Manager>> {
+        self.manager.try_read().ok()?.clone()
     }
 
     /// Hears of all handlers that are called, or end, from now on.

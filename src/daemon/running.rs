@@ -11,6 +11,7 @@ use crate::control::checkpoint::CheckpointStatus;
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
+use crate::control::vitals::Vitals;
 use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::event::{Command, Event};
@@ -195,6 +196,14 @@ impl Running {
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
+    /// The same for monitoring. The question is on its way when this returns, so that many resources answer at once.
+    pub(super) fn vitals(&self) -> oneshot::Receiver<(ResourceStatus, Vitals)> {
+        let (sender, receiver) = oneshot::channel();
+        // A thread that has ended drops the sender.
+        let _ = self.handle.vitals(Box::new(move |status, vitals| drop(sender.send((status, vitals)))));
+        receiver
+    }
+
     /// What there is of a split brain, with at most so many ranges of each volume.
     pub(super) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, Problem> {
         let (sender, receiver) = oneshot::channel();
@@ -256,7 +265,7 @@ impl Running {
         self.handle.is_finished()
     }
 
-    fn is_stopping(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
 

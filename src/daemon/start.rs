@@ -14,11 +14,14 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{AccessFlags, access, getppid};
+use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
 use super::arguments::Arguments;
 use super::certificates::Certificates;
+use super::http::Gate;
+use super::journal::{Entries, Journal};
 use super::member;
 use super::node::{Ending, Node};
 use super::operate;
@@ -36,12 +39,16 @@ const LAST_ANSWER: Duration = Duration::from_millis(100);
 pub fn run(arguments: Arguments) -> ExitCode {
     let filter = EnvFilter::try_from_env("SHIMAI_LOG").unwrap_or_else(|_| EnvFilter::new(LOG));
     // Written by a thread of its own: a resource that waited for a slow log would miss its peer's time-outs.
-    let (lines, _writer) = tracing_appender::non_blocking(std::io::stderr());
+    let journal = Journal::behind_stderr();
+    let is_journal = journal.is_some();
+    let (lines, _writer) =
+        journal.map_or_else(|| tracing_appender::non_blocking(std::io::stderr()), tracing_appender::non_blocking);
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(lines).with_target(false);
     // Whoever read the log may be gone, or its disk full. The subscriber would complain on standard error too, and panic,
     // on whatever thread had something to say.
     let log = log.log_internal_errors(false);
-    let _ = log.with_ansi(std::io::stderr().is_terminal()).try_init();
+    let log = log.with_ansi(std::io::stderr().is_terminal());
+    let _ = if is_journal { log.event_format(Entries).try_init() } else { log.try_init() };
     // A mask is inherited from whoever has started us, and an end that is asked for must be heard.
     let _ = SigSet::all().thread_unblock();
     match serve(arguments) {
@@ -140,10 +147,13 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hang_up = signal(SignalKind::hangup())?;
     let mut ending = node.ending.subscribe();
+    let gate = Gate::open(&node).await?;
+    tokio::spawn(reassure_systemd());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
     if let Err(problem) = member::begin(&node).await {
         tracing::error!("this node takes no part in its cluster: {problem}");
     }
+    let _ = sd_notify::notify(&[NotifyState::Ready]);
     if is_up_wanted {
         // A disk may not answer, and whoever wants the daemon to end then must be heard.
         tokio::spawn(up_all(Arc::clone(&node)));
@@ -153,7 +163,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
             _ = terminate.recv() => break tracing::info!("ending: terminated"),
             _ = interrupt.recv() => break tracing::info!("ending: interrupted"),
             _ = ending.wait_for(|ending| *ending != Ending::No) => break tracing::info!("ending: asked to"),
-            _ = hang_up.recv() => on_hang_up(&node),
+            _ = hang_up.recv() => on_hang_up(&node, &gate),
         }
     }
     node.ending.send_replace(Ending::Begun);
@@ -170,11 +180,21 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
 }
 
 /// Certificates were renewed; or the terminal has closed, and those who use the data are not at it.
-fn on_hang_up(node: &Node) {
+fn on_hang_up(node: &Node, gate: &Gate) {
     tracing::warn!(
         "SIGHUP: serving on; SIGTERM or `shimai shutdown` ends, `shimai adjust` reads the configuration again"
     );
     node.certificates.read_again(node.arguments());
+    gate.read_again();
+}
+
+/// `WatchdogSec=`: the control threads are alive. Resources have no say in it, since one disk that hangs must not end them all.
+async fn reassure_systemd() {
+    let Some(limit) = sd_notify::watchdog_enabled() else { return };
+    loop {
+        let _ = sd_notify::notify(&[NotifyState::Watchdog]);
+        tokio::time::sleep(limit / 4).await;
+    }
 }
 
 async fn up_all(node: Arc<Node>) {

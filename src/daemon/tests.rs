@@ -407,8 +407,9 @@ async fn a_volume_that_is_not_there_is_refused_and_nothing_is_done() {
     }
     assert_eq!(world.node.names(), Vec::<String>::new());
     world.ok(Verb::Up, "data").await;
-    // What the cluster is told names no resource beside its words.
-    let has_other_words = |verb: Verb| matches!(verb, Verb::Events | Verb::Cluster | Verb::AgentTool);
+    // What the cluster is told names no resource beside its words, and watchers ask about the whole node.
+    let has_other_words =
+        |verb: Verb| matches!(verb, Verb::Events | Verb::Cluster | Verb::AgentTool | Verb::Report | Verb::DrillPassed);
     for verb in Verb::ALL.iter().filter(|verb| !has_other_words(**verb)) {
         let told = world.ask(*verb, "data/7").await;
         let is_general = matches!(verb, Verb::Version | Verb::Shutdown);

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
-use super::{adjust, checkpoints, cluster, events, identifiers, operate, options, query, rollout, split_brain};
+use super::{
+    adjust, checkpoints, cluster, events, identifiers, lookout, operate, options, query, rollout, split_brain,
+};
 use crate::control::{Options, Request, Response, Verb};
 
 /// Carries out a request; the line that ends its answer.
@@ -54,6 +56,11 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         Verb::DiskOptions | Verb::NetOptions | Verb::ResourceOptions | Verb::PeerDeviceOptions => {
             options::change(node, request, out).await?;
         }
+        Verb::Report => {
+            let report = lookout::report(node, Duration::ZERO).await;
+            out.say(Response::Text(serde_json::to_string(&*report).expect("a report has text for keys"))).await;
+        }
+        Verb::DrillPassed => lookout::note_drill(node).await,
         Verb::Version => out.say(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
         Verb::Shutdown => operate::shut_down(node, out).await,
         Verb::Events => events::watch(node, request, out).await?,
@@ -100,7 +107,7 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
         (*wait_after_sb, "wait_after_sb", is_one_of(&[V::WaitConnect, V::WaitSync])),
         (*no_undo, "no_undo", is_one_of(&[V::Connect, V::SplitBrainResolve])),
         (*all, "all", is_one_of(&[V::SplitBrainShow])),
-        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList])),
+        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList, V::Events])),
         (
             checkpoint.is_some(),
             "checkpoint",

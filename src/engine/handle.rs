@@ -17,6 +17,7 @@ use super::specification::{PeerAddresses, ResourceSpec};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
+use crate::control::vitals::Vitals;
 use crate::io::clock;
 use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
@@ -33,6 +34,9 @@ pub type Answer = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
 /// Called once, on the resource's thread, with how the resource looks.
 pub type StatusAnswer = Box<dyn FnOnce(ResourceStatus) + Send>;
+
+/// The same, with what monitoring wants besides.
+pub type VitalsAnswer = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
 
 /// Called once, on the resource's thread, with what there is of a split brain.
 pub type SplitBrainAnswer = Box<dyn FnOnce(SplitBrainReport) + Send>;
@@ -120,6 +124,8 @@ pub(super) enum Control {
     GiveUp(CommandId),
     /// How does it look?
     Status(StatusAnswer),
+    /// The same for monitoring.
+    Vitals(VitalsAnswer),
     /// Let clients go, demote, disconnect, detach; then end. Refused: go on.
     StopGracefully(Answer),
     /// End now, as if killed, but with everything in flight waited for.
@@ -262,6 +268,11 @@ impl ResourceHandle {
     /// As for `command`.
     pub fn status(&self, answer: StatusAnswer) -> Result<(), EngineError> {
         self.post.post(Control::Status(answer))
+    }
+
+    /// As [`Self::status`], with what monitoring wants besides.
+    pub fn vitals(&self, answer: VitalsAnswer) -> Result<(), EngineError> {
+        self.post.post(Control::Vitals(answer))
     }
 
     /// Asks what there is of a split brain, with at most so many ranges of each volume.

@@ -32,6 +32,7 @@ mod handshakes;
 mod image;
 mod inbox;
 mod local_disk;
+mod meter;
 mod nbd_client;
 mod nbd_clients;
 mod nbd_server;

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rustls::ServerConnection;
 
 use super::access::{Guarded, NbdTls};
@@ -26,6 +26,7 @@ use crate::model::ids::RequestId;
 use crate::model::time::{Instant, earlier};
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
 use crate::nbd::terms::Headers;
+use crate::nbd::wire::NbdErrno;
 use crate::replica::action::Closing;
 
 /// Bytes of replies that a client has not taken, above which its requests wait: several times what a socket holds.
@@ -180,8 +181,16 @@ impl NbdClient {
         self.is_stalled && self.may_take() && !self.session.wants_pause()
     }
 
-    /// Answers a command.
+    /// Answers a command. A client of another host is not told that the volume is served here no more, but hung up on: an error would reach
+    /// its application, and what is not answered it can ask of whoever serves next.
     pub(super) fn reply(&mut self, slot: u32, reply: Reply) {
+        if let (Some(_), Some(Open::Volume(_)), Reply::Error(NbdErrno::EPERM | NbdErrno::ESHUTDOWN, why)) =
+            (&self.host, self.open, &reply)
+        {
+            self.close_for(why);
+            self.session.reply(slot, reply, &mut BytesMut::new());
+            return;
+        }
         let outbox = self.stream.outbox();
         for piece in self.session.reply(slot, reply, outbox.tail()) {
             outbox.push(piece);

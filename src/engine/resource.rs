@@ -30,6 +30,8 @@ use super::handle::{Answer, Control, EngineError, Post};
 use super::handlers;
 use super::handshakes::Handshakes;
 use super::local_disk::LocalDisks;
+use super::meter::Meter;
+use super::nbd_client::parts;
 use super::nbd_server::NbdServer;
 use super::peer_link::PeerLinks;
 use super::remembered;
@@ -39,15 +41,16 @@ use super::stream::{Break, QUIET_PATIENCE, Stream};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
+use crate::control::vitals::Vitals;
 use crate::io::block_file::Punted;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
 use crate::io::ring::{Completion, Operation, Ring};
-use crate::model::ids::CommandId;
+use crate::model::ids::{CommandId, RequestId};
 use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::action::{Action, LogLevel};
-use crate::replica::event::{Command, Event};
+use crate::replica::event::{Command, Event, Request, RequestKind};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::settings::Settings;
 use crate::replica::{Resource, TenureFacts};
@@ -106,6 +109,8 @@ pub(super) struct ResourceLoop {
     disks: LocalDisks,
     links: PeerLinks,
     nbd: NbdServer,
+    /// Of writes, and of reads.
+    meters: [Meter; 2],
     handshakes: Handshakes,
     images: Option<Images>,
     /// The last wait was shorter than `busy_poll`.
@@ -151,6 +156,7 @@ impl ResourceLoop {
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
             nbd,
+            meters: Default::default(),
             handshakes: Handshakes::default(),
             images: None,
             is_busy: false,
@@ -337,6 +343,15 @@ impl ResourceLoop {
             _ => None,
         };
         match (&event, &mut self.images) {
+            (Event::Request(Request { id, kind, .. }), _) => {
+                let bytes = match kind {
+                    RequestKind::Read(range) => range.bytes(),
+                    RequestKind::Write { payload, .. } => payload.len() as u64,
+                    _ => 0,
+                };
+                self.meters[direction(*id)].begin(self.now, bytes);
+            }
+            (Event::UndoRead { id, range, .. }, _) => self.meters[direction(*id)].begin(self.now, range.bytes()),
             (Event::Disk { ticket, result: Err(error) }, _) => {
                 // First, so that a sync that has failed takes along what they have held.
                 self.end_images(&error.to_string());
@@ -385,7 +400,10 @@ impl ResourceLoop {
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
             Action::Close { socket, how } => self.links.close(socket, how, self.now, &mut self.ring),
-            Action::Reply { id, result } => self.nbd.reply(id, result, &mut self.events),
+            Action::Reply { id, result } => {
+                self.meters[direction(id)].complete(self.now, result.is_err());
+                self.nbd.reply(id, result, &mut self.events);
+            }
             Action::Answer { id, result } => self.on_answer(id, result),
             Action::RunHandler { id, handler, volume, peer } => {
                 let status = self.resource.status(self.now);
@@ -512,6 +530,11 @@ impl ResourceLoop {
                 // What was told before the question belongs into the answer.
                 self.handle_events();
                 answer(self.status());
+            }
+            Control::Vitals(answer) => {
+                self.handle_events();
+                let [writes, reads] = self.meters.map(|meter| meter.read(self.now));
+                answer(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
             }
             Control::StopGracefully(answer) => self.begin_stop(answer),
             Control::StopNow => self.stopping = Stopping::Now,
@@ -726,6 +749,12 @@ impl Drop for ResourceLoop {
         self.spec.resync_order.leave(&self.spec.settings.name);
         self.disks.release_all(&mut self.ring);
     }
+}
+
+/// Which meter counts a request.
+fn direction(id: RequestId) -> usize {
+    let (_, _, is_read) = parts(id);
+    usize::from(is_read)
 }
 
 fn need_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(), EngineError> {

@@ -43,6 +43,7 @@ use crate::cluster::state::ClusterState;
 use crate::io::alarm::Alarm;
 use crate::io::urgent::UrgentThread;
 use agents::Host;
+pub use agents::device::Device;
 use consensus::{Consensus, StartError};
 pub use desk::{DeskError, Tell};
 use fencing::agents::Agents;

@@ -68,12 +68,18 @@ impl Manager {
 
     /// Everything as values.
     pub async fn overview(&self) -> Overview {
+        let seen = self.glance();
+        Overview { work: self.work().await, ..seen }
+    }
+
+    /// The same but for what the leader does: nobody is asked.
+    #[must_use]
+    pub fn glance(&self) -> Overview {
         let (state, _, plan) = self.plan();
         let (consensus, now) = (self.consensus(), clock::now());
         let leader = consensus.leadership().borrow().leader.clone();
         let ago = |at: Instant| now.since(at).as_secs_f64();
         let (strangers, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
-        let work = self.work().await;
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,
@@ -84,7 +90,6 @@ impl Manager {
                 .into_iter()
                 .map(|(who, it)| Stranger { who, why: it.why, ago_s: ago(it.at) })
                 .collect(),
-            work,
             leader,
             ..Overview::default()
         };

@@ -155,6 +155,8 @@ pub(super) struct PeerVolume {
     pub(super) verify: Option<Verify>,
     /// The block from which a verify goes on that stopped early; it outlives connections.
     pub(super) verify_from: u64,
+    /// When the last verify ended that compared every block.
+    pub(super) verified: Option<Instant>,
     /// The device has grown, and what was added is going to be resynced: without bitmaps being exchanged, from Connected, so that
     /// writes are mirrored all the while. Until the resync is named the target is as good as its source.
     pub(super) sync_added: bool,
@@ -236,6 +238,7 @@ impl PeerVolume {
             generation_due: false,
             verify: None,
             verify_from: 0,
+            verified: None,
             sync_added: false,
             consider_resync: false,
             target_may_be_done: false,

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use super::Resource;
 use super::resync::{Resync, Side};
+use super::settings::Fencing;
 use super::verify::{self, Verify};
 use crate::control::status::{
     Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus, VolumeStatus,
 };
+use crate::control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
-use crate::model::units::BLOCK_BYTES;
+use crate::model::units::{BLOCK_BYTES, BlockIndex};
 use crate::wire::packet::ReplicationProtocol;
 
 /// KiB of a bit.
@@ -45,6 +47,36 @@ impl Resource {
             volumes: (0..self.volumes.len()).map(|volume| self.volume_status(volume)).collect(),
             peers: (0..self.peers.len()).map(|peer| self.peer_status(peer, now)).collect(),
         }
+    }
+
+    /// What monitoring wants besides; the traffic is for the caller to count.
+    #[must_use]
+    pub fn vitals(&self, now: Instant) -> Vitals {
+        let of_volume = |volume: usize| VolumeVitals {
+            is_split_brain: self.split_brain(volume).is_some(),
+            verified_ago_s: self
+                .peers
+                .iter()
+                .find_map(|peer| peer.volumes[volume].verified)
+                .map(|at| now.since(at).as_secs()),
+            map: self.map(volume).unwrap_or_default(),
+        };
+        Vitals {
+            lacks_lease: self.door.is_lapsed(now) || self.door.is_over(),
+            has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
+            volumes: (0..self.volumes.len()).map(of_volume).collect(),
+            ..Vitals::default()
+        }
+    }
+
+    fn map(&self, volume: usize) -> Option<Vec<u8>> {
+        let disk = self.volumes[volume].disk.as_ref()?;
+        let slot = disk.slot(self.peers.first()?.settings.node_id.index());
+        let percent = |cell: u64| {
+            let [first, end] = [cell, cell + 1].map(|edge| BlockIndex(disk.bitmap.blocks() * edge / MAP_CELLS));
+            (disk.bitmap.count_range(slot, first, end) * 100).div_ceil((end.0 - first.0).max(1)) as u8
+        };
+        (disk.bitmap.count(slot) > 0).then(|| (0..MAP_CELLS).map(percent).collect())
     }
 
     fn volume_status(&self, volume: usize) -> VolumeStatus {

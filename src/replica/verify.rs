@@ -186,6 +186,9 @@ impl Resource {
             let skipped = verify.skipped;
             self.log(LogLevel::Warn, format!("volume {number}: the peer could not read {skipped} 4k blocks"));
         }
+        if verify.skipped == 0 && judged >= self.blocks_of_volume(volume) {
+            self.peers[peer].volumes[volume].verified = Some(self.now);
+        }
         let differing = verify.findings.differing();
         if differing > 0 {
             self.log(

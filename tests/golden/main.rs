@@ -3,6 +3,7 @@
 mod capture;
 mod commands;
 mod config;
+mod import;
 mod metadata;
 mod options;
 mod tools;

@@ -37,6 +37,8 @@ use scene::{Normal, Scene};
 use trial::Trial;
 
 use super::arguments::Common;
+use super::client::answered;
+use crate::control::{Request, Verb};
 use clients::{Clients, OVERWRITTEN_BYTES};
 
 /// Exit code: it was not agreed to.
@@ -78,6 +80,14 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
         is_interrupted: &is_interrupted,
     };
     let report = run(setting, hands.as_mut(), scene, &rows)?;
+    if report.is_good() && options.manner.only.is_empty() && !is_interrupted.load(Ordering::Relaxed) {
+        let noted = answered(
+            &common.socket(),
+            Request::new(Verb::DrillPassed, None),
+            common.deadline(false).unwrap_or_default(),
+        );
+        noted.err().inspect(|error| remark!("monitoring has not heard of this drill: {error}"));
+    }
     Ok(if report.is_good() { 0 } else { EXIT_FAILED })
 }
 

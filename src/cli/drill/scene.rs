@@ -245,6 +245,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
                 resource: "data".into(),
                 granted_to: Some("a".into()),
                 current_on: vec!["a".into(), "b".into()],
+                dependents: Vec::new(),
             }],
             ..Overview::default()
         }

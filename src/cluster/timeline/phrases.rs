@@ -91,7 +91,9 @@ pub fn tell_with_causes<'a>(
     happenings.into_iter().map(line).collect()
 }
 
-fn words(happening: &Happening, language: Language) -> String {
+/// One happening.
+#[must_use]
+pub fn words(happening: &Happening, language: Language) -> String {
     let Happening { kind, node, services, detail, .. } = happening;
     let (english, japanese) = phrase(*kind);
     let left = services.len().saturating_sub(SERVICES_MAX);

@@ -103,7 +103,7 @@ fn consequences(before: &Configuration, after: &Configuration) -> Vec<String> {
     gone.map(|it| format!("{} is removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
 }
 
-fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
+pub(super) fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
     let root = Element::parse(text)?;
     let said =
         if root.name == "configuration" { &root } else { root.child("configuration").ok_or(CibError::NoRoot)? };

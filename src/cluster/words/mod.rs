@@ -16,6 +16,7 @@ mod create;
 mod difference;
 pub(in crate::cluster) mod draft;
 mod error;
+pub mod foreign;
 mod hazard;
 mod import;
 pub(in crate::cluster) mod level;

@@ -325,7 +325,7 @@ const RGMANAGER: &str = "
 - `service migrate` is `relocate`: a machine moves while it runs if it has `allow-migrate=true`.
 - Event scripts (`central_processing`) are any program here: `policy-exec` in [cluster.md](cluster.md#a-policy-of-your-own). It says where
   services go, and starts nothing itself.
-- `cluster.conf` is not read. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
+- `shimai import` reads `cluster.conf`. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
   `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
 - `service leftovers` knows mounts and addresses by the parameters `directory`, `address` and `ip`, and processes by the environment that an
   OCF agent or `exec` has given them. Of a process that has cleared it, and of a unit, only the agent's word is shown.

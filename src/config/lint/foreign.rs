@@ -102,6 +102,16 @@ const RULES: &[Rule] = &[
         sentence: "DRBD 9 has no states in /proc/drbd, and shimai no such file; `shimai proc` prints them as 8.4 did",
     },
     Rule {
+        code: "VIP-OF-REPLICAS",
+        is_broken: |text, at| text.lines[at].words.iter().any(|word| word.starts_with("master_ip=")),
+        sentence: "replicas follow this address, which comes only after a promotion; order it after promote with symmetrical=false",
+    },
+    Rule {
+        code: "WRONG-RULE",
+        is_broken: |text, at| has_wrong_rule(&text.lines[at]),
+        sentence: "a majority is more than half; and disable is allowed always, while a service that has failed allows nothing else",
+    },
+    Rule {
         code: "OLD-WORDS",
         is_broken: |text, at| has_old_words(&text.lines[at]),
         sentence: "newer versions of pcs say promotable, Promoted and Unpromoted; these words are on their way out",
@@ -139,6 +149,14 @@ fn is_other_address(text: &Text<'_>, at: usize) -> bool {
         let known = || text.hosts.iter().filter(|(host, known)| host == name && known.is_ipv4() == address.is_ipv4());
         known().next().is_some() && known().all(|(_, known)| *known != address)
     })
+}
+
+/// Sentences of a translated manual that runbooks have copied.
+fn has_wrong_rule(line: &Line<'_>) -> bool {
+    let says = |part: &str| line.words.iter().any(|word| word.contains(part));
+    says("半数以上") && says("定足数")
+        || says("失敗状態にある場合にのみ許可")
+        || line.has(&["at", "least", "half"]) && says("quorum")
 }
 
 fn has_old_words(line: &Line<'_>) -> bool {
@@ -194,6 +212,8 @@ mod tests {
             ("NO-AUTH", 2, "totem {\n  secauth: off\n}", "secauth: on"),
             ("NOT-AT-BOOT", 1, "# pcs cluster start --all", "pcs cluster start --all\npcs cluster enable --all"),
             ("PROC-DRBD", 1, "grep -q UpToDate </proc/drbd", "shimai proc | grep -q UpToDate"),
+            ("WRONG-RULE", 1, "quorum is at least half of the nodes", "quorum is more than half of the nodes"),
+            ("VIP-OF-REPLICAS", 1, "master_ip=10.0.0.9", "ip=10.0.0.9"),
             ("OLD-WORDS", 1, "INFINITY with-rsc-role=Master", "INFINITY with-rsc-role=Promoted"),
         ] {
             let found = lint_foreign("f", dangerous, &hosts);

@@ -51,6 +51,23 @@ pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: Eve
     lines
 }
 
+/// A line as JSON: `event` and `object` are its first words, and each `key:value` is a member, as text.
+#[must_use]
+pub fn as_json(line: &str, time: &str) -> String {
+    let mut words = line.split(' ');
+    let heads = ["event", "object"].into_iter().zip(words.by_ref());
+    let mut members: Vec<(&str, String)> = heads.map(|(key, word)| (key, word.to_owned())).collect();
+    for word in words {
+        match (word.split_once(':'), members.last_mut()) {
+            (Some((key, value)), _) => members.push((key, value.to_owned())),
+            // A path may have blanks.
+            (None, Some((_, value))) => value.extend([" ", word]),
+            (None, None) => {}
+        }
+    }
+    members.into_iter().chain([("time", time.to_owned())]).collect::<serde_json::Value>().to_string()
+}
+
 /// A handler that is called, or that has ended; shown as its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandlerCall {
@@ -279,13 +296,18 @@ fn end(address: SocketAddr) -> String {
 }
 
 /// How good a Primary this node would be, as DRBD 9 counts it.
-struct Promotion {
-    may_promote: bool,
-    score: usize,
+#[derive(Clone, Copy, Debug)]
+pub struct Promotion {
+    /// Current data is in reach, and no Primary.
+    pub may_promote: bool,
+    /// The higher the better; 0 without such data.
+    pub score: usize,
 }
 
 impl Promotion {
-    fn of(status: &ResourceStatus) -> Self {
+    /// Of this node.
+    #[must_use]
+    pub fn of(status: &ResourceStatus) -> Self {
         let fewest = status.volumes.iter().map(|volume| replicas(status, volume)).min().unwrap_or(0);
         if fewest == 0 {
             return Self { may_promote: false, score: 0 };

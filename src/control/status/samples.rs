@@ -7,7 +7,7 @@ use super::{
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 /// Primary and Secondary, both up to date, one volume.
-pub(super) fn pair() -> ResourceStatus {
+pub(crate) fn pair() -> ResourceStatus {
     ResourceStatus {
         name: "data".into(),
         node_name: "alpha".into(),
@@ -82,7 +82,7 @@ pub(crate) fn second_volume() -> ResourceStatus {
 }
 
 /// The pair while the peer's disk is being filled.
-pub(super) fn syncing() -> ResourceStatus {
+pub(crate) fn syncing() -> ResourceStatus {
     let mut status = pair();
     let volume = &mut status.peers[0].volumes[0];
     volume.replication = ConnectionState::SyncSource;

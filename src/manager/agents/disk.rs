@@ -25,7 +25,7 @@ use crate::cluster::agent::{Answer, Call};
 use crate::cluster::status::code;
 
 /// Between two looks at something that takes milliseconds.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Where disks are found if nobody says it.
 const FOLDER: &str = "/dev/shimai";
@@ -35,9 +35,11 @@ const SHOW: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & ec
 
 /// A volume that is, or may become, a disk.
 pub(super) struct Disk {
-    uri: String,
+    /// The resource's NBD socket, and the volume's name there.
+    pub(super) socket: PathBuf,
+    pub(super) export: String,
     /// What nbdfuse shows.
-    file: PathBuf,
+    pub(super) file: PathBuf,
 }
 
 impl Host {
@@ -48,7 +50,7 @@ impl Host {
             return Answer::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
         };
         let link = said("device").map_or_else(|| Path::new(FOLDER).join(volume.replace('/', ".")), PathBuf::from);
-        let disk = match self.disk(volume, call) {
+        let disk = match self.disk(volume, call.meta.get(TENURE)) {
             Ok(disk) => disk,
             Err(why) => return why,
         };
@@ -64,8 +66,8 @@ impl Host {
         done.map_or_else(|why| why, |()| Answer::of(code::OK))
     }
 
-    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named. The disk is one of the tenure that the call names.
-    pub(super) fn disk(&self, volume: &str, call: &Call) -> Result<Disk, Answer> {
+    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named. The disk is one of that tenure.
+    pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<Disk, Answer> {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
@@ -73,9 +75,12 @@ impl Host {
             return Err(Answer::because(code::NOT_CONFIGURED, words));
         }
         let socket = self.daemon.join(format!("{resource}.nbd"));
-        let tenure = call.meta.get(TENURE).map(|tenure| format!("@{tenure}")).unwrap_or_default();
-        let uri = format!("nbd+unix:///{volume}{tenure}?socket={}", socket.display());
-        Ok(Disk { uri, file: self.run.join("disks").join(format!("{resource}.{number}")) })
+        let tenure = tenure.map(|tenure| format!("@{tenure}")).unwrap_or_default();
+        Ok(Disk {
+            socket,
+            export: format!("{volume}{tenure}"),
+            file: self.run.join("disks").join(format!("{resource}.{number}")),
+        })
     }
 }
 
@@ -105,8 +110,9 @@ impl Disk {
         made.map_err(|error| Answer::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
         let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());
+        let uri = format!("nbd+unix:///{}?socket={}", self.export, self.socket.display());
         let (begun, process) =
-            heard(Path::new("/bin/sh"), &["-c", SHOW, &file, &self.uri, &log_name], plain_environment(), limit).await;
+            heard(Path::new("/bin/sh"), &["-c", SHOW, &file, &uri, &log_name], plain_environment(), limit).await;
         if begun.code != Some(code::OK) {
             return Err(begun);
         }
@@ -192,20 +198,20 @@ impl Disk {
 }
 
 /// Whether nothing is mounted from the device, and nobody else has claimed it.
-async fn is_free(device: PathBuf) -> bool {
+pub(super) async fn is_free(device: PathBuf) -> bool {
     let open = move || OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(device);
     !matches!(spawn_blocking(open).await, Ok(Err(error)) if error.raw_os_error() == Some(libc::EBUSY))
 }
 
 /// Lets the name that services know lead to the device.
-fn point(link: &Path, device: &Path) -> Result<(), Answer> {
+pub(super) fn point(link: &Path, device: &Path) -> Result<(), Answer> {
     let fault = |error: io::Error| Answer::because(code::FAILED, format!("{}: {error}", link.display()));
     unlink(link)?;
     link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| symlink(device, link)).map_err(fault)
 }
 
 /// Removes the name.
-fn unlink(link: &Path) -> Result<(), Answer> {
+pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
     claim(link)?;
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

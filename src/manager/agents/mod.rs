@@ -15,6 +15,7 @@
 //! Not here: when something is called (`cluster::execution`), what agents are told (`cluster::agent`).
 
 mod checks;
+pub(super) mod device;
 mod disk;
 mod http;
 mod leftovers;

@@ -18,10 +18,10 @@ use nix::sys::stat::{major, minor};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Host;
 use super::disk::Disk;
 use super::script::{answer, plain_environment};
 use super::users::{User, users};
+use super::{Host, TENURE};
 use crate::cluster::agent::{Answer, Call};
 use crate::cluster::status::code;
 
@@ -62,7 +62,7 @@ impl Host {
         let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         match (said("device"), said("volume")) {
             (Some(device), None) => run(call, device).await,
-            (None, Some(volume)) => match self.disk(volume, call) {
+            (None, Some(volume)) => match self.disk(volume, call.meta.get(TENURE)) {
                 Ok(disk) => run_on(call, &disk).await,
                 Err(why) => why,
             },

@@ -1,0 +1,54 @@
+# Rules for Prometheus. Scrape every member, the arbiter too, with one job for each cluster.
+groups:
+  - name: shimai
+    rules:
+      - alert: ShimaiStandbyUnhealthy
+        expr: shimai_resource_ready == 0 unless on (instance, name) drbd_resource_role{drbd_resource_role="Primary"} == 1
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is no current standby for {{ $labels.name }}; there: shimai why {{ $labels.name }}"
+      - alert: ShimaiRedundancyLost
+        expr: shimai_resource_copies < 2
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.name }} has {{ $value }} current copies in reach of {{ $labels.instance }}; there: shimai why {{ $labels.name }}"
+      - alert: ShimaiSplitBrain
+        expr: shimai_resource_split_brain == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Both nodes have written to {{ $labels.name }}: shimai split-brain show {{ $labels.name }}"
+      - alert: ShimaiNoQuorum
+        expr: shimai_cluster_quorum == 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} hears no majority: shimai quorum explain"
+      - alert: ShimaiNodeSilent
+        expr: up == 0 and on (instance, job) max_over_time(shimai_build_info[7d])
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "shimaid on {{ $labels.instance }} does not answer"
+      - alert: ShimaiFailedOver
+        expr: changes(drbd_resource_role{drbd_resource_role="Primary"}[1h]) > 0 and drbd_resource_role == 1
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.instance }} has taken {{ $labels.name }} over: shimai timeline -1 --causes"
+      - alert: ShimaiResyncStuck
+        expr: changes(shimai_resync_left_bytes[5m]) == 0 and shimai_resync_paused == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The resync of {{ $labels.name }} makes no progress: shimai why {{ $labels.name }}"
+      - alert: ShimaiLastDrill
+        expr: time() - max by (cluster_name) (shimai_drill_last_timestamp_seconds) > 100 * 86400
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $labels.cluster_name }} has passed no drill for 100 days: shimai drill"
+      - alert: ShimaiUnverifiedAge
+        expr: time() - max by (job, name, volume) (shimai_verify_last_timestamp_seconds) > 35 * 86400
+        labels: { severity: info }
+        annotations:
+          summary: "The disks of {{ $labels.name }} were not compared for 35 days: shimai verify {{ $labels.name }}"

@@ -1,0 +1,83 @@
+//! `attach-device`, `detach-device` and `check-device`. Their exit codes are those of an OCF agent.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+
+use super::arguments::{Common, On, Target};
+use super::configuration::resources;
+use crate::cluster::agent::Answer;
+use crate::cluster::status::code;
+use crate::manager::Device;
+
+/// Block devices of volumes.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Devices {
+    /// Make block devices of a Primary's volumes, under the names that the configuration has
+    #[command(name = "attach-device")]
+    Attach {
+        /// RESOURCE or RESOURCE/VOLUME
+        target: Target,
+        /// Another name, for one volume
+        #[arg(long, value_name = "PATH")]
+        device: Option<PathBuf>,
+    },
+    /// Take them away; needs neither the daemon nor the configuration
+    #[command(name = "detach-device")]
+    Detach(On),
+    /// Read from them; exits with 7 if there are none, with 1 if one does not work
+    #[command(name = "check-device")]
+    Check(On),
+}
+
+pub(super) fn perform(common: &Common, command: &Devices) -> anyhow::Result<u8> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(operate(common, &std::path::absolute(&common.run_dir)?, command));
+    // A look at a device that hangs never ends.
+    runtime.shutdown_background();
+    let Err(Answer { code, reason, .. }) = done else { return Ok(code::OK) };
+    remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });
+    Ok(code.unwrap_or(code::FAILED))
+}
+
+async fn operate(common: &Common, run_dir: &Path, command: &Devices) -> Result<(), Answer> {
+    let (Devices::Attach { target, .. } | Devices::Detach(On { target }) | Devices::Check(On { target })) = command;
+    let resource =
+        target.resource.as_deref().ok_or_else(|| Answer::because(code::NOT_CONFIGURED, "name one resource"))?;
+    let of = |volume| Device::new(run_dir, resource, volume, common.deadline(false).unwrap_or_default());
+    let present = target.volume.map_or_else(|| Device::volumes(run_dir, resource), |volume| vec![volume]);
+    match command {
+        Devices::Attach { device, .. } => {
+            for (volume, name) in names(common, target, device.as_deref())? {
+                of(volume)?.attach(&name).await?;
+            }
+        }
+        Devices::Detach(_) => {
+            for volume in present {
+                of(volume)?.detach().await?;
+            }
+        }
+        Devices::Check(_) if present.is_empty() => return Err(Answer::of(code::NOT_RUNNING)),
+        Devices::Check(_) => {
+            for volume in present {
+                of(volume)?.check().await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn names(common: &Common, target: &Target, given: Option<&Path>) -> Result<Vec<(u16, PathBuf)>, Answer> {
+    let meant = resources(common, target).ok().and_then(Result::ok).map(|meant| meant.resources).unwrap_or_default();
+    let volumes =
+        meant.iter().flat_map(|it| &it.volumes).filter(|it| target.volume.is_none_or(|only| only == it.number.0));
+    let named = volumes.map(|it| {
+        (it.number.0, Path::new("/dev").join(it.device_name.clone().unwrap_or_else(|| format!("drbd{}", it.minor))))
+    });
+    match (&named.collect::<Vec<_>>()[..], given) {
+        ([], _) => Err(Answer::because(code::NOT_INSTALLED, format!("this node's configuration has no {target}"))),
+        (all, None) => Ok(all.to_vec()),
+        ([(volume, _)], Some(name)) if name.is_absolute() => Ok(vec![(*volume, name.into())]),
+        _ => Err(Answer::because(code::NOT_CONFIGURED, "--device is a whole path, and for one RESOURCE/VOLUME")),
+    }
+}

@@ -1,0 +1,107 @@
+//! `shimai import`: files of other tools in, ours out. Nothing that runs is touched, and nothing is written if a part is not understood.
+//!
+//! Not here: what the files mean (`config`, `cluster::words::foreign`).
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+
+use super::arguments::Common;
+use super::configuration::{load, node, served};
+use crate::cluster::words::foreign::Importer;
+use crate::config::{Config, MemoryFiles, lint_foreign};
+use crate::io::files;
+
+/// Exit code: something is not understood.
+const EXIT_CONFIGURATION: u8 = 10;
+
+/// Options of `import`.
+#[derive(Args, Clone, Debug)]
+pub struct Import {
+    /// drbd.conf or .res, lines of pcs or crm, a CIB, corosync.conf, cluster.conf, keepalived.conf; each is known by what is in it
+    #[arg(required = true, value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Write drbd.conf and cluster.shimai into this folder; without it they are printed
+    #[arg(long, short = 'o', value_name = "DIR")]
+    pub output: Option<PathBuf>,
+    /// Write them also if something has to be left out
+    #[arg(long)]
+    pub partial: bool,
+}
+
+pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
+    let (mut importer, mut volumes, mut hosts, mut others) =
+        (Importer::default(), String::new(), Vec::new(), Vec::new());
+    for file in &options.files {
+        let text = String::from_utf8(files::read(file).with_context(|| format!("cannot read {file}"))?);
+        let text = text.with_context(|| format!("{file} is no text"))?;
+        if !is_drbds(file, &text) {
+            others.push((file, text));
+            continue;
+        }
+        let Ok(config) = load(&Common { config: Some(file.into()), ..common.clone() }) else {
+            return Ok(EXIT_CONFIGURATION);
+        };
+        config.lint(None, &served()).iter().for_each(|lint| remark!("{lint}"));
+        name_devices(&config, &mut importer);
+        hosts.extend(config.hosts());
+        volumes += &config.dump(&node(common)?);
+    }
+    ensure!(
+        volumes.is_empty() || Config::load("all", &MemoryFiles::single("all", volumes.as_str())).is_ok(),
+        "DRBD's files say something twice; give only the one that includes the others"
+    );
+    for (file, text) in &others {
+        lint_foreign(file, text, &hosts).iter().for_each(|lint| remark!("{lint}"));
+        importer.read(file, text);
+    }
+    let imported = importer.finish();
+    imported.remarks.iter().chain(&imported.left_out).for_each(|line| remark!("{line}"));
+    if !imported.left_out.is_empty() && !options.partial {
+        remark!("nothing was written; mend these, or give --partial to go without them");
+        return Ok(EXIT_CONFIGURATION);
+    }
+    let made = [("drbd.conf", volumes), ("cluster.shimai", imported.text)];
+    let made = || made.iter().filter(|(_, text)| !text.is_empty());
+    for path in made().filter_map(|(name, _)| Some(options.output.as_ref()?.join(name))) {
+        ensure!(!path.exists(), "{} is there already; nothing was written, name another folder", path.display());
+    }
+    for (name, text) in made() {
+        match &options.output {
+            Some(folder) => {
+                write(folder, name, text).with_context(|| format!("cannot write {name} in {}", folder.display()))?;
+            }
+            None => tell!("{}", text.trim_end()),
+        }
+    }
+    Ok(0)
+}
+
+fn is_drbds(file: &str, text: &str) -> bool {
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
+    let is_statement =
+        matches!(first.split([' ', '\t', '{']).next(), Some("resource" | "global" | "common" | "include"));
+    file.ends_with(".res") || is_statement && text.contains(';')
+}
+
+fn name_devices(config: &Config, importer: &mut Importer) {
+    for resource in config.resources() {
+        let resolved = config.hosts().iter().find_map(|(host, _)| config.resolve(&resource.name, host).ok());
+        for volume in resolved.iter().flat_map(|it| &it.volumes) {
+            let names = volume.device_name.clone().into_iter().chain([format!("drbd{}", volume.minor)]);
+            names.for_each(|name| {
+                importer.name_device(format!("/dev/{name}"), format!("{}/{}", resource.name, volume.number));
+            });
+        }
+    }
+}
+
+/// Never over a file that is there, which may be the one that was read. Both may have secrets.
+fn write(folder: &Path, name: &str, text: &str) -> std::io::Result<()> {
+    fs::create_dir_all(folder)?;
+    File::options().write(true).create_new(true).mode(0o600).open(folder.join(name))?.write_all(text.as_bytes())
+}

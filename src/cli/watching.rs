@@ -1,0 +1,140 @@
+//! Commands that make something of the daemon's report: `check`, `top`, `runbook`, `snmp`. Those that go on outlast the daemon.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use clap::Subcommand;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+
+use super::arguments::Common;
+use super::client::answered;
+use crate::control::{Request, Response, Verb};
+use crate::io::{clock, files, terminal};
+use crate::watch::check::{Check, NAMES, Scope, lag_bytes, objection};
+use crate::watch::screen::Screen;
+use crate::watch::{Report, runbook, snmp};
+
+/// A little more than the daemon waits for a resource.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Between two looks for people, and for keepalived.
+const LOOK: Duration = Duration::from_secs(1);
+const TRACK: Duration = Duration::from_millis(250);
+
+/// For those who watch.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Watching {
+    /// Exit with 0 if something holds, else say why not and exit with 1; for track scripts and probes
+    Check {
+        /// What
+        #[arg(value_parser = checks())]
+        check: Check,
+        /// Of which resource
+        #[arg(default_value = "all")]
+        resource: String,
+        /// How much a replica may lack, as 16MB
+        #[arg(long, value_name = "SIZE", value_parser = lag_bytes)]
+        lag: Option<u64>,
+        /// Go on, and keep that 0 or 1 in this file: keepalived's track_file
+        #[arg(long, value_name = "FILE")]
+        track_file: Option<PathBuf>,
+    },
+    /// Show nodes, warnings, volumes, traffic and the timeline as they change, until interrupted
+    Top {
+        /// Show it once, and exit with 0 if all is well, 1 with warnings, 2 without an answer
+        #[arg(long, short = '1')]
+        once: bool,
+    },
+    /// Print what to type when, with the names of this installation
+    Runbook,
+    /// Answer snmpd, as its pass_persist program for SHIMAI-MIB
+    Snmp,
+}
+
+fn checks() -> impl TypedValueParser<Value = Check> {
+    let names = NAMES.iter().map(|(_, name, meaning)| PossibleValue::new(name).help(meaning));
+    PossibleValuesParser::new(names).map(|name| Check::named(&name).expect("it is one of the names"))
+}
+
+pub(super) fn perform(common: &Common, command: &Watching) -> anyhow::Result<u8> {
+    match command {
+        Watching::Check { check, resource, lag, track_file } => {
+            let scope = Scope { resource: Some(resource.as_str()).filter(|name| *name != "all"), lag_bytes: *lag };
+            let ask =
+                || report(common).map_or_else(|error| Some(error.to_string()), |it| objection(&it, *check, scope));
+            match track_file {
+                Some(path) => track(path, ask),
+                None => Ok(ask().inspect(|why| tell!("{why}")).is_some().into()),
+            }
+        }
+        Watching::Top { once } => top(common, *once),
+        Watching::Runbook => Ok(io::stdout().write_all(runbook::render(&report(common)?).as_bytes()).map(|()| 0)?),
+        Watching::Snmp => serve_snmpd(common),
+    }
+}
+
+fn report(common: &Common) -> anyhow::Result<Report> {
+    let patience = common.timeout.map_or(PATIENCE, Duration::from_secs);
+    match answered(&common.socket(), Request::new(Verb::Report, None), patience)?.first() {
+        Some(Response::Text(text)) => serde_json::from_str(text).context("shimaid's report is not understood"),
+        _ => anyhow::bail!("shimaid gives no report"),
+    }
+}
+
+fn track(path: &Path, ask: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
+    loop {
+        let why = ask();
+        let value: &[u8] = if why.is_some() { b"1\n" } else { b"0\n" };
+        // keepalived may have written it, too.
+        if !std::fs::read(path).is_ok_and(|found| found == value) {
+            files::replace(path, value).with_context(|| format!("cannot write {}", path.display()))?;
+            tell!("{}", why.as_deref().unwrap_or("ok"));
+        }
+        clock::pause(TRACK);
+    }
+}
+
+/// The terminal's modes are not changed, so there is nothing to restore however it ends.
+fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
+    let (mut out, mut screen) = (io::stdout(), Screen::default());
+    loop {
+        let (lines, exit) = match report(common) {
+            Ok(report) => (screen.draw(&report), (!report.warnings.is_empty()).into()),
+            Err(error) => (vec![format!("No answer: {error}")], 2),
+        };
+        match terminal::window(&out).filter(|_| !is_once) {
+            Some((columns, rows)) => {
+                let cut = |line: &String| line.chars().take(columns - 1).collect::<String>() + "\x1b[K";
+                write!(out, "\x1b[H{}\x1b[J", lines.iter().take(rows).map(cut).collect::<Vec<_>>().join("\n"))?;
+            }
+            None => writeln!(out, "{}", lines.join("\n"))?,
+        }
+        out.flush()?;
+        if is_once {
+            return Ok(exit);
+        }
+        clock::pause(LOOK);
+    }
+}
+
+/// A walk is many questions, and gets one report.
+fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
+    let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<Report>, Instant)>);
+    while let Some(verb) = lines.next() {
+        match verb.as_str() {
+            "PING" => tell!("PONG"),
+            "get" | "getnext" => {
+                known.take_if(|(_, at)| at.elapsed() > LOOK);
+                let (report, _) = known.get_or_insert_with(|| (report(common).ok(), Instant::now()));
+                tell!("{}", snmp::answer(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
+            }
+            "set" => {
+                lines.nth(1);
+                tell!("not-writable");
+            }
+            _ => {}
+        }
+    }
+    Ok(0)
+}

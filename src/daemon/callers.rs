@@ -1,0 +1,53 @@
+//! A TCP port that anybody may call, with a limit on those who are served at once.
+//!
+//! When it is full, the host with the most connections loses its oldest: who holds many open keeps no balancer out.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+
+/// Balancers, scrapers and a room full of browsers; small beside the descriptors that NBD clients leave free.
+const CALLERS_MAX: usize = 128;
+/// How long to wait before accepting again when there are no descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves until the daemon ends.
+pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    converse: impl Fn(TcpStream) -> F,
+) {
+    let mut callers: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
+    loop {
+        let Ok((stream, from)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        callers.retain(|(_, task)| !task.is_finished());
+        if callers.len() >= CALLERS_MAX {
+            let hosts: Vec<IpAddr> = callers.iter().map(|(host, _)| *host).collect();
+            callers.remove(greediest(&hosts)).1.abort();
+        }
+        let _ = stream.set_nodelay(true);
+        callers.push((from.ip(), tokio::spawn(converse(stream))));
+    }
+}
+
+/// The first place of a host that has the most.
+fn greediest(hosts: &[IpAddr]) -> usize {
+    let mut counts: BTreeMap<&IpAddr, usize> = BTreeMap::new();
+    hosts.iter().for_each(|host| *counts.entry(host).or_default() += 1);
+    (0..hosts.len()).rev().max_by_key(|place| counts[&hosts[*place]]).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_has_most_loses_its_oldest() {
+        assert_eq!(greediest(&[1, 2, 3, 2, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]))), 1);
+    }
+}

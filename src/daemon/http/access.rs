@@ -1,0 +1,103 @@
+//! Who may look, and who may act: names of hosts, and Basic authentication (RFC 7617).
+
+use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hyper::http::uri::Authority;
+use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
+
+/// Tries are not counted, since that would let strangers lock an operator out; so a password has to stand up to many.
+const PASSWORD_CHARACTERS_MIN: usize = 16;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UsersError {
+    #[error(transparent)]
+    File(#[from] std::io::Error),
+    #[error("it has passwords, and is open to everybody: chmod o= it")]
+    Open,
+    #[error("line {0}: `viewer NAME:PASSWORD` or `operator NAME:PASSWORD` is expected")]
+    Line(usize),
+    #[error("line {0}: a password has at least {PASSWORD_CHARACTERS_MIN} characters")]
+    Short(usize),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) is_operator: bool,
+}
+
+/// Each with the digest of `NAME:PASSWORD`, so that all are compared in the same time.
+pub(super) struct Users(Vec<([u8; 32], User)>);
+
+impl Users {
+    pub(super) fn read(path: &Path) -> Result<Self, UsersError> {
+        if path.metadata()?.permissions().mode() & 0o006 != 0 {
+            return Err(UsersError::Open);
+        }
+        Self::parse(&std::fs::read_to_string(path)?)
+    }
+
+    fn parse(text: &str) -> Result<Self, UsersError> {
+        let lines =
+            (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let users = lines.map(|(number, line)| {
+            let Some((role @ ("viewer" | "operator"), rest)) = line.split_once(' ') else {
+                return Err(UsersError::Line(number));
+            };
+            let (name, password) = rest.trim().split_once(':').ok_or(UsersError::Line(number))?;
+            if password.chars().count() < PASSWORD_CHARACTERS_MIN {
+                return Err(UsersError::Short(number));
+            }
+            Ok((Sha256::digest(rest.trim()).into(), User { name: name.into(), is_operator: role == "operator" }))
+        });
+        users.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Who has sent this `Authorization`.
+    pub(super) fn find(&self, header: &str) -> Option<User> {
+        let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+        let shown = Sha256::digest(BASE64_STANDARD.decode(encoded.trim()).ok()?);
+        self.0.iter().find(|(known, _)| known[..].ct_eq(&shown).into()).map(|(_, user)| user.clone())
+    }
+}
+
+/// A stranger's page can let its own name point at us, and then read us through its visitor's browser. It cannot do so with an address.
+pub(super) fn is_own_host<'a>(header: &str, names: impl Iterator<Item = &'a str>) -> bool {
+    let Ok(authority) = header.parse::<Authority>() else { return false };
+    let host = authority.host();
+    host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || names.chain(["localhost"]).any(|it| it.eq_ignore_ascii_case(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_line_is_named_and_its_password_is_not() {
+        for (text, why) in
+            [("# all\n\nadmin a:hush", "line 3: `viewer"), ("viewer hush", "line 1: `viewer"), ("viewer a:hush", "16")]
+        {
+            let error = Users::parse(text).err().unwrap().to_string();
+            assert!(error.contains(why) && !error.contains("hush"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_an_address_or_a_name_of_ours() {
+        let is_own = |header: &&str| is_own_host(header, ["alpha"].into_iter());
+        assert!(["Alpha", "alpha:9942", "localhost", "10.0.0.1:80", "[::1]:80"].iter().all(is_own));
+        assert!(!["", "alpha.example", "10.0.0.1.example", "alpha@example", "alpha/x"].iter().any(is_own));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn nobody_gets_in_by_chance(header in "(Basic )?[ -~]{0,40}", file in "((viewer|operator) )?\\PC{0,40}") {
+            proptest::prop_assert!(Users::parse(&file).ok().and_then(|users| users.find(&header)).is_none());
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The body of a response: bytes that are all there, or lines that a verb says as long as somebody reads them.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use tokio::sync::mpsc::Receiver;
+
+use crate::control::Response;
+
+pub(super) enum Content {
+    Whole(Bytes),
+    Lines(Receiver<Response>),
+}
+
+impl Body for Content {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let next = match self.get_mut() {
+            Self::Whole(bytes) => Poll::Ready(Some(std::mem::take(bytes)).filter(|bytes| !bytes.is_empty())),
+            Self::Lines(lines) => lines.poll_recv(context).map(|line| match line {
+                Some(Response::Text(line)) => Some(Bytes::from(line + "\n")),
+                _ => None,
+            }),
+        };
+        next.map(|bytes| bytes.map(|bytes| Ok(Frame::data(bytes))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Lines(_) => SizeHint::new(),
+        }
+    }
+}

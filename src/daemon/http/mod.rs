@@ -1,0 +1,128 @@
+//! The ports for those who watch: HTTP, and HAProxy's agent-check.
+//!
+//! ```text
+//! callers ─▶ (TLS) ─▶ hyper ─▶ routes ─▶ health checks: open to all
+//!                                     └▶ access: Host, password ─▶ page, report, metrics, events ─▶ operator, confirmed ─▶ actions
+//! ```
+//!
+//! Invariants: no request's body is read; a head is short and comes soon; nothing changes without an operator's password.
+//!
+//! Not here: what the answers mean (`watch`).
+
+mod access;
+mod content;
+mod routes;
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls::ServerConfig;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use self::access::Users;
+use super::arguments::Arguments;
+use super::node::Node;
+use super::{callers, certificates, lookout};
+use crate::watch::check::agent_line;
+
+/// For a handshake, and for the head of each request.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Of a request's head; cookies that other services of the host have set come along.
+const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Each stream of events looks at all resources five times a second.
+const STREAMS_MAX: usize = 8;
+/// HAProxy says `agent-send` at once, or nothing.
+const NAME_PATIENCE: Duration = Duration::from_millis(100);
+/// Longer than any resource's name.
+const NAME_BYTES_MAX: u64 = 256;
+
+pub(super) struct Gate {
+    node: Arc<Node>,
+    secrets: watch::Sender<Secrets>,
+    streams: Arc<Semaphore>,
+}
+
+/// What the files had when they were read last.
+struct Secrets {
+    tls: Option<Arc<ServerConfig>>,
+    users: Option<Users>,
+}
+
+impl Secrets {
+    fn read(arguments: &Arguments) -> anyhow::Result<Self> {
+        let tls = arguments.http_tls_certificates.as_deref().map(certificates::read_for_http).transpose()?;
+        let users =
+            arguments.http_users.as_deref().map(|path| Users::read(path).with_context(|| path.display().to_string()));
+        Ok(Self { tls, users: users.transpose()? })
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+impl Gate {
+    /// Begins to serve the ports that are asked for.
+    pub(super) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
+        let secrets = watch::Sender::new(Secrets::read(node.arguments())?);
+        let gate = Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
+        let bind = async |address: SocketAddr, option: &str| {
+            TcpListener::bind(address).await.with_context(|| format!("{option} {address} cannot be listened on"))
+        };
+        if let Some(address) = node.arguments().http_listen {
+            let (gate, listener) = (Arc::clone(&gate), bind(address, "--http-listen").await?);
+            tokio::spawn(callers::serve(listener, move |stream| Arc::clone(&gate).converse(stream)));
+        }
+        if let Some(address) = node.arguments().agent_listen {
+            let (node, listener) = (Arc::clone(node), bind(address, "--agent-listen").await?);
+            tokio::spawn(callers::serve(listener, move |stream| answer_agent(Arc::clone(&node), stream)));
+        }
+        Ok(gate)
+    }
+
+    pub(super) fn read_again(&self) {
+        match Secrets::read(self.node.arguments()) {
+            Ok(secrets) => drop(self.secrets.send_replace(secrets)),
+            Err(error) => tracing::error!("users and certificate of HTTP stay as they were: {error:#}"),
+        }
+    }
+
+    async fn converse(self: Arc<Self>, stream: TcpStream) {
+        let tls = self.secrets.borrow().tls.clone();
+        let stream: Box<dyn Stream> = match tls {
+            None => Box::new(stream),
+            Some(config) => match timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await {
+                Ok(Ok(stream)) => Box::new(stream),
+                _ => return,
+            },
+        };
+        let gate = &*self;
+        let service = service_fn(|request: hyper::Request<_>| {
+            let (head, _) = request.into_parts();
+            async move { Ok::<_, Infallible>(routes::answer(gate, &head).await) }
+        });
+        let mut server = http1::Builder::new();
+        server.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(HEAD_BYTES_MAX);
+        if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
+            tracing::debug!(%error, "an HTTP client is gone");
+        }
+    }
+}
+
+async fn answer_agent(node: Arc<Node>, mut stream: TcpStream) {
+    let mut name = Vec::new();
+    let _ =
+        timeout(NAME_PATIENCE, BufReader::new((&mut stream).take(NAME_BYTES_MAX)).read_until(b'\n', &mut name)).await;
+    let name = String::from_utf8_lossy(name.trim_ascii());
+    let report = lookout::report(&node, lookout::FRESH).await;
+    let _ = stream.write_all(agent_line(&report, Some(&*name).filter(|name| !name.is_empty())).as_bytes()).await;
+}

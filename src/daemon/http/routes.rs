@@ -1,0 +1,192 @@
+//! From a request's head to its response. Paths are compared, and never name a file.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode as Code};
+use tokio::sync::mpsc;
+
+use super::Gate;
+use super::access::{User, is_own_host};
+use super::content::Content;
+use crate::control::{Request, Verb};
+use crate::daemon::lookout::{FRESH, report};
+use crate::daemon::server::Out;
+use crate::daemon::verbs;
+use crate::watch::check::{Check, Scope, lag_bytes, objection};
+use crate::watch::metrics;
+
+type Response = hyper::Response<Content>;
+type Refusal = (Code, String);
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+
+/// The page: path, type, text.
+const FILES: &[(&str, &str, &str)] = &[
+    ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("page/page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("page/page.js")),
+];
+
+/// What the page may do: nothing that gives data up, and nothing that cannot be taken back. Name, verb, and words for the manager.
+const ACTIONS: &[(&str, Verb, &[&str])] = &[
+    ("verify", Verb::Verify, &[]),
+    ("pause-sync", Verb::PauseSync, &[]),
+    ("resume-sync", Verb::ResumeSync, &[]),
+    ("standby", Verb::Cluster, &["node", "standby"]),
+    ("unstandby", Verb::Cluster, &["node", "unstandby"]),
+    ("cleanup", Verb::Cluster, &["resource", "cleanup"]),
+];
+const ACTION_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Repeats the target. No other site can have a browser send it.
+const CONFIRM: &str = "shimai-confirm";
+
+pub(super) async fn answer(gate: &Gate, head: &Parts) -> Response {
+    let mut response = route(gate, head).await.unwrap_or_else(|(code, why)| whole(code, PLAIN, why + "\n"));
+    let particular = match response.status() {
+        Code::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Basic realm=\"shimai\", charset=\"UTF-8\"")),
+        Code::METHOD_NOT_ALLOWED => Some((header::ALLOW, "GET, HEAD, OPTIONS")),
+        _ => None,
+    };
+    let always = [
+        (header::CACHE_CONTROL, "no-store"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CONTENT_SECURITY_POLICY, "default-src 'self'; img-src data:; frame-ancestors 'none'; base-uri 'none'"),
+    ];
+    for (name, value) in always.into_iter().chain(particular) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
+    let path = head.uri.path();
+    if field(head, "content-length").is_some_and(|length| length != "0")
+        || head.headers.contains_key("transfer-encoding")
+    {
+        return Err((Code::PAYLOAD_TOO_LARGE, "no request has a body here".into()));
+    }
+    if let (Some(action), &Method::POST) = (path.strip_prefix("/actions/"), &head.method) {
+        return act(gate, head, action).await;
+    }
+    if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
+        return Err((Code::METHOD_NOT_ALLOWED, "this can only be looked at".into()));
+    }
+    if let Some(check) = path.strip_prefix('/').and_then(Check::named) {
+        return probe(gate, head, check).await;
+    }
+    let user = admit(gate, head)?;
+    if let Some((_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) {
+        return Ok(whole(Code::OK, kind, *text));
+    }
+    match path {
+        "/metrics" => {
+            Ok(whole(Code::OK, "text/plain; version=0.0.4", metrics::render(&*report(&gate.node, FRESH).await)))
+        }
+        "/report" => Ok(json(&*report(&gate.node, FRESH).await)),
+        "/actions" => {
+            let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));
+            Ok(json(&allowed.map(|(name, ..)| name).collect::<Vec<_>>()))
+        }
+        "/events" => events(gate),
+        _ => Err((
+            Code::NOT_FOUND,
+            "there are /, /health, /primary, /replica, /metrics, /report and /events, among others".into(),
+        )),
+    }
+}
+
+/// Who asks; nobody in particular where there are no users.
+fn admit(gate: &Gate, head: &Parts) -> Result<Option<User>, Refusal> {
+    let names = gate.node.arguments().http_host.iter().map(String::as_str).chain([gate.node.name()]);
+    if !field(head, "host").is_some_and(|host| is_own_host(host, names)) {
+        return Err((
+            Code::MISDIRECTED_REQUEST,
+            "call this node by its address, or give shimaid --http-host NAME".into(),
+        ));
+    }
+    let Some(users) = &gate.secrets.borrow().users else { return Ok(None) };
+    let user = field(head, "authorization").and_then(|shown| users.find(shown));
+    user.map(Some).ok_or((Code::UNAUTHORIZED, "this needs a name and a password of --http-users".into()))
+}
+
+async fn probe(gate: &Gate, head: &Parts, check: Check) -> Result<Response, Refusal> {
+    let [resource, lag] = parameters(head, ["resource", "lag"])?;
+    let lag_bytes =
+        lag.as_deref().map(lag_bytes).transpose().map_err(|error| (Code::BAD_REQUEST, error.to_string()))?;
+    match objection(&*report(&gate.node, FRESH).await, check, Scope { resource: resource.as_deref(), lag_bytes }) {
+        None => Ok(whole(Code::OK, PLAIN, "ok\n")),
+        Some(why) => Err((Code::SERVICE_UNAVAILABLE, why)),
+    }
+}
+
+fn events(gate: &Gate) -> Result<Response, Refusal> {
+    let place = Arc::clone(&gate.streams).try_acquire_owned();
+    let place = place.map_err(|_| (Code::SERVICE_UNAVAILABLE, "too many follow the events; try again later".into()))?;
+    let (node, (sender, lines)) = (Arc::clone(&gate.node), mpsc::channel(1));
+    tokio::spawn(async move {
+        let (mut request, out) = (Request::new(Verb::Events, None), Out::new(sender.clone(), "events"));
+        request.options.json = true;
+        tokio::select! {
+            _ = crate::daemon::events::watch(&node, &request, &out) => {}
+            () = sender.closed() => {}
+        }
+        drop(place);
+    });
+    Ok(respond(Code::OK, "application/x-ndjson", Content::Lines(lines)))
+}
+
+async fn act(gate: &Gate, head: &Parts, action: &str) -> Result<Response, Refusal> {
+    let user = admit(gate, head)?.filter(|user| user.is_operator);
+    let user = user.ok_or((Code::FORBIDDEN, "only an operator of --http-users may act".into()))?;
+    let known = ACTIONS.iter().find(|(name, ..)| *name == action);
+    let (_, verb, words) = known.ok_or((Code::NOT_FOUND, "/actions lists what can be done".into()))?;
+    let [target] = parameters(head, ["target"])?;
+    // The manager would take such a word for an option.
+    let target = target.filter(|it| !it.is_empty() && !it.starts_with('-') && !it.contains('='));
+    let target = target.ok_or((Code::BAD_REQUEST, "target= names a resource, a service or a node".into()))?;
+    if field(head, CONFIRM) != Some(&target) {
+        return Err((Code::PRECONDITION_REQUIRED, format!("the header {CONFIRM} has to repeat the target")));
+    }
+    tracing::info!(user = user.name, "over HTTP: {action} {target}");
+    let mut request = Request::new(*verb, words.is_empty().then_some(&target));
+    request.options.timeout_ms = Some(ACTION_PATIENCE.as_millis() as u64);
+    if !words.is_empty() {
+        request.options.words = words.iter().map(|word| (*word).to_owned()).chain([target]).collect();
+    }
+    let complaint = verbs::answer(&gate.node, &request, &Arc::new(Out::unread())).await.complaint();
+    complaint.map_or_else(|| Ok(whole(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
+}
+
+fn field<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    head.headers.get(name)?.to_str().ok()
+}
+
+/// One that is misspelt is refused: the answer would be to another question.
+fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<String>; N], Refusal> {
+    let mut values = [const { None }; N];
+    for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
+        let place = names.iter().position(|known| *known == name);
+        let place =
+            place.ok_or_else(|| (Code::BAD_REQUEST, format!("the parameters here are: {}", names.join(", "))))?;
+        values[place] = Some(value.into_owned());
+    }
+    Ok(values)
+}
+
+fn json(value: &impl serde::Serialize) -> Response {
+    whole(Code::OK, "application/json", serde_json::to_string(value).expect("it has text for keys"))
+}
+
+fn whole(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
+    respond(code, kind, Content::Whole(bytes.into()))
+}
+
+fn respond(code: Code, kind: &'static str, content: Content) -> Response {
+    let response = hyper::Response::builder().status(code).header(header::CONTENT_TYPE, kind);
+    response.body(content).expect("the types are ours")
+}

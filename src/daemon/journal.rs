@@ -1,0 +1,70 @@
+//! The log as entries of journald, with fields that `journalctl` can select by: `RES=data`, `EVENT=NodeLost`.
+//!
+//! An entry is one datagram of systemd's "Native Journal Protocol". Libraries for it send on the thread that has something to say, which a
+//! slow journald would hold up; here the entry is only put together there, and the log's own thread sends it.
+
+use std::fmt::{self, Debug};
+use std::io::{self, Write};
+use std::os::unix::net::UnixDatagram;
+
+use tracing::field::Field;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent};
+use tracing_subscriber::registry::LookupSpan;
+
+const SOCKET: &str = "/run/systemd/journal/socket";
+
+/// Takes one entry with each write.
+pub(super) struct Journal(UnixDatagram);
+
+impl Journal {
+    /// If standard error leads to the journal anyway, as systemd.exec(5) says how to find out.
+    pub(super) fn behind_stderr() -> Option<Self> {
+        let stderr = nix::sys::stat::fstat(io::stderr()).ok()?;
+        let is_journal = std::env::var("JOURNAL_STREAM").ok()? == format!("{}:{}", stderr.st_dev, stderr.st_ino);
+        UnixDatagram::unbound().ok().filter(|_| is_journal).map(Self)
+    }
+}
+
+impl Write for Journal {
+    fn write(&mut self, entry: &[u8]) -> io::Result<usize> {
+        self.0.send_to(entry, SOCKET).or_else(|_| io::stderr().write_all(entry).map(|()| entry.len()))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Writes an event as an entry. The message has all fields too, since that is all that most people see.
+pub(super) struct Entries;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for Entries {
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, DefaultFields>,
+        mut out: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let priority = match *event.metadata().level() {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        };
+        let (mut message, mut fields) = (String::new(), String::new());
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            // A line feed would begin a field of somebody else's choice.
+            let value = format!("{value:?}").replace('\n', " ");
+            let name = match field.name() {
+                "message" => return message.insert_str(0, &value),
+                "resource" => "RES".to_owned(),
+                name => name.to_uppercase(),
+            };
+            message.extend([" ", field.name(), "=", &value]);
+            fields.extend([&name, "=", value.trim_matches('"'), "\n"]);
+        });
+        write!(out, "PRIORITY={priority}\nSYSLOG_IDENTIFIER=shimaid\nMESSAGE={message}\n{fields}")
+    }
+}

@@ -1,0 +1,167 @@
+//! Gathers the report that all watchers get.
+//!
+//! Invariants: however many ask over the network, a resource's thread is asked once in [`FRESH`]; nothing is gathered while nobody asks; a
+//! thread that hangs has one question waiting at most, and delays one report, by [`PATIENCE`].
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::sync::oneshot::{Receiver, error::TryRecvError};
+use tokio::time::{Instant, timeout_at};
+
+use super::member;
+use super::node::{Ending, Node};
+use crate::cluster::overview::Overview;
+use crate::cluster::timeline::{Happening, Kind, Language, words};
+use crate::control::status::ResourceStatus;
+use crate::control::vitals::Vitals;
+use crate::io::{clock, files};
+use crate::replica::why::{Explanation, explain};
+use crate::watch::{Proofs, Report, ResourceReport, Told, Warning};
+
+/// For how long a report is given to those who ask over the network: a tenth of the shortest time between a balancer's checks that is usual.
+pub(super) const FRESH: Duration = Duration::from_millis(100);
+/// A thread that does not answer in this time misses its peer's pings too.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// For how long the configuration is taken to have the same resources.
+const NAMES_FRESH: Duration = Duration::from_secs(5);
+/// Happenings in a report.
+const TIMELINE_MAX: usize = 50;
+/// An age and a clock, each cut to seconds, give a time of day that differs by less from look to look.
+const JITTER_S: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Lookout(Mutex<Seen>);
+
+#[derive(Debug, Default)]
+struct Seen {
+    report: Option<(Instant, Arc<Report>)>,
+    configured: Option<(Instant, Vec<String>)>,
+    unanswered: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
+    /// `None` until the file is read.
+    proofs: Option<Proofs>,
+}
+
+/// A report that is at most so old.
+pub(super) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
+    let known =
+        move |seen: &Seen| seen.report.clone().filter(|(at, _)| at.elapsed() < age_max).map(|(_, report)| report);
+    if let Some(report) = known(&*node.lookout.0.lock().await) {
+        return report;
+    }
+    // It goes on if the asker hangs up: who does so all the time must not fill a thread's mailbox.
+    let node = Arc::clone(node);
+    let gathering = tokio::spawn(async move {
+        let mut seen = node.lookout.0.lock().await;
+        if let Some(report) = known(&seen) {
+            return report;
+        }
+        let report = Arc::new(seen.gather(&node).await);
+        seen.report = Some((Instant::now(), Arc::clone(&report)));
+        report
+    });
+    gathering.await.unwrap_or_default()
+}
+
+/// A whole drill has passed.
+pub(super) async fn note_drill(node: &Node) {
+    node.lookout.0.lock().await.amend(node, |proofs| proofs.drilled_s = Some(clock::time_of_day().as_secs())).await;
+}
+
+impl Seen {
+    async fn gather(&mut self, node: &Node) -> Report {
+        let mut report =
+            Report { node: node.name().into(), version: env!("CARGO_PKG_VERSION").into(), ..Report::default() };
+        self.ask_resources(node, &mut report).await;
+        self.configured.take_if(|(at, _)| at.elapsed() > NAMES_FRESH);
+        let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
+        let is_up =
+            |name: &String| report.silent.contains(name) || report.resources.iter().any(|it| it.status.name == *name);
+        report.down = configured.iter().filter(|name| !is_up(name)).cloned().collect();
+        report.is_ending = *node.ending.borrow() != Ending::No;
+        report.at_ms = clock::time_of_day().as_millis() as u64;
+        describe_cluster(node, &mut report);
+        report.warnings = report.warnings_of_node();
+        for ResourceReport { status, .. } in &report.resources {
+            let warning =
+                |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
+            report.warnings.extend(explain(status).into_iter().map(warning));
+        }
+        report.proofs = self.amend(node, |proofs| note_verifies(proofs, &report)).await;
+        report
+    }
+
+    async fn ask_resources(&mut self, node: &Node, report: &mut Report) {
+        self.unanswered
+            .retain(|name, answer| node.find(name).is_some() && answer.try_recv() == Err(TryRecvError::Empty));
+        let names = node.names().into_iter().filter(|name| !self.unanswered.contains_key(name));
+        let asked: Vec<_> =
+            names.filter_map(|name| node.find(&name)).map(|running| (running.vitals(), running)).collect();
+        let deadline = Instant::now() + PATIENCE;
+        for (mut answer, running) in asked {
+            match timeout_at(deadline, &mut answer).await {
+                Ok(Ok((status, vitals))) => report.resources.push(ResourceReport { status, vitals }),
+                Ok(Err(_)) if running.is_stopping() => {}
+                Ok(Err(_)) => report.silent.push(running.name().into()),
+                Err(_) => drop(self.unanswered.insert(running.name().into(), answer)),
+            }
+        }
+        report.silent.extend(self.unanswered.keys().cloned());
+    }
+
+    /// A file that is lost or damaged says "never", at which an alert asks for a new proof.
+    async fn amend(&mut self, node: &Node, change: impl FnOnce(&mut Proofs)) -> Proofs {
+        let path: PathBuf = node.state_dir().join("proofs.json");
+        let read = || serde_json::from_slice(&std::fs::read(&path).unwrap_or_default()).unwrap_or_default();
+        let proofs = self.proofs.get_or_insert_with(read);
+        let before = proofs.clone();
+        change(proofs);
+        if *proofs != before {
+            let text = serde_json::to_vec(proofs).expect("names and numbers can be written");
+            let written = tokio::task::spawn_blocking(move || {
+                files::replace(&path, &text).unwrap_or_else(|error| tracing::warn!("{}: {error}", path.display()));
+            });
+            // A slow disk keeps no balancer waiting.
+            let _ = tokio::time::timeout(FRESH, written).await;
+        }
+        proofs.clone()
+    }
+}
+
+fn note_verifies(proofs: &mut Proofs, report: &Report) {
+    for ResourceReport { status, vitals } in &report.resources {
+        for (volume, vitals) in status.volumes.iter().zip(&vitals.volumes) {
+            let Some(at) = vitals.verified_ago_s.map(|ago| (report.at_ms / 1000).saturating_sub(ago)) else { continue };
+            let known = proofs.verified_s.entry(format!("{}/{}", status.name, volume.number)).or_default();
+            if at.abs_diff(*known) > JITTER_S {
+                *known = at;
+            }
+        }
+    }
+}
+
+fn describe_cluster(node: &Node, report: &mut Report) {
+    let Some(manager) = node.manager_now() else {
+        let failure = Some("the manager does not run".into());
+        report.cluster = member::is_one(node).then(|| Overview { failure, ..Overview::default() });
+        return;
+    };
+    report.cluster = Some(manager.glance());
+    let state = manager.consensus().latest();
+    for it in state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64)) {
+        report.timeline.push(Told { number: it.number, cause: it.cause, at_s: it.at.0, sentence: sentence(it) });
+    }
+}
+
+/// Of a command only what it did to which thing: any value may have a password in it, and watchers are no administrators.
+fn sentence(happening: &Happening) -> String {
+    let mut shown = happening.clone();
+    if shown.kind == Kind::Configured {
+        let head = happening.detail.split('=').next().unwrap_or_default();
+        shown.detail = head.split(' ').take(3).collect::<Vec<_>>().join(" ");
+    }
+    words(&shown, Language::English)
+}

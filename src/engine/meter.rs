@@ -1,0 +1,56 @@
+//! How many requests there were, and how long they took.
+//!
+//! Nothing is kept of a single request: the number in flight, summed up over time, is the sum of their times, as in `/proc/diskstats`. So
+//! a request that hangs shows while it hangs.
+
+use crate::control::vitals::Traffic;
+use crate::model::time::Instant;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Meter {
+    traffic: Traffic,
+    in_flight: u64,
+    waited_ns: u128,
+    /// Up to when `waited_ns` is counted.
+    counted: Instant,
+}
+
+impl Meter {
+    pub(super) fn begin(&mut self, now: Instant, bytes: u64) {
+        self.advance(now);
+        self.in_flight += 1;
+        self.traffic.bytes = self.traffic.bytes.wrapping_add(bytes);
+    }
+
+    pub(super) fn complete(&mut self, now: Instant, has_failed: bool) {
+        self.advance(now);
+        self.in_flight = self.in_flight.saturating_sub(1);
+        self.traffic.requests += 1;
+        self.traffic.errors += u64::from(has_failed);
+    }
+
+    pub(super) fn read(mut self, now: Instant) -> Traffic {
+        self.advance(now);
+        Traffic { waited_us: (self.waited_ns / 1000) as u64, ..self.traffic }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        self.waited_ns +=
+            u128::from(self.in_flight) * u128::from(now.as_nanos().saturating_sub(self.counted.as_nanos()));
+        self.counted = now;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_add_up_and_what_hangs_counts_already() {
+        let (mut meter, at) = (Meter::default(), |us: u64| Instant::from_nanos(us * 1000));
+        meter.begin(at(100), 512);
+        meter.begin(at(110), 4096);
+        meter.complete(at(130), true);
+        assert_eq!(meter.read(at(200)), Traffic { requests: 1, errors: 1, bytes: 4608, waited_us: 30 + 90 });
+    }
+}

@@ -1,0 +1,159 @@
+//! Questions with the answer yes, or why not: the paths of HTTP, `shimai check`, and HAProxy's agent-check.
+//!
+//! Invariant: what is not known is no. A resource that is down or silent fails every question about it.
+
+use super::{Report, ResourceReport};
+use crate::model::state::{ConnectionState, DiskState, Role};
+
+/// What is asked; docs/balancers.md has a sentence for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "NAMES says what each means")]
+pub enum Check {
+    Health,
+    Primary,
+    ReadWrite,
+    Replica,
+    UpToDate,
+    Promotable,
+    Quorum,
+    Liveness,
+    Readiness,
+}
+
+/// Each with its name, which is Patroni's where that has one, and when it holds.
+pub const NAMES: &[(Check, &str, &str)] = &[
+    (Check::Health, "health", "clients belong here: read-write, with quorum, and its services run"),
+    (Check::Primary, "primary", "Primary, and in a cluster with a lease"),
+    (Check::ReadWrite, "read-write", "primary, current data is in reach, and I/O is not suspended"),
+    (Check::Replica, "replica", "Secondary and connected, and UpToDate or no more than `lag` behind"),
+    (Check::UpToDate, "uptodate", "this node's disks are UpToDate"),
+    (Check::Promotable, "promotable", "primary already; or `shimai primary` cannot make a second writer"),
+    (Check::Quorum, "quorum", "a majority is heard, or there is no cluster"),
+    (Check::Liveness, "liveness", "the daemon and the thread of each resource answer"),
+    (Check::Readiness, "readiness", "read-write or replica, and the daemon is not ending"),
+];
+
+impl Check {
+    /// By its name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        NAMES.iter().find(|(_, known, _)| *known == name).map(|(check, ..)| *check)
+    }
+}
+
+/// What a question is about.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Scope<'a> {
+    /// `None`: all that are configured for the node.
+    pub resource: Option<&'a str>,
+    /// How much a replica may lack.
+    pub lag_bytes: Option<u64>,
+}
+
+/// Text that is no size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("lag is a number of bytes, or of kB, MB, GB or TB")]
+pub struct LagError;
+
+/// As Patroni reads it: units are powers of 1024.
+///
+/// # Errors
+/// If it is no size below 16 EiB.
+pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
+    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let unit = unit.to_ascii_lowercase();
+    let unit = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit).ok_or(LagError)?;
+    digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << (10 * power))).ok_or(LagError)
+}
+
+/// Why the answer is no; `None` is yes.
+#[must_use]
+pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<String> {
+    let is_meant = |name: &&String| scope.resource.is_none_or(|only| only == *name);
+    let no_quorum = || unless(report.has_quorum(), "no majority is heard");
+    let silent = || report.silent.iter().find(is_meant).map(|name| format!("{name}: its thread does not answer"));
+    let resources = || {
+        let mut meant = report.resources.iter().filter(|it| is_meant(&&it.status.name)).peekable();
+        let down = || report.down.iter().find(is_meant).map(|name| format!("{name}: not up"));
+        silent().or_else(down).or_else(|| unless(meant.peek().is_some(), "there is no such resource")).or_else(|| {
+            meant.find_map(|it| Some(format!("{}: {}", it.status.name, of_resource(it, check, scope.lag_bytes)?)))
+        })
+    };
+    let only_votes = report.cluster.iter().flat_map(|it| &it.members).any(|it| it.name == report.node && it.is_arbiter);
+    match check {
+        Check::Quorum => no_quorum(),
+        Check::Liveness => silent(),
+        Check::Readiness if report.is_ending => Some("the daemon ends".into()),
+        Check::Readiness if only_votes => no_quorum(),
+        Check::Health => resources().or_else(no_quorum).or_else(|| missing_service(report, scope.resource)),
+        _ => resources(),
+    }
+}
+
+fn of_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
+    let ResourceReport { status, vitals } = resource;
+    let also = |check| of_resource(resource, check, lag_bytes);
+    let is_primary = status.role == Role::Primary;
+    match check {
+        Check::Primary => {
+            unless(is_primary, "Secondary").or_else(|| unless(!vitals.lacks_lease, "the lease has ended"))
+        }
+        Check::Health | Check::ReadWrite => also(Check::Primary)
+            .or_else(|| unless(resource.copies() > 0, "no current data is in reach"))
+            .or_else(|| unless(!status.suspended.any(), "I/O is suspended")),
+        Check::Replica => unless(!is_primary, "Primary").or_else(|| behind(resource, lag_bytes)),
+        Check::UpToDate => (resource.disk() != DiskState::UpToDate).then(|| resource.disk().to_string()),
+        Check::Readiness => also(if is_primary { Check::ReadWrite } else { Check::Replica }),
+        Check::Promotable if is_primary => also(Check::Primary),
+        Check::Promotable => unless(!status.is_granted, "the cluster decides who is Primary")
+            .or_else(|| unless(vitals.has_fencing, "without a `fencing` policy a node that is cut off is promoted too"))
+            .or_else(|| unless(status.peers.iter().all(|peer| peer.role != Role::Primary), "the peer is Primary"))
+            .or_else(|| also(Check::UpToDate)),
+        Check::Quorum | Check::Liveness => None,
+    }
+}
+
+fn behind(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
+    use ConnectionState as C;
+    if resource.links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
+        return Some("not connected".into());
+    }
+    // Until the bitmaps are exchanged nobody knows how much is missing.
+    let is_known = resource.disk() >= DiskState::Inconsistent
+        && resource.links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
+    match (lag_bytes, resource.out_of_sync_kib()) {
+        (Some(most), kib @ 1..) if is_known => (kib > most / 1024).then(|| format!("{kib} KiB behind")),
+        _ => of_resource(resource, Check::UpToDate, None),
+    }
+}
+
+fn missing_service(report: &Report, resource: Option<&str>) -> Option<String> {
+    let (cluster, here) = (report.cluster.as_ref()?, &report.node);
+    let volumes = cluster.volumes.iter().filter(|it| resource.is_none_or(|only| only == it.resource));
+    volumes.flat_map(|it| &it.dependents).find_map(|name| {
+        let lines = || cluster.services.iter().filter(|it| it.service.split(':').next() == Some(name));
+        let has_failed = cluster.failures.iter().any(|it| it.service == *name && it.node == *here);
+        let is_due = has_failed || lines().any(|it| it.next_nodes.contains(here));
+        (is_due && !lines().any(|it| it.nodes.contains(here))).then(|| format!("{name} does not run here"))
+    })
+}
+
+fn unless(holds: bool, words: &str) -> Option<String> {
+    (!holds).then(|| words.to_owned())
+}
+
+/// What HAProxy's `agent-check` is told. It keeps what a line does not say, so each says both: whether the server is up, and whether it is
+/// to be used. A standby that is well is in maintenance, and not down.
+#[must_use]
+pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
+    let ask = |check| objection(report, check, Scope { resource, lag_bytes: None });
+    let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
+    let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == "standby");
+    match (ask(Check::Health), ask(Check::Replica)) {
+        (None, _) if is_leaving => "up drain\n".into(),
+        (None, _) => "up ready 100%\n".into(),
+        (Some(_), None) => "up maint\n".into(),
+        (Some(why), Some(_)) => format!("ready down #{why}\n"),
+    }
+}

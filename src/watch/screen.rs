@@ -1,0 +1,121 @@
+//! `shimai top`: the status page as lines of text. What matters most comes first, since a terminal ends somewhere.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{Report, ResourceReport};
+use crate::control::status::SyncStatus;
+use crate::control::vitals::Traffic;
+
+/// Looks that a plot shows.
+const HISTORY: usize = 16;
+/// Happenings that are shown.
+const TIMELINE: usize = 10;
+const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+
+/// Remembers the counters of the last looks, of which rates are made.
+#[derive(Debug, Default)]
+pub struct Screen {
+    /// By resource: when, reads, writes.
+    looks: BTreeMap<String, VecDeque<(u64, [Traffic; 2])>>,
+}
+
+impl Screen {
+    /// The lines for the next report.
+    pub fn draw(&mut self, report: &Report) -> Vec<String> {
+        let health = match report.warnings.len() {
+            0 => "all is well".to_owned(),
+            count => format!("WARNINGS: {count}"),
+        };
+        let mut lines = vec![format!("{}  {} UTC  {health}", report.node, time(report.at_ms / 1000))];
+        lines.extend(cluster(report));
+        for warning in &report.warnings {
+            lines.push(format!("! {}: {}", warning.subject, warning.fact));
+            lines.extend(warning.command.iter().map(|command| format!("    next: {command}")));
+        }
+        for resource in &report.resources {
+            let looks = self.looks.entry(resource.status.name.clone()).or_default();
+            looks.push_back((report.at_ms, [resource.vitals.reads, resource.vitals.writes]));
+            looks.drain(..looks.len().saturating_sub(HISTORY + 1));
+            lines.push(String::new());
+            lines.extend(replication(resource));
+            lines.extend((0..2).filter_map(|direction| traffic(looks.make_contiguous(), direction)));
+        }
+        lines.push(String::new());
+        for told in report.timeline.iter().rev().take(TIMELINE) {
+            let cause = told.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
+            lines.push(format!("{}  #{}{cause}  {}", time(told.at_s), told.number, told.sentence));
+        }
+        // Agents and peers have a say in these words, and none in the terminal's state.
+        lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
+    }
+}
+
+fn cluster(report: &Report) -> Vec<String> {
+    let Some(cluster) = &report.cluster else { return Vec::new() };
+    let members = cluster.members.iter().map(|member| {
+        let node = cluster.nodes.iter().find(|node| node.name == member.name);
+        let state = if member.is_heard { node.map_or("arbiter", |node| &node.state) } else { "NOT HEARD" };
+        let services = cluster.services.iter().filter(|it| it.nodes.contains(&member.name));
+        let services: Vec<String> = services.map(|it| format!("{} ({})", it.service, it.role)).collect();
+        format!("  {:12} {state:12} {}", member.name, services.join(", "))
+    });
+    let head = format!("cluster {}, led by {}", cluster.cluster, cluster.leader.as_deref().unwrap_or("nobody"));
+    [head].into_iter().chain(members).collect()
+}
+
+fn replication(resource: &ResourceReport) -> Vec<String> {
+    let status = &resource.status;
+    let peer = status.peers.first();
+    let there = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
+    let mut lines = vec![format!("{}: {} {}{}", status.name, status.node_name, status.role, there.unwrap_or_default())];
+    for (volume, vitals) in status.volumes.iter().zip(&resource.vitals.volumes) {
+        let link = peer.and_then(|peer| peer.volume(volume.number));
+        let there = link.map(|link| format!("/{} {}", link.peer_disk, link.replication_name())).unwrap_or_default();
+        lines.push(format!("  volume {}: {} {}{there}", volume.number, size(volume.size_sectors << 9), volume.disk));
+        lines.extend(link.and_then(|link| link.sync).map(progress));
+        if let Some(link) = link.filter(|_| !vitals.map.is_empty()) {
+            let cell = |cells: &[u8]| bar(cells.iter().max().map_or(0, |it| (*it).into()), 100);
+            let map: String = vitals.map.chunks(4).map(cell).collect();
+            lines.push(format!("    [{map}] {} out of sync", size(link.out_of_sync_kib << 10)));
+        }
+    }
+    lines
+}
+
+fn progress(sync: SyncStatus) -> String {
+    let left = sync.seconds_left.map(|seconds| format!(", {} min {} s left", seconds / 60, seconds % 60));
+    format!("    {:.1} % done at {}/s{}", sync.done_percent, size(sync.rate_kib_per_s << 10), left.unwrap_or_default())
+}
+
+fn traffic(looks: &[(u64, [Traffic; 2])], direction: usize) -> Option<String> {
+    let (mut speeds, mut latencies) = (Vec::new(), Vec::new());
+    for pair in looks.windows(2) {
+        let grown = |of: fn(Traffic) -> u64| of(pair[1].1[direction]).saturating_sub(of(pair[0].1[direction]));
+        speeds.push(grown(|it| it.bytes) * 1000 / pair[1].0.saturating_sub(pair[0].0).max(1));
+        latencies.push(grown(|it| it.waited_us) / grown(|it| it.requests).max(1));
+    }
+    let (name, speed, latency) = (["reads", "writes"][direction], size(*speeds.last()?), latencies.last()?);
+    Some(format!("  {name:6} {speed:>10}/s {:HISTORY$} {latency:>8} µs {}", plot(&speeds), plot(&latencies)))
+}
+
+fn plot(values: &[u64]) -> String {
+    let most = values.iter().max().copied().unwrap_or(0);
+    values.iter().map(|value| bar(*value, most)).collect()
+}
+
+fn bar(value: u64, most: u64) -> char {
+    if value == 0 { '·' } else { BARS[(value.min(most) * 7 / most) as usize] }
+}
+
+fn size(bytes: u64) -> String {
+    let power = (bytes.max(1).ilog2() / 10).min(4);
+    format!(
+        "{:.1} {}",
+        bytes as f64 / (1_u64 << (10 * power)) as f64,
+        ["B", "KiB", "MiB", "GiB", "TiB"][power as usize]
+    )
+}
+
+fn time(seconds: u64) -> String {
+    format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+}

@@ -1,0 +1,59 @@
+//! A report as the objects of `SHIMAI-MIB`, and the answers of snmpd's `pass_persist` (snmpd.conf(5)).
+//!
+//! The rows of the table are indexed by the resource's name, so that a row stays the same resource when others come and go.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::Report;
+use super::check::{Check, Scope, objection};
+
+/// `shimaiObjects`.
+const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
+
+/// SNMP allows 128 numbers in an identifier; a resource with a longer name has no row.
+const NAME_BYTES_MAX: usize = 100;
+
+/// The lines that answer `get` or `getnext`. Without a report the one object is that the daemon does not answer.
+#[must_use]
+pub fn answer(report: Option<&Report>, wants_next: bool, identifier: &str) -> String {
+    let objects = objects(report);
+    let asked: Option<Vec<u32>> = identifier.trim_matches('.').split('.').map(|number| number.parse().ok()).collect();
+    let found = asked.and_then(|asked| match wants_next {
+        true => objects.range((Bound::Excluded(asked), Bound::Unbounded)).next(),
+        false => objects.get_key_value(&asked),
+    });
+    let Some((identifier, value)) = found else { return "NONE".into() };
+    format!(".{}\n{value}", identifier.iter().map(u32::to_string).collect::<Vec<_>>().join("."))
+}
+
+fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
+    let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });
+    let gauge = |number: u64| format!("gauge\n{}", number.min(u32::MAX.into()));
+    let text = |words: &str| format!("string\n{words}");
+    let scalar = |number: u32| [&ROOT[..], &[number, 0]].concat();
+    let mut all = BTreeMap::from([(scalar(1), truth(report.is_some()))]);
+    let Some(report) = report else { return all };
+    all.extend([(scalar(2), truth(report.has_quorum())), (scalar(3), gauge(report.warnings.len() as u64))]);
+    let mut row = |name: &str, values: &[String]| {
+        let index: Vec<u32> = [name.len() as u32].into_iter().chain(name.bytes().map(u32::from)).collect();
+        let columns = (2..).zip(values).filter(|_| name.len() <= NAME_BYTES_MAX);
+        all.extend(columns.map(|(column, value)| ([&ROOT[..], &[4, 1, column], &index].concat(), value.clone())));
+    };
+    report.down.iter().chain(&report.silent).for_each(|name| row(name, &[truth(false)]));
+    for resource in &report.resources {
+        let status = &resource.status;
+        let holds = |check| objection(report, check, Scope { resource: Some(&status.name), lag_bytes: None }).is_none();
+        let values = [
+            truth(holds(Check::Readiness)),
+            truth(holds(Check::Primary)),
+            text(resource.disk().name()),
+            text(status.peers.first().map_or("StandAlone", |peer| peer.connection_name())),
+            gauge(resource.copies() as u64),
+            gauge(resource.out_of_sync_kib().div_ceil(1024)),
+            truth(resource.is_split_brain()),
+        ];
+        row(&status.name, &values);
+    }
+    all
+}

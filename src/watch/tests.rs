@@ -1,0 +1,118 @@
+//! States of a node, and what each watcher makes of them.
+
+use super::check::{Check, NAMES, Scope, agent_line, lag_bytes, objection};
+use super::*;
+use crate::cluster::overview::{ServiceLine, VolumeLine};
+use crate::control::status::samples;
+use crate::control::vitals::{Traffic, VolumeVitals};
+use crate::model::state::Role;
+
+fn report(change: impl FnOnce(&mut ResourceReport)) -> Report {
+    let vitals = Vitals { volumes: vec![VolumeVitals::default()], ..Vitals::default() };
+    let mut resource = ResourceReport { status: samples::pair(), vitals };
+    change(&mut resource);
+    Report { node: "alpha".into(), resources: vec![resource], ..Report::default() }
+}
+
+fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> Report {
+    report(|it| {
+        (it.status.role, it.status.volumes[0].disk) = (Role::Secondary, disk);
+        let link = &mut it.status.peers[0].volumes[0];
+        (link.replication, link.out_of_sync_kib) = (state, out_of_sync_kib);
+    })
+}
+
+#[test]
+fn each_state_has_its_answers() {
+    let well = || report(|_| ());
+    let volume = VolumeLine { dependents: vec!["web".into()], ..VolumeLine::default() };
+    let member = |has_quorum, services| Report {
+        cluster: Some(Overview { has_quorum, services, volumes: vec![volume.clone()], ..Overview::default() }),
+        ..well()
+    };
+    let (service, role, next_nodes) = ("web".into(), "Stopped".into(), vec!["alpha".into()]);
+    let starts = ServiceLine { service, role, nodes: Vec::new(), next_role: None, next_nodes, reason: None };
+    let unrelated = member(true, vec![ServiceLine { service: "mail".into(), ..starts.clone() }]);
+    assert_eq!(objection(&unrelated, Check::Health, Scope::default()), None);
+    let fenced = report(|it| (it.status.role, it.vitals.has_fencing) = (Role::Secondary, true));
+    let away = secondary(ConnectionState::WfConnection, DiskState::UpToDate, 0);
+    for (report, line, holding) in [
+        (well(), "up ready", "health primary read-write uptodate promotable quorum liveness readiness"),
+        (
+            Report { is_ending: true, ..well() },
+            "up drain",
+            "health primary read-write uptodate promotable quorum liveness",
+        ),
+        (report(|it| it.vitals.lacks_lease = true), "ready down", "uptodate quorum liveness"),
+        (report(|it| it.status.suspended.user = true), "ready down", "primary uptodate promotable quorum liveness"),
+        (member(false, vec![]), "ready down", "primary read-write uptodate promotable liveness readiness"),
+        (
+            member(true, vec![starts]),
+            "ready down #web",
+            "primary read-write uptodate promotable quorum liveness readiness",
+        ),
+        (report(|it| it.status.role = Role::Secondary), "up maint", "replica uptodate quorum liveness readiness"),
+        (fenced, "up maint", "replica uptodate promotable quorum liveness readiness"),
+        (away, "ready down", "uptodate quorum liveness"),
+        (Report { down: vec!["other".into()], ..well() }, "ready down #other", "quorum liveness"),
+        (Report { silent: vec!["other".into()], ..well() }, "ready down #other", "quorum"),
+        (Report::default(), "ready down", "quorum liveness"),
+    ] {
+        let held = NAMES.iter().filter(|(check, ..)| objection(&report, *check, Scope::default()).is_none());
+        assert_eq!(held.map(|(_, name, _)| *name).collect::<Vec<_>>().join(" "), holding);
+        assert!(agent_line(&report, None).starts_with(line), "{holding}: {}", agent_line(&report, None));
+    }
+}
+
+#[test]
+fn a_replica_may_lack_only_what_is_known_and_allowed() {
+    use {ConnectionState as C, DiskState as D};
+    for (state, disk, kib, lag, holds) in [
+        (C::SyncTarget, D::Inconsistent, 1024, "1MB", true),
+        (C::SyncTarget, D::Inconsistent, 1028, "1048576", false),
+        (C::WfBitMapT, D::Outdated, 4, "1GB", false),
+        (C::Connected, D::Diskless, 0, "1GiB", false),
+        (C::Connected, D::UpToDate, 0, "0", true),
+    ] {
+        let scope = Scope { resource: Some("data"), lag_bytes: Some(lag_bytes(lag).unwrap()) };
+        assert_eq!(objection(&secondary(state, disk, kib), Check::Replica, scope).is_none(), holds, "{state} {lag}");
+    }
+    assert!(["", "MB", "-1", "1 MB", "1XB", "99999999999TB"].iter().all(|text| lag_bytes(text).is_err()));
+}
+
+#[test]
+fn a_name_cannot_forge_a_metric() {
+    let text = metrics::render(&report(|it| it.status.name = "a\"} 1\n\\".into()));
+    assert!(text.contains(r#"shimai_resource_copies{name="a\"} 1\n\\"} 2"#), "{text}");
+}
+
+#[test]
+fn pages_and_rules_name_the_metrics_and_checks_that_there_are() {
+    for (name, help) in metrics::FAMILIES {
+        assert!(include_str!("../../docs/monitoring.md").contains(&format!("| `{name}` | {help} |")), "{name}");
+    }
+    for (_, name, meaning) in NAMES {
+        assert!(include_str!("../../docs/balancers.md").contains(&format!("| `/{name}` | {meaning} |")), "{name}");
+    }
+    let users =
+        [include_str!("../../packaging/share/grafana.json"), include_str!("../../packaging/share/alerts.yml")].concat();
+    let words = users.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    for word in words.filter(|word| word.starts_with("drbd_") || word.starts_with("shimai_")) {
+        assert!(metrics::FAMILIES.iter().any(|(name, _)| *name == word), "{word}");
+    }
+}
+
+#[test]
+fn a_screen_has_rates_from_its_second_look_on() {
+    let mut screen = screen::Screen::default();
+    assert!(!screen.draw(&report(|_| ())).concat().contains("writes"));
+    let later = report(|it| {
+        it.status = samples::syncing();
+        it.vitals.writes = Traffic { requests: 100, errors: 0, bytes: 4 << 20, waited_us: 25_000 };
+        it.vitals.volumes[0].map = [[0; 4], [1; 4], [100; 4]].concat();
+    });
+    let text = screen.draw(&Report { at_ms: 2000, node: "\x1b[2J".into(), ..later }).join("\n");
+    for part in ["2.0 MiB/s █", "250 µs", "18.6 % done at 39.5 MiB/s, 327 min 2 s left", "[·▁█]"] {
+        assert!(text.contains(part) && !text.contains('\x1b'), "{part}: {text}");
+    }
+}

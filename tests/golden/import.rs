@@ -1,0 +1,115 @@
+//! `shimai import` on the snippets of guides, in `data/guides`.
+
+use shimai::cluster::configuration::Configuration;
+use shimai::cluster::{cib, words};
+use std::fs;
+use std::process::Command;
+
+const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/data/guides");
+
+/// Exit code, remarks, and the cluster's configuration if one was written. `own` is the text of one more file.
+fn import(line: &str, own: &str) -> (i32, String, Option<String>) {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("own"), own).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_shimai"));
+    command.current_dir(GUIDES).args(["import", "-o"]).arg(folder.path()).args(line.split_whitespace());
+    let output = command.arg(folder.path().join("own")).output().unwrap();
+    let written = fs::read_to_string(folder.path().join("cluster.shimai")).ok();
+    (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap(), written)
+}
+
+/// The guide calls the resource `data` in one chapter and `webdata` in the other.
+fn resource() -> String {
+    fs::read_to_string(format!("{GUIDES}/data.res")).unwrap().replace("resource data", "resource webdata")
+}
+
+fn loaded(text: &str) -> Configuration {
+    words::load(&Configuration::default(), text).unwrap().configuration
+}
+
+#[test]
+fn every_hazard_of_the_guides_is_named_by_its_code() {
+    let files = "setup.txt web.txt gfs2.txt database.txt fencing.txt runbook.txt keepalived.conf corosync.conf hosts";
+    let (_, remarks, _) = import(files, &resource().replace("ha-node1", "ha01-1-heartbeat"));
+    for number in 1..=15 {
+        let row = include_str!("../../docs/hazards.md").lines().find(|row| row.starts_with(&format!("| V{number} ")));
+        let code = row.unwrap().split(" | ").nth(2).unwrap().trim_matches('`');
+        assert!(remarks.contains(&format!("{code}: ")), "V{number}, {code}:\n{remarks}");
+    }
+}
+
+#[test]
+fn the_web_cluster_comes_out_cured_and_with_its_device() {
+    let (exit, remarks, text) = import("setup.txt web.txt", &resource());
+    assert_eq!(exit, 0, "{remarks}");
+    let text = text.unwrap();
+    let members =
+        text.lines().filter(|line| line.ends_with("--group WebGroup")).map(|line| line.split(' ').nth(3).unwrap());
+    assert_eq!(members.collect::<Vec<_>>(), ["WebFS-disk", "WebFS", "WebServer", "VirtualIP"]);
+    assert!(text.contains("WebData volume drbd_resource=webdata") && !text.contains("ignore"), "{text}");
+}
+
+#[test]
+fn each_kind_of_file_becomes_commands_that_load() {
+    let cib = cib::write(&loaded("node add a\nresource create d ocf:linbit:drbd drbd_resource=r promotable"));
+    for (files, own, expected) in [
+        ("", cib.as_str(), &["create d volume drbd_resource=r"][..]),
+        ("corosync.conf", "", &["on ha01-1-heartbeat: shimai cluster init ha", "node add ha02-1-heartbeat"]),
+        ("keepalived.conf", "", &["vip address=192.168.1.100/24 interface=eth0"]),
+        (
+            "data.res shown.crm",
+            "",
+            &[
+                "add files with Promoted ms-data INFINITY",
+                "promote ms-data then start files",
+                "add home files ha-node1 50",
+                "score=-INFINITY role=Promoted '#uname' ne ha-node2",
+                "stonith create power",
+                "order files-disk then files",
+                "no-quorum-policy=freeze",
+            ],
+        ),
+        ("--partial web.txt crm.txt", "", &["add WebServer with VirtualIP INFINITY", "order VirtualIP then WebServer"]),
+        (
+            "cluster.conf",
+            "",
+            &[
+                "quorum votes a 2",
+                "level add 1 a left-a-1-1 right-a-1-2\n",
+                "east ordered restricted failback a b:2",
+                "max-restarts=3 per=5min",
+                "foo-myfs/foo-script_child:independent",
+                "vip address=10.1.1.2",
+            ],
+        ),
+    ] {
+        let (exit, remarks, text) = import(files, own);
+        assert_eq!(exit, 0, "{files}: {remarks}");
+        let text = text.unwrap();
+        loaded(&text);
+        expected.iter().for_each(|part| assert!(text.contains(part), "{part}:\n{text}"));
+    }
+}
+
+#[test]
+fn half_a_configuration_is_not_written() {
+    for (files, own, why) in
+        [("web.txt", "", "nothing makes /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]
+    {
+        let (exit, remarks, text) = import(files, own);
+        assert!(exit == 10 && text.is_none() && remarks.contains(why), "{exit}: {remarks}");
+    }
+}
+
+#[test]
+fn whatever_word_is_missing_the_result_loads() {
+    for file in ["cluster.conf", "corosync.conf", "keepalived.conf", "shown.crm", "web.txt"] {
+        let text = fs::read_to_string(format!("{GUIDES}/{file}")).unwrap();
+        let parts: Vec<&str> = text.split_inclusive([' ', '\n']).collect();
+        for place in (0..parts.len()).filter(|place| parts[*place] != " ") {
+            let mut importer = words::foreign::Importer::default();
+            importer.read(file, &(parts[..place].concat() + &parts[place + 1..].concat()));
+            loaded(&importer.finish().text);
+        }
+    }
+}
