@@ -19,7 +19,7 @@ const TOKEN: u32 = 1000;
 const TOKEN_TIGHT: u32 = 333;
 
 /// As a guide for Pacemaker has it.
-const GUIDE: &str = "pcs resource create Data ocf:shimai:volume drbd_resource=data op monitor interval=30s op monitor interval=5s \
+const GUIDE: &str = "pcs resource create Data ocf:shimai:volume drbd_resource=data devices=false op monitor interval=30s op monitor interval=5s \
                      role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true";
 
 /// Loses a node so many times.

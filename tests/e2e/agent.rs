@@ -4,7 +4,7 @@ use crate::harness::cluster::{is_connected, wait_disk};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::network::inside;
 use crate::harness::node::{Answer, SHIMAI};
-use crate::harness::tools::{output, run, tool};
+use crate::harness::tools::{find, output, run, tool};
 use crate::harness::wait::SHORT;
 use crate::harness::{Cluster, Node, Options};
 use nix::sys::signal::Signal;
@@ -50,6 +50,8 @@ impl Agent {
         command.env("SHIMAI_NODE", node.name).env("SHIMAI_RUN_DIR", node.run_dir()).env("SCORE", score_file(node));
         command.env("OCF_RESKEY_drbd_resource", RESOURCE).env("OCF_RESKEY_drbdconf", node.config());
         command.env("OCF_RESKEY_CRM_meta_timeout", "90000");
+        // Both nodes have one /dev here. Machines of their own have devices in `tests/cluster/ecosystem`.
+        command.env("OCF_RESKEY_devices", "false");
         for (name, value) in parameters {
             command.env(format!("OCF_RESKEY_{name}"), value);
         }
@@ -91,8 +93,9 @@ fn score_file(node: &Node) -> PathBuf {
 
 #[test]
 fn the_scripts_are_plain_sh() {
-    let scripts = ["ra/volume", "tests/tools/cluster-node", "tests/tools/machine"];
-    run(tool("shellcheck").args(["--shell=dash"]).args(scripts).current_dir(env!("CARGO_MANIFEST_DIR")));
+    let line = "shellcheck --shell=dash ra/* packaging/build-deb packaging/debian/p* tests/tools/cluster-node tests/tools/machine tests/tools/boot";
+    find("shellcheck");
+    run(tool("sh").args(["-c", line]).current_dir(env!("CARGO_MANIFEST_DIR")));
 }
 
 /// Nothing runs: what is wrong with the call, with the cluster's parameters, with this node.

@@ -9,11 +9,11 @@ use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Node, Options};
 use shimai::model::state::Role;
 
-/// As pasted, but for provider and type, and a monitor for the promoted instance, at which nobody would look otherwise. The
-/// service is an address that follows the data.
+/// As pasted, but for provider and type, and a monitor for the promoted instance, at which nobody would look otherwise. Both
+/// nodes have one /dev, so there are no devices. The service is an address that follows the data.
 const GUIDE: &str = "
 pcs resource create VirtualIP ocf:heartbeat:IPaddr2 ip=10.77.0.100 cidr_netmask=24 op monitor interval=30s
-pcs resource create WebData ocf:shimai:volume drbd_resource=data op monitor interval=30s op monitor interval=5s role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true
+pcs resource create WebData ocf:shimai:volume drbd_resource=data devices=false op monitor interval=30s op monitor interval=5s role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true
 pcs resource group add WebGroup VirtualIP
 pcs constraint colocation add WebGroup with WebData-clone INFINITY with-rsc-role=Promoted
 pcs constraint order promote WebData-clone then start WebGroup
