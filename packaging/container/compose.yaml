@@ -1,0 +1,20 @@
+# One node; the same file runs on each machine. Commands are typed as: docker compose exec shimai shimai status
+services:
+  shimai:
+    build: { context: ../.., dockerfile: packaging/container/Containerfile }
+    command: [daemon, --config, /etc/drbd.d/data.res, --http-listen, "127.0.0.1:9942"]
+    environment: { SHIMAI_CONFIG: /etc/drbd.d/data.res }
+    # The configuration knows the machine by its name and its addresses.
+    network_mode: host
+    uts: host
+    devices: [/dev/vg/data]
+    volumes: ["/etc/drbd.d:/etc/drbd.d:ro", "/run/shimai:/run/shimai", "state:/var/lib/shimai"]
+    cap_drop: [ALL]
+    cap_add: [NET_ADMIN, NET_RAW]
+    # The usual profile forbids io_uring.
+    security_opt: [seccomp=unconfined, "no-new-privileges:true"]
+    ulimits: { memlock: -1 }
+    restart: unless-stopped
+    stop_grace_period: 2m
+volumes:
+  state:
