@@ -23,13 +23,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("nbd", &[]),
     // What a manager must know about data reaches it as plain facts.
     ("cluster", &["model"]),
+    ("watch", &["model", "control", "cluster"]),
     ("replica", &["model", "metadata", "wire", "control", "activity_log", "bitmap", "generation"]),
     ("engine", &["model", "io", "metadata", "wire", "control", "nbd", "replica"]),
     // The shell around `cluster`: members, agents, addresses. Knows nothing of replicas; `daemon` brings the two together.
     ("manager", &["model", "io", "cluster"]),
-    ("daemon", &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager"]),
+    (
+        "daemon",
+        &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager", "watch"],
+    ),
     // Talks to the daemon over `control`, never to its insides. Of the engine it uses metadata of idle disks, and limits that it
-    // tells people; of the wire the names of algorithms.
+    // tells people; of the wire the names of algorithms; of the manager block devices, which need no daemon.
     (
         "cli",
         &[
@@ -45,6 +49,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "cluster",
             "engine::offline",
             "engine::PEERS_MAX",
+            "manager::Device",
+            "watch",
         ],
     ),
     ("bin", &["cli", "daemon"]),
@@ -63,6 +69,7 @@ const PURE: &[&str] = &[
     "replica",
     "nbd",
     "cluster",
+    "watch",
 ];
 
 /// What pure code takes from the standard library: values, none of which knows where it runs.
@@ -229,7 +236,7 @@ fn unnamed<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
 #[test]
 fn the_tests_that_a_page_names_exist() {
     let read = |page| fs::read_to_string(root().join(page)).expect("there is one");
-    let page = ["docs/features.md", "docs/security.md", "docs/nbd.md"].map(read).concat();
+    let page = ["docs/features.md", "docs/security.md", "docs/nbd.md", "docs/expectations.md"].map(read).concat();
     let named = named_tests(&page);
     assert!(named.len() > 30, "{} tests are named", named.len());
     let missing: Vec<&str> = named.into_iter().filter(|name| !exists(name)).collect();
@@ -237,6 +244,52 @@ fn the_tests_that_a_page_names_exist() {
     assert!(
         !exists("tests/tidy.rs::no_such_test") && !exists("tests/none.rs::none") && !exists("interop: no such row")
     );
+}
+
+#[test]
+fn every_expectation_has_a_test_or_a_reason() {
+    let page = fs::read_to_string(root().join("docs/expectations.md")).expect("there is one");
+    for (letter, count) in "EFGHIJKMQRSTUV".chars().zip([45, 21, 8, 11, 7, 8, 12, 10, 10, 4, 7, 6, 4, 15]) {
+        for id in (1..=count).map(|number| format!("| {letter}{number} |")) {
+            let row = page.lines().find(|row| row.starts_with(&id)).unwrap_or_default();
+            assert!(!named_tests(row).is_empty() || row.contains("| Not shown") || row.contains("| Not done"), "{id}");
+        }
+    }
+}
+
+#[test]
+fn links_lead_to_files_and_headings() {
+    let anchor = |title: &str| {
+        title
+            .trim_start_matches(['#', ' '])
+            .to_lowercase()
+            .replace(' ', "-")
+            .replace(|it: char| !it.is_alphanumeric() && it != '-', "")
+    };
+    let pages = sources("docs", "md").into_iter().map(|(path, _)| path);
+    for page in
+        pages.chain(["README.md", "README.ja.md", "ARCHITECTURE.md"].map(String::from)).map(|it| root().join(it))
+    {
+        let text = fs::read_to_string(&page).expect("there is one");
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|it| !it.contains("://"))
+        {
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            let has_heading = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
+            let is_there =
+                if heading.is_empty() { target.exists() } else { fs::read_to_string(target).is_ok_and(has_heading) };
+            assert!(is_there, "{}: {link}", page.display());
+        }
+    }
+}
+
+#[test]
+fn the_japanese_tutorial_has_the_commands_that_are_tested() {
+    let [english, japanese] = ["docs/tutorial.md", "docs/tutorial.ja.md"].map(|page| {
+        let text = fs::read_to_string(root().join(page)).expect("there is one");
+        text.split("```").skip(1).step_by(2).collect::<String>()
+    });
+    assert_eq!(english, japanese);
 }
 
 /// What stands between backticks and is a test by its form: `FILE::NAME` or `interop: ROW`.
