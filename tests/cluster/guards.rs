@@ -10,24 +10,24 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// After so long without food a watchdog ends its machine.
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The other end of a named pipe that a node takes for its watchdog.
-struct Dog {
+pub(crate) struct Dog {
     pipe: File,
     fed: Option<Instant>,
-    is_dismissed: bool,
+    pub(crate) is_dismissed: bool,
 }
 
 impl Dog {
-    fn at(path: &Path) -> Self {
+    pub(crate) fn at(path: &Path) -> Self {
         nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRWXU).expect("the folder is ours");
         let pipe = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).expect("it is there");
         Self { pipe, fed: None, is_dismissed: false }
     }
 
     /// For how long it has had nothing; `None` before the first meal.
-    fn hunger(&mut self) -> Option<Duration> {
+    pub(crate) fn hunger(&mut self) -> Option<Duration> {
         let mut bytes = [0; 64];
         if let Ok(count @ 1..) = self.pipe.read(&mut bytes) {
             (self.fed, self.is_dismissed) = (Some(Instant::now()), bytes[count - 1] == b'V');

@@ -14,6 +14,7 @@ mod by_hand;
 mod crashes;
 mod cuts;
 mod drills;
+mod ecosystem;
 mod failover;
 mod growth;
 mod guards;

@@ -8,7 +8,6 @@ use super::network::{address, inside};
 use super::node::{Node, SHIMAI};
 use super::tools::{find, kill, output, run, tool};
 use super::wait::{LONG, until};
-use std::fmt::Write;
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -40,7 +39,7 @@ logging {
 /// What Pacemaker begins with. By itself it would listen for a coordinator for twenty seconds before it elects one, and
 /// start nothing without a fencing device. A feature set that is older than Pacemaker's is taken over; the schema is the one
 /// of Debian 12.
-const CIB: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.8" admin_epoch="0" epoch="1" num_updates="0">
+pub(crate) const CIB: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.8" admin_epoch="0" epoch="1" num_updates="0">
   <configuration>
     <crm_config>
       <cluster_property_set id="options">
@@ -55,6 +54,14 @@ const CIB: &str = r#"<cib crm_feature_set="3.0.0" validate-with="pacemaker-3.8" 
   <status/>
 </cib>
 "#;
+
+/// Of the pair, with that patience in milliseconds.
+pub(crate) fn corosync_configuration(token: u32) -> String {
+    let member = |side: usize| {
+        format!("node {{\nname: {}\nnodeid: {}\nring0_addr: {}\n}}\n", NODES[side], side + 1, address(side))
+    };
+    format!("{}nodelist {{\n{}{}}}\n", TOTEM.replace("TOKEN", &token.to_string()), member(0), member(1))
+}
 
 /// The cluster's daemons of one node. Dropped, the node has lost its power, and so it has when the test dies.
 pub(crate) struct Manager {
@@ -81,18 +88,8 @@ impl Manager {
             fs::create_dir_all(folder.join(below)).expect("the folder is ours");
         }
         let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("the folder is ours");
-        let (mut hosts, mut members) = ("127.0.0.1 localhost\n".to_owned(), String::new());
-        for (side, name) in NODES.iter().enumerate() {
-            let (address, number) = (address(side), side + 1);
-            writeln!(hosts, "{address} {name}").expect("a String takes all");
-            writeln!(members, "node {{\n    name: {name}\n    nodeid: {number}\n    ring0_addr: {address}\n}}")
-                .expect("a String takes all");
-        }
-        write("etc/hosts", &hosts);
-        write(
-            "etc/corosync/corosync.conf",
-            &format!("{}nodelist {{\n{members}}}\n", TOTEM.replace("TOKEN", &token.to_string())),
-        );
+        write("etc/hosts", &format!("127.0.0.1 localhost\n{} {}\n{} {}\n", address(0), NODES[0], address(1), NODES[1]));
+        write("etc/corosync/corosync.conf", &corosync_configuration(token));
         write("cib.xml", CIB);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
         fs::copy(node.config(), folder.join("etc/drbd.conf")).expect("the harness wrote it");

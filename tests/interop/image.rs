@@ -1,8 +1,8 @@
 //! The machine's kernel and its first file system: Debian's kernel with its modules, a few programs, three scripts of ours.
 
+use super::PREFIX;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{find, run, tool};
-use crate::pair::PREFIX;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;

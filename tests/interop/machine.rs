@@ -1,9 +1,9 @@
 //! A machine with the kernel's DRBD, emulated: booted, told what to do, unplugged.
 
+use super::image::Image;
 use crate::harness::network::inside;
 use crate::harness::tools::find;
 use crate::harness::wait::until;
-use crate::image::Image;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;

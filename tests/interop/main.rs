@@ -18,7 +18,7 @@ mod rack;
 mod scenarios;
 
 use image::Image;
-use pair::Lab;
+use pair::{Lab, PREFIX};
 use scenarios::{Row, TABLE};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,0 +1,80 @@
+//! HAProxy and keepalived, as services of their machines.
+
+use super::clients::Verifier;
+use super::room::{CHARLIE, NAMES, Room};
+use super::{BALANCERS, TUTORIAL, failovers, file};
+use crate::harness::tools::find;
+use std::fs;
+
+const GUIDE: &str = include_str!("../../golden/data/guides/haproxy.cfg");
+
+/// Serves `/var/www`.
+pub(super) const HTTPD: &str =
+    "[Service]\nExecStart=/bin/busybox httpd -f -h /var/www\n[Install]\nWantedBy=multi-user.target\n";
+
+fn haproxy_configuration() -> String {
+    let ours = file(BALANCERS, "backend web_back");
+    let mut ours = ours.lines();
+    let lines = GUIDE.lines().map(|line| if line.contains("server web") { ours.next().unwrap() } else { line });
+    let text = lines.collect::<Vec<_>>().join("\n");
+    assert_eq!(ours.next(), None, "three lines are changed");
+    format!("{text}\n{}", file(BALANCERS, "the volume"))
+}
+
+#[test]
+fn traffic_and_addresses_follow_the_primary() {
+    ["haproxy", "keepalived", "openssl"].into_iter().for_each(|program| drop(find(program)));
+    let mut room = Room::of(3, 32).clustered();
+    room.put("/etc/systemd/system/httpd.service", HTTPD);
+    room.both("mkdir -p /var/www && hostname >/var/www/index.html && systemctl enable --now httpd");
+    room.put("/etc/keepalived/keepalived.conf", &file(BALANCERS, "follower"));
+    room.follow(BALANCERS, "keepalived follows");
+    fs::write(room.path(CHARLIE, "/etc/haproxy/haproxy.cfg"), haproxy_configuration()).unwrap();
+    room.sh(
+        CHARLIE,
+        "mkdir /etc/haproxy/certs && openssl req -x509 -nodes -subj /CN=site -keyout - >/etc/haproxy/certs/site.pem",
+    );
+    room.sh(CHARLIE, "haproxy -c -f /etc/haproxy/haproxy.cfg && systemctl start haproxy");
+    let client = Verifier::start(&room, "10.77.0.3");
+    let all_reach = |room: &Room, side: usize| {
+        // Twice the balancer, which takes turns.
+        let urls = "http://localhost https://localhost 10.77.0.101 10.77.0.102";
+        room.wait(CHARLIE, &format!("[ $(curl -sk -m 1 {urls} | grep -cx {}) = 4 ]", NAMES[side]));
+        client.goes_on();
+    };
+    for _ in 0..failovers(2, 20) {
+        let primary = room.serving();
+        all_reach(&room, primary);
+        let standby = format!("^web_back,web{},.*,MAINT", 2 - primary);
+        room.wait(CHARLIE, &format!("curl -s -u admin:password 'localhost:8404/stats;csv' | grep {standby}"));
+        room.sh(1 - primary, "! ip address | grep 10.77.0.10");
+        room.pull_plug(primary);
+        all_reach(&room, 1 - primary);
+        room.switch_on(primary);
+    }
+    // Here the old node lives on, so only what it says makes the others follow.
+    let next = 1 - room.serving();
+    room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
+    all_reach(&room, next);
+}
+
+#[test]
+fn a_master_of_vrrp_is_promoted_only_when_that_is_safe() {
+    find("keepalived");
+    let room = Room::of(2, 32);
+    room.follow(TUTORIAL, "One disk");
+    room.sh(0, "shimai secondary data && shimai check promotable | grep fencing");
+    room.both("sed -i '1s/{/{ net { fencing resource-only; }/' /etc/drbd.d/data.res && systemctl reload shimai@data");
+    room.put("/etc/keepalived/keepalived.conf", &file(BALANCERS, "decider"));
+    room.put("/etc/systemd/system/keepalived.service.d/last.conf", "[Service]\nKillMode=process\n");
+    room.both("systemctl daemon-reload && systemctl start keepalived");
+    let (master, has_address) = (room.primary(), "ip address | grep 10.77.0.101");
+    room.sh(master, has_address);
+    room.network.part(0, 1);
+    room.wait(1 - master, &format!("journalctl -t shimai | grep refused && ! {has_address}"));
+    room.sh(1 - master, "! shimai check primary");
+    room.network.heal();
+    assert_eq!(room.primary(), master);
+    room.sh(master, "systemctl stop keepalived");
+    room.wait(1 - master, &format!("shimai check primary && {has_address}"));
+}

@@ -1,0 +1,139 @@
+//! Clients on other machines notice a move and a failover as a pause.
+
+use super::image::Image;
+use super::machine::{Machine, Place};
+use super::room::{CHARLIE, NAMES, Room, soon};
+use super::{CLIENTS, Server};
+use crate::harness::disks::make_sparse;
+use crate::harness::network::inside;
+use crate::harness::tools::{run, spawn};
+use crate::site::{commands, section};
+use std::fs;
+use std::path::PathBuf;
+
+/// Each round reads what the one before has written, through one qemu-io. It ends with its parent.
+const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
+    while echo "read -P $n 0 64k" && n=$((n % 250 + 1)) && echo "write -P $n 0 64k" && echo "sleep 20"; do :; done)"#;
+
+/// QEMU's client with the page's settings, at the switch.
+pub(super) struct Verifier {
+    _process: Server,
+    log: PathBuf,
+}
+
+impl Verifier {
+    pub(super) fn start(room: &Room, host: &str) -> Self {
+        Self::at(&room.network.hub, room.folder.path().join("qemu-io.log"), host)
+    }
+
+    fn at(namespace: &str, log: PathBuf, host: &str) -> Self {
+        let lines = commands(section(CLIENTS, "QEMU"));
+        run(inside(namespace, "sh").args(["-c", &lines[0]]));
+        let image = lines[1].split(' ').find(|word| word.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
+        let verifier =
+            Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", ROUNDS, &image]), &log)), log };
+        verifier.goes_on();
+        verifier
+    }
+
+    /// Waits for some more rounds. None so far has met an error, or other data.
+    pub(super) fn goes_on(&self) {
+        grows("qemu-io writes", || {
+            let log = fs::read_to_string(&self.log).unwrap();
+            assert_eq!(log.lines().find(|line| line.contains("failed") || line.contains("qemu-io:")), None);
+            log.matches("wrote").count()
+        });
+    }
+}
+
+pub(super) fn grows(what: &str, mut count: impl FnMut() -> usize) {
+    let goal = count() + 3;
+    soon(what, || if count() >= goal { Ok(()) } else { Err("it does not".into()) });
+}
+
+/// The client has the node's own address, as a balancer has, so it would hear an error.
+#[test]
+fn a_node_that_loses_its_lease_hangs_up_and_answers_no_error() {
+    let lab = crate::lab::Lab::new();
+    let client = Verifier::at(&lab.network.hub, lab.scratch().join("qemu-io.log"), "10.77.0.1");
+    (1..3).for_each(|other| lab.network.part(0, other));
+    lab.wait_served_by(1);
+    lab.network.heal();
+    lab.wait_in_sync();
+    lab.types(0, "resource move data-clone alpha --promoted");
+    client.goes_on();
+}
+
+/// On the first 160 MiB of the volume. One connection commits row after row, and ends at the first error.
+const DATABASE: &str = r#"set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGUSER=postgres
+    mkfs.ext4 -q -E nodiscard /run/data 160M; mount -o loop /run/data /mnt; chown postgres /mnt
+    runuser -u postgres -- sh -ec 'initdb --no-sync -k -D /mnt/main; pg_ctl -D /mnt/main -l /tmp/log -t 200 start'
+    psql -c 'CREATE TABLE book (number serial)'
+    yes 'INSERT INTO book DEFAULT VALUES; SELECT pg_sleep(0.1);' 2>&- | psql -v ON_ERROR_STOP=1 >/committed 2>&1 &"#;
+
+const FILES: &str = "mkfs.ext4 -q -E nodiscard /dev/nbd0 && mount /dev/nbd0 /mnt && touch /written &&
+    { (n=0; while [ ! -e /enough ] && echo $n | dd of=/mnt/$n conv=fsync 2>&-; do echo $n; n=$((n + 1)); sleep 0.5; done; touch /ended) >/written & }";
+
+#[test]
+fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
+    let mut room = Room::of(3, 192).clustered();
+    room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let kernel = emulated(&room);
+    ["QEMU", "libnbd"].iter().for_each(|title| drop(room.follow(CLIENTS, title)));
+    room.sh(CHARLIE, DATABASE);
+    for line in ["QEMU", "The kernel"].iter().flat_map(|title| commands(section(CLIENTS, title))) {
+        kernel.sh(&line.replace("--fork", &format!("--fork --offset={}", 160 << 20)));
+    }
+    kernel.sh(FILES);
+    let rows = |room: &Room| room.sh(CHARLIE, "cat /committed").matches("INSERT").count();
+    let all_go_on = |room: &Room| {
+        grows("PostgreSQL commits", || rows(room));
+        grows("the kernel writes files", || kernel.sh("cat /written").lines().count());
+    };
+    all_go_on(&room);
+    let next = 1 - room.serving();
+    room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
+    room.wait(next, "shimai check health");
+    all_go_on(&room);
+    room.pull_plug(room.serving());
+    all_go_on(&room);
+
+    // Neither cache answers for the volume.
+    let committed = rows(&room);
+    let anew = "runuser -u postgres -- /usr/lib/postgresql/15/bin/pg_ctl -D /mnt/main -l /tmp/log -t 200";
+    room.sh(CHARLIE, &format!("{anew} stop && umount /mnt"));
+    room.wait(CHARLIE, "umount /run/data");
+    room.follow(CLIENTS, "libnbd");
+    room.sh(CHARLIE, &format!("e2fsck -fn /run/data && mount -o loop /run/data /mnt && {anew} start"));
+    let found =
+        room.sh(CHARLIE, &format!("psql -U postgres -Atc 'SELECT count(*) FROM book WHERE number <= {committed}'"));
+    assert_eq!(found, committed.to_string());
+    kernel.sh("touch /enough; until [ -e /ended ]; do sleep 1; done; umount /mnt && echo 3 >/proc/sys/vm/drop_caches");
+    kernel.sh("fsck.ext4 -fn /dev/nbd0 && mount /dev/nbd0 /mnt && (cd /mnt && xargs cat </written | cmp - /written) && umount /mnt");
+    kernel.sh("! dmesg | grep -i 'I/O error'");
+    kernel.sh(DEVICE);
+}
+
+/// While there is a machine with the driver: `attach-device` takes a free device of it, and gives it back only when it is not in use.
+const DEVICE: &str = r#"set -ex; cd /; cpio -idu </dev/vdc
+    echo 'resource own { device /dev/drbd7; disk /dev/vda; meta-disk internal;
+        on delta { address 127.0.0.1:1; } on echo { address 127.0.0.1:2; } }' >/etc/drbd.conf
+    shimai create-md own; shimai daemon >/log 2>&1 &
+    until shimai up own; do sleep 1; done; shimai primary --force own
+    shimai attach-device own; shimai attach-device own; [ $(readlink /dev/drbd7) = /dev/nbd1 ]
+    mkfs.ext4 -q /dev/drbd7; mount /dev/drbd7 /mnt; shimai --timeout 1 detach-device own 2>&1 | grep 'still in use'; umount /mnt
+    shimai detach-device own; shimai secondary own; shimai primary own; shimai attach-device own
+    kill -9 $!; wait $! || :; shimai check-device own && exit 1
+    shimai detach-device own; [ ! -L /dev/drbd7 ]; [ -e /sys/block/nbd0/pid ]"#;
+
+fn emulated(room: &Room) -> Machine {
+    let (namespace, folder) = (room.network.hub.clone(), room.folder.path());
+    run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));
+    ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&folder.join(name), 16 << 20));
+    Machine::boot(
+        "delta",
+        &Image::build(),
+        folder,
+        Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() },
+    )
+}

@@ -1,0 +1,129 @@
+//! The HTTP port, for those who are expected and those who are not.
+
+use super::Server;
+use super::room::soon;
+use crate::harness::network::inside;
+use crate::harness::tools::{output, run, spawn, tool};
+use crate::harness::{Cluster, Node, Options};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+pub(super) fn listen(node: &mut Node) {
+    node.daemon_arguments.extend(["--http-listen".into(), "0.0.0.0:9942".into()]);
+}
+
+pub(super) fn admit_users(node: &mut Node) {
+    let path = node.folder.join("users");
+    fs::write(&path, "viewer vera:only-looks-at-things\noperator otto:may-also-do-things\n").unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    node.daemon_arguments.extend(["--http-users".into(), path.display().to_string()]);
+}
+
+/// A pair whose ports are open, with alpha promoted.
+pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
+    let mut cluster = Cluster::new(Options { disk_mib: 8, net: vec!["verify-alg crc32c"], ..Options::default() });
+    [&mut cluster.a, &mut cluster.b].into_iter().for_each(listen);
+    prepare(&mut cluster.a);
+    let cluster = cluster.made_ready();
+    cluster.a.ok(&["primary", "data"]);
+    cluster
+}
+
+/// The body, and behind it the status.
+fn curl(node: &Node, line: &str) -> String {
+    let mut command = inside(&node.namespace, "curl");
+    let done = output(
+        command.args(["-s", "--path-as-is", "-w", "%{http_code}"]).args(line.split(' ')).current_dir(&node.folder),
+    );
+    String::from_utf8_lossy(&done.stdout).into_owned()
+}
+
+#[test]
+fn checks_are_open_looks_need_a_password_and_actions_a_confirmed_operator() {
+    let cluster = pair(|node| {
+        let words = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
+        run(tool("openssl").args(words.split(' ')).current_dir(&node.folder));
+        node.daemon_arguments.extend(["--http-tls-certificates".into(), node.folder.display().to_string()]);
+        admit_users(node);
+    });
+    let ask = |line: &str| {
+        let line =
+            line.replace("VERA", "-u vera:only-looks-at-things").replace("OTTO", "-XPOST -u otto:may-also-do-things");
+        curl(&cluster.a, &format!("--cacert server-cert.pem https://localhost:9942{line}"))
+    };
+    for (line, end) in [
+        ("/health", "ok\n200"),
+        ("/primary?resource=data -XOPTIONS -HHost:", "200"),
+        ("/read-write -I", "200"),
+        ("/replica?lag=1MB", "data: Primary\n503"),
+        ("/primary?resource=other", "503"),
+        ("/primary?resorce=data", "400"),
+        ("/replica?lag=much", "400"),
+        ("/", "401"),
+        ("/metrics", "401"),
+        ("/events -u vera:may-also-do-things", "401"),
+        ("/ VERA", "</html>\n200"),
+        ("/report VERA -HHost:elsewhere.example", "421"),
+        ("/../../etc/passwd VERA", "404"),
+        ("/%2e%2e/users VERA", "404"),
+        ("/health -XDELETE", "405"),
+        ("/health -dbody", "413"),
+        (&format!("/health -HCookie:{}", "c".repeat(40_000)), "431"),
+        ("/actions VERA", "[]200"),
+        ("/actions/verify?target=data -XPOST -HShimai-Confirm:data", "401"),
+        ("/actions/verify?target=data VERA -XPOST -HShimai-Confirm:data", "403"),
+        ("/actions/verify?target=data OTTO", "428"),
+        ("/actions/invalidate?target=data OTTO -HShimai-Confirm:data", "404"),
+        ("/actions/standby?target=--all OTTO -HShimai-Confirm:--all", "400"),
+        ("/actions/verify?target=other OTTO -HShimai-Confirm:other", "409"),
+        ("/actions/pause-sync?target=data OTTO -HShimai-Confirm:data", "200"),
+    ] {
+        let answer = ask(line);
+        // What is too long is cut off, at times before the refusal is read.
+        assert!(answer.ends_with(end) || (end, &*answer) == ("431", "000"), "{line:.80}: {answer}");
+    }
+    assert!(cluster.a.status().peers[0].volumes[0].resync_suspended.user);
+    assert_eq!(curl(&cluster.a, "http://localhost:9942/health"), "000");
+    assert!(
+        curl(&cluster.b, "localhost:9942/actions/verify?target=data -XPOST -HShimai-Confirm:data").ends_with("403")
+    );
+    fs::write(cluster.a.folder.join("users"), "").unwrap();
+    cluster.a.signal(Signal::SIGHUP);
+    soon("vera is forgotten", || ask("/ VERA").ends_with("401").then_some(()).ok_or("she is not".into()));
+}
+
+/// Opens many connections and begins a request on each; ends when the last one is closed.
+const DAWDLER: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/dev/tcp/10.77.0.1/9942; printf 'GET /hea' >&$last; done
+    echo held; cat <&$last; echo closed"#;
+
+#[test]
+fn slow_clients_keep_nobody_out_and_events_go_on() {
+    let cluster = pair(|_| ());
+    let (a, log) = (&cluster.a, |name: &str| cluster.scratch().join(name));
+    let line = |name: &str, part: &str| {
+        soon(part, || {
+            fs::read_to_string(log(name))
+                .unwrap()
+                .lines()
+                .find(|it| it.contains(part))
+                .map(str::to_owned)
+                .ok_or(name.into())
+        })
+    };
+    let _reader = Server(spawn(inside(&a.namespace, "curl").args(["-sN", "localhost:9942/events"]), &log("events")));
+    line("events", r#""object":"-""#);
+    let _dawdler = Server(spawn(inside(&cluster.b.namespace, "bash").args(["-c", DAWDLER]), &log("dawdler")));
+    line("dawdler", "held");
+    assert_eq!(curl(a, "localhost:9942/health"), "ok\n200");
+    assert!(fs::read_dir(format!("/proc/{}/fd", a.process())).unwrap().count() < 200);
+    // Who has hung up gives its place back.
+    (0..10).for_each(|_| drop(curl(a, "-m 0.2 localhost:9942/events")));
+    line("dawdler", "closed");
+    assert!(curl(a, "-I localhost:9942/events").ends_with("200"));
+    a.ok(&["secondary", "data"]);
+    let event: Value = serde_json::from_str(&line("events", r#""event":"change""#)).unwrap();
+    assert_eq!([&event["object"], &event["name"], &event["role"]], ["resource", "data", "Secondary"]);
+    assert!(a.ok(&["events", "--json", "--now"]).lines().all(|line| serde_json::from_str::<Value>(line).is_ok()));
+}

@@ -1,0 +1,61 @@
+//! Among the programs that users run: systemd and dpkg, Pacemaker, HAProxy, keepalived, NBD clients, Prometheus, snmpd, a browser.
+//!
+//! Commands and files come from the pages in `docs`. `cargo xtask test ecosystem-packages` fetches what is needed, and
+//! `SHIMAI_ECOSYSTEM_FULL=1` asks for the large numbers of failovers.
+
+mod balancers;
+mod clients;
+mod fence_agent;
+mod http;
+#[path = "../../interop/image.rs"]
+mod image;
+#[path = "../../interop/machine.rs"]
+#[allow(dead_code, reason = "the pairs with a kernel use the rest")]
+mod machine;
+mod monitoring;
+mod pacemaker;
+mod package;
+mod page;
+mod pages;
+mod room;
+
+use crate::harness::tools::kill;
+use crate::site::ADDRESSES;
+use std::path::{Path, PathBuf};
+use std::process::Child;
+
+const PREFIX: &str = "shimai-cluster-";
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+const INSTALL: &str = include_str!("../../../docs/install.md");
+const BALANCERS: &str = include_str!("../../../docs/balancers.md");
+const CLIENTS: &str = include_str!("../../../docs/clients.md");
+const MONITORING: &str = include_str!("../../../docs/monitoring.md");
+
+fn failovers(usual: usize, full: usize) -> usize {
+    if std::env::var_os("SHIMAI_ECOSYSTEM_FULL").is_some() { full } else { usual }
+}
+
+/// A file of the repository, or one that xtask has fetched.
+fn own(path: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+    assert!(path.exists(), "{} is missing; `cargo xtask test ecosystem-packages` fetches it", path.display());
+    path
+}
+
+/// The fenced block of a page that begins with this comment, without it, for our network.
+fn file(page: &str, comment: &str) -> String {
+    let (_, rest) = page
+        .split_once(&format!("\n# {comment}"))
+        .and_then(|(_, rest)| rest.split_once('\n'))
+        .expect("the page has it");
+    rest.split("```").next().unwrap_or_default().replace(ADDRESSES[0], ADDRESSES[1]).replace("eth0", "wire0")
+}
+
+/// A program that ends with its test.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        kill(&mut self.0);
+    }
+}

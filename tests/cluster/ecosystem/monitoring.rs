@@ -1,0 +1,115 @@
+//! Prometheus and snmpd, each in a node's namespace.
+
+use super::http::pair;
+use super::room::soon;
+use super::{MONITORING, Server, file, own};
+use crate::harness::clients::qemu_io;
+use crate::harness::network::inside;
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{output, run, spawn, tool};
+use crate::harness::{Cluster, Node};
+use serde_json::Value;
+use std::fs;
+
+fn query(node: &Node, expression: &str) -> Result<(), String> {
+    let words = ["-s", "localhost:9090/api/v1/query", "--data-urlencode", &format!("query={expression}")];
+    let answer: Value =
+        serde_json::from_slice(&output(inside(&node.namespace, "curl").args(words)).stdout).unwrap_or_default();
+    if answer["data"]["result"][0].is_null() { Err(answer.to_string()) } else { Ok(()) }
+}
+
+fn prometheus(cluster: &Cluster) -> Server {
+    let text =
+        file(MONITORING, "prometheus.yml").replace("/usr/share/shimai", &own("packaging/share").to_string_lossy());
+    fs::write(cluster.scratch().join("prometheus.yml"), text.replace("5s", "2s")).unwrap();
+    let mut command = inside(&cluster.a.namespace, "prometheus");
+    command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"]).current_dir(cluster.scratch());
+    Server(spawn(&mut command, &cluster.scratch().join("prometheus.log")))
+}
+
+#[test]
+fn prometheus_scrapes_and_alerts_come_and_go() {
+    let mut cluster = pair(|_| ());
+    let (_server, a, b) = (prometheus(&cluster), &cluster.a, &cluster.b);
+    let holds = |expression: &str| soon(expression, || query(a, expression));
+    let alert = |names: &str| format!("ALERTS{{alertname=~'Shimai({names})',alertstate='firing'}}");
+    run(inside(&a.namespace, "sh").args(["-c", "curl -sf localhost:9942/metrics | promtool check metrics"]));
+    qemu_io(&a.nbd_uri(0), &["write 0 1M"]);
+    holds("shimai_request_bytes_total{direction='write'} == 2^20 and shimai_request_seconds_total > 0");
+    holds("drbd_connection_state{name='data',conn_name='alpha',drbd_connection_state='Connected'} == 1");
+    let dashboard: Value = serde_json::from_slice(&fs::read(own("packaging/share/grafana.json")).unwrap()).unwrap();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        holds(
+            &panel["targets"][0]["expr"].as_str().unwrap().replace("$name", "data").replace("$__rate_interval", "1m"),
+        );
+    }
+    holds(&alert("UnverifiedAge"));
+    a.ok(&["verify", "data"]);
+    holds("absent(ALERTS)");
+
+    ["disconnect", "primary"].iter().for_each(|verb| drop(b.ok(&[verb, "data"])));
+    cluster.nodes().iter().for_each(|node| drop(qemu_io(&node.nbd_uri(0), &["write 0 4k"])));
+    holds(&alert("FailedOver"));
+    b.ok(&["secondary", "data"]);
+    cluster.nodes().iter().for_each(|node| drop(node.shimai(&["connect", "data"])));
+    ["SplitBrain", "RedundancyLost", "StandbyUnhealthy"].iter().for_each(|name| holds(&alert(name)));
+    b.ok(&["split-brain", "resolve", "data", "--keep", "alpha"]);
+    holds("absent(ALERTS)");
+
+    cluster.a.stop();
+    cluster.a.start();
+    cluster.a.up();
+    run(inside(&cluster.a.namespace, "sh")
+        .args(["-c", "sleep 0.2; curl -s localhost:9942/metrics | grep '^shimai_verify.*} 1'"]));
+}
+
+#[test]
+fn rules_that_take_long_fire_in_promtool() {
+    run(tool("promtool").args(["test", "rules"]).arg(own("tests/golden/data/alerts.yml")));
+}
+
+/// Debian has the standard modules only in non-free. These names are all that ours takes from them.
+const STANDARD: [(&str, &str); 2] = [
+    ("SNMPv2-SMI", "enterprises OBJECT IDENTIFIER ::= { iso org(3) dod(6) internet(1) private(4) 1 }"),
+    ("SNMPv2-TC", "DisplayString ::= OCTET STRING\nTruthValue ::= INTEGER { true(1), false(2) }"),
+];
+
+#[test]
+fn snmpd_serves_the_mib() {
+    let mut cluster = pair(|_| ());
+    let (folder, namespace) = (cluster.scratch().to_owned(), cluster.a.namespace.clone());
+    fs::create_dir(folder.join("mibs")).unwrap();
+    fs::copy(own("packaging/SHIMAI-MIB.txt"), folder.join("mibs/ours")).unwrap();
+    for (name, text) in STANDARD {
+        fs::write(folder.join("mibs").join(name), format!("{name} DEFINITIONS ::= BEGIN\n{text}\nEND\n")).unwrap();
+    }
+    fs::write(
+        folder.join("given.conf"),
+        file(MONITORING, "snmpd.conf").replace("/usr/bin/shimai", SHIMAI) + "rocommunity public\n",
+    )
+    .unwrap();
+    let program = |line: &str| {
+        let mut words = line.split(' ');
+        let mut command = inside(&namespace, words.next().unwrap());
+        command.args(words).current_dir(&folder).env("SNMP_PERSISTENT_DIR", &folder);
+        command
+    };
+    let _server = Server(spawn(
+        program("snmpd -f -Le -C -c given.conf").env("SHIMAI_RUN_DIR", cluster.a.run_dir()),
+        &folder.join("log"),
+    ));
+    let walks = |expected: &str| {
+        soon(expected, || {
+            let said = output(&mut program("snmpwalk -v2c -c public -M mibs -m SHIMAI-MIB -Osq localhost shimaiMIB"));
+            let walked =
+                String::from_utf8_lossy(&said.stdout).replace("shimai", "").replace(".\"data\"", "").replace('"', "");
+            if walked.split_whitespace().eq(expected.split(' ')) { Ok(()) } else { Err(format!("{said:?}")) }
+        });
+    };
+    walks(
+        "Answers.0 true Quorum.0 true Warnings.0 0 ResourceReady true ResourcePrimary true ResourceDisk UpToDate \
+           ResourceConnection Connected ResourceCopies 2 ResourceOutOfSync 0 ResourceSplitBrain false",
+    );
+    cluster.a.kill9();
+    walks("Answers.0 false");
+}

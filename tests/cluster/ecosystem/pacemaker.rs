@@ -1,0 +1,255 @@
+//! Real Corosync and Pacemaker as services of machines that can cut each other's power, with the agents of our package.
+
+use super::balancers::HTTPD;
+use super::clients::grows;
+use super::room::{NAMES, Room, soon};
+use super::{INSTALL, Server, TUTORIAL, failovers, file};
+use crate::harness::manager::{CIB, corosync_configuration};
+use crate::harness::network::inside;
+use crate::harness::tools::{find, run, spawn};
+use crate::harness::wait::{LONG, until};
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::Instant;
+
+const PAGE: &str = include_str!("../../../docs/pacemaker.md");
+const GUIDE: &str = include_str!("../../golden/data/guides/web.txt");
+
+/// Corosync's default.
+const TOKEN: u32 = 3000;
+const CONSTRAINT: &str = "cibadmin --query --scope constraints | grep drbd-fence-by-handler";
+
+const SWITCH: &str = r#"#!/bin/sh
+[ $# = 0 ] && eval "$(grep -E '^(action|nodename)=')"
+case ${action:-metadata} in
+    metadata) echo '<resource-agent name="fence_switch"><parameters/><actions><action name="reboot"/></actions></resource-agent>' ;;
+    reboot) while grep -qs 'populated 1' /run/power/$nodename/cgroup.events; do echo 1 >/run/power/$nodename/cgroup.kill; sleep 0.1; done ;;
+esac
+"#;
+
+/// The application: it says a number back when that is on the disk.
+const BOOK: &str =
+    "#!/bin/sh\necho $QUERY_STRING >>/var/www/book && sync /var/www/book && printf '\\r\\n%s\\n' $QUERY_STRING\n";
+const CLIENT: &str = "while n=$((n + 1)); do curl -sf -m 2 192.168.1.100/cgi-bin/book?$n; sleep 0.1; done";
+
+/// The tutorial's pair, with the page's handlers.
+fn pair(resource: &str) -> Room {
+    ["pcs", "crm", "pacemakerd", "nbdfuse"].into_iter().for_each(|program| drop(find(program)));
+    let room = Room::of(2, 32);
+    room.follow(TUTORIAL, "One disk");
+    room.sh(0, "shimai attach-device data && mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /mnt");
+    room.put("/mnt/cgi-bin/book", BOOK);
+    room.sh(0, "umount /mnt && shimai detach-device data");
+    room.both("systemctl disable --now shimai@data");
+    room.follow(INSTALL, "Privileges");
+    let fencing =
+        file(PAGE, "in the resource").replace("net {", "net { ping-int 4; ping-timeout 20; timeout 30; connect-int 4;");
+    let text = room.sh(0, "cat /etc/drbd.d/data.res").replace("data {", &format!("{resource} {{\n{fencing}"));
+    room.put("/etc/drbd.d/data.res", &text);
+    room
+}
+
+fn start_cluster(room: &Room) {
+    room.put("/etc/corosync/corosync.conf", &corosync_configuration(TOKEN));
+    room.put("/cib.xml", CIB);
+    room.both(
+        "install -o hacluster -g haclient /cib.xml /var/lib/pacemaker/cib && systemctl enable --now corosync pacemaker",
+    );
+    at_rest(room);
+}
+
+fn at_rest(room: &Room) {
+    room.wait(0, "s=$(crmadmin -t 2s -S alpha; crmadmin -t 2s -S bravo); echo $s | grep S_IDLE | grep S_NOT_DC");
+}
+
+/// Who is promoted and has this service, once the other one could take over.
+fn promoted(room: &Room, service: &str) -> usize {
+    soon("the cluster is whole", || {
+        let side = room.primary();
+        let (one, other) = (NAMES[side], NAMES[1 - side]);
+        let status = room.try_sh(side, &format!("! {CONSTRAINT} && crm_mon -1 -A"))?;
+        let has_service =
+            status.lines().any(|line| line.contains(service) && line.ends_with(&format!("Started {one}")));
+        let has_roles =
+            [format!(" Promoted: [ {one} ]"), format!("Unpromoted: [ {other} ]")].iter().all(|it| status.contains(it));
+        if has_service && has_roles && status.matches(": 10000").count() == 2 { Ok(side) } else { Err(status) }
+    })
+}
+
+/// Seconds from the loss of a machine's power until the other one is promoted.
+fn lose(room: &mut Room, side: usize, is_promoted: impl Fn(&Room, usize) -> bool) -> f32 {
+    at_rest(room);
+    let begun = Instant::now();
+    room.pull_plug(side);
+    until("the other one is promoted", LONG, || is_promoted(room, 1 - side).then_some(()).ok_or("it is not"));
+    begun.elapsed().as_secs_f32()
+}
+
+fn tell(what: &str, mut seconds: Vec<f32>) {
+    seconds.sort_by(f32::total_cmp);
+    println!(
+        "{what}: {} failovers, median {:.1} s, worst {:.1} s",
+        seconds.len(),
+        seconds[seconds.len() / 2],
+        seconds[seconds.len() - 1]
+    );
+}
+
+fn web_cluster() -> Room {
+    let room = pair("webdata");
+    for (side, namespace) in room.network.namespaces.iter().chain([&room.network.hub]).enumerate() {
+        let (address, link) = (format!("192.168.1.{}/24", 101 + side), if side < 2 { "wire0" } else { "switch" });
+        run(inside(namespace, "ip").args(["address", "add", &address, "dev", link]));
+    }
+    room.put("/etc/systemd/system/httpd.service", HTTPD);
+    room.put("/usr/sbin/fence_switch", SWITCH);
+    start_cluster(&room);
+    room.sh(0, "pcs stonith create switch fence_switch pcmk_host_list=alpha,bravo");
+    room.sh(0, "crm_attribute -n stonith-enabled -v true && crm_attribute -t rsc_defaults -n resource-stickiness -v 1");
+    for line in GUIDE.replace("\\\n", "").lines().filter_map(|line| line.strip_prefix("$ sudo ")) {
+        room.sh(0, &line.replace("ocf:linbit:drbd", "ocf:shimai:volume"));
+    }
+    room.sh(0, "crm_resource --wait && pcs resource cleanup");
+    room
+}
+
+#[test]
+fn the_guides_web_cluster_loses_nothing() {
+    let mut room = web_cluster();
+    let log = room.folder.path().join("acknowledged");
+    let client = Server(spawn(inside(&room.network.hub, "sh").args(["-c", CLIENT]), &log));
+    let goes_on = || grows("the client is served", || fs::read_to_string(&log).unwrap().lines().count());
+
+    let first = promoted(&room, "WebServer");
+    goes_on();
+    room.sh(0, &format!("pcs node standby {} --wait", NAMES[first]));
+    room.sh(1 - first, "systemctl is-active httpd && pcs node unstandby --all");
+    let home = 1 - promoted(&room, "WebServer");
+    room.sh(0, &format!("crm resource move WebGroup {}", NAMES[home]));
+    room.wait(home, "systemctl is-active httpd && pcs resource clear WebGroup");
+
+    // Only replication is lost: the Primary goes on, and the old copy is kept from being promoted.
+    let primary = promoted(&room, "WebServer");
+    room.network.lose_replication();
+    room.wait(1 - primary, CONSTRAINT);
+    goes_on();
+    room.sh(1 - primary, "! shimai primary webdata");
+    room.network.heal();
+
+    let mut seconds = Vec::new();
+    for _ in 0..failovers(3, 50) {
+        let primary = promoted(&room, "WebServer");
+        goes_on();
+        seconds.push(lose(&mut room, primary, |room, side| room.path(side, "/dev/drbd0").is_symlink()));
+        goes_on();
+        room.switch_on(primary);
+    }
+    tell("ocf:shimai:volume", seconds);
+
+    // Everything is lost between them, and the Primary is the slower shot.
+    let primary = promoted(&room, "WebServer");
+    room.sh(
+        0,
+        &format!("crm_resource -r switch -p pcmk_delay_base -v {}:30s && crm_resource --wait", NAMES[1 - primary]),
+    );
+    room.network.part(0, 1);
+    soon("it is shot", || if room.has_power(primary) { Err("it runs".into()) } else { Ok(()) });
+    goes_on();
+    drop(client);
+    let (book, acknowledged) = (room.sh(1 - primary, "cat /var/www/book"), fs::read_to_string(&log).unwrap());
+    let book: BTreeSet<&str> = book.lines().collect();
+    assert_eq!(acknowledged.lines().find(|number| !book.contains(number)), None, "it was acknowledged");
+    println!("{} writes were acknowledged", acknowledged.lines().count());
+    if let count @ 1.. = failovers(0, 10) {
+        room.network.heal();
+        room.switch_on(primary);
+        stateful(&mut room, count);
+    }
+}
+
+/// What Pacemaker takes by itself.
+fn stateful(room: &mut Room, count: usize) {
+    promoted(room, "WebServer");
+    room.sh(0, "pcs resource disable WebGroup WebData-clone --wait && crm_resource -r switch -d pcmk_delay_base");
+    room.sh(0, "pcs resource create Alone ocf:pacemaker:Stateful state=/run/alone promotable");
+    let is_promoted = |room: &Room, side| {
+        fs::read_to_string(room.path(side, "/run/alone")).is_ok_and(|it| it.starts_with("Promoted"))
+    };
+    let seconds = (0..count).map(|_| {
+        room.wait(0, "crm_mon -1 | grep -A1 ' Promoted:' | grep Unpromoted:");
+        let side = usize::from(is_promoted(room, 1));
+        let seconds = lose(room, side, is_promoted);
+        room.switch_on(side);
+        seconds
+    });
+    tell("ocf:pacemaker:Stateful", seconds.collect());
+}
+
+/// Comes before `shimai` on the agent's path, and once kills the agent when a promotion is through.
+const KILLER: &str = "#!/bin/sh\n/usr/bin/shimai \"$@\" || exit\n\
+    case $* in --timeout*[0-9]' primary data') rm /usr/sbin/shimai; pkill -9 -f 'shimai/volume promote' ;; esac\n";
+
+#[test]
+fn a_killed_agent_and_maintenance_do_no_harm_and_a_split_brain_is_refused() {
+    let room = pair("data");
+    start_cluster(&room);
+    room.put("/usr/sbin/shimai", KILLER);
+    room.follow(PAGE, "Device and address");
+    room.wait(0, "crm_mon -1 | grep 'Data.* promote .*signal'");
+    let primary = promoted(&room, "Address");
+    room.wait(primary, "e2fsck -n /dev/data");
+    room.sh(primary, "dpkg --remove shimai 2>&1 | grep 'has block devices' && shimai check-device data");
+
+    // In maintenance a resource that is gone stays so; afterwards it comes back.
+    room.sh(0, "pcs property set maintenance-mode=true && crm_resource --wait");
+    room.sh(1 - primary, "shimai down data && crm_resource --refresh -r Data -N $(hostname) && crm_resource --wait && ! shimai check uptodate");
+    room.sh(0, "pcs property set maintenance-mode=false");
+
+    // The daemon is killed under its device.
+    room.sh(promoted(&room, "Disk"), "systemctl kill --signal KILL shimaid");
+    let primary = promoted(&room, "Address");
+    room.wait(primary, "shimai check-device data && ip address | grep 10.77.0.100");
+
+    // Nothing fences here, so each half believes that the other is gone.
+    at_rest(&room);
+    room.both("sed -i 's/^PATIENCE_SECONDS=.*/PATIENCE_SECONDS=8/' /usr/lib/shimai/fence-peer");
+    room.network.part(0, 1);
+    room.wait(1 - primary, "journalctl -u shimaid | grep 'neither answers nor was fenced'");
+    room.sh(1 - primary, "! shimai check primary");
+    room.sh(primary, "shimai check read-write | grep suspended");
+    room.network.heal();
+    room.primary();
+}
+
+#[test]
+fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
+    ["ocf-tester", "xmllint"].into_iter().for_each(|program| drop(find(program)));
+    let room = Room::of(2, 32);
+    room.follow(TUTORIAL, "One disk");
+    let agents = "/usr/lib/ocf/resource.d/shimai";
+    for (agent, parameters) in
+        [("export", "volume=data"), ("vip", "ip=10.77.0.100 -o drbd_resource=data"), ("volume", "drbd_resource=data")]
+    {
+        room.sh(0, &format!("ocf-tester -n tested -o {parameters} {agents}/{agent}"));
+    }
+    room.sh(0, "pcs stonith describe fence_shimai | grep plug && systemctl stop shimaid");
+    for (parameters, call, code) in [
+        ("", "export start", 6),
+        ("", "vip start", 6),
+        ("", "export dance", 3),
+        ("volume=other", "export validate-all", 2),
+        ("volume=data device=here", "export validate-all", 6),
+        ("volume=data device=/etc/hosts", "export start", 5),
+        ("volume=data device=/etc/os-release", "export start", 5),
+        ("volume=data", "export start", 1),
+        ("volume=data", "export monitor", 7),
+        ("volume=data", "export stop", 0),
+        ("ip=10.77.0.100 drbd_resource=data", "vip start", 1),
+        ("ip=10.77.0.100 drbd_resource=data", "vip monitor", 7),
+        ("ip=10.77.0.100 drbd_resource=data", "vip stop", 0),
+    ] {
+        let variables: String = parameters.split_whitespace().flat_map(|it| ["OCF_RESKEY_", it, " "]).collect();
+        // Without a daemon, and on a Secondary.
+        room.both(&format!("{variables}{agents}/{call}; [ $? = {code} ]"));
+    }
+}

@@ -1,0 +1,65 @@
+//! The page in Chromium, and `shimai top` in a terminal. The story is `tests/tools/page/follow.js`, which says line by line what is to happen.
+//!
+//! `SHIMAI_SCREENSHOTS=$PWD/docs` takes the pictures of the documentation anew.
+
+use super::http::{admit_users, listen};
+use super::room::soon;
+use super::{Server, own};
+use crate::harness::clients::qemu_io;
+use crate::harness::network::inside;
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{find, spawn, tool};
+use crate::lab::Lab;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+#[test]
+fn the_page_and_the_terminal_follow_a_failover() {
+    let mut lab = Lab::apart();
+    listen(&mut lab.nodes[1]);
+    admit_users(&mut lab.nodes[1]);
+    let mut lab = lab.begun();
+    lab.types(1, "resource create spare Dummy fake=hunter2 --disabled");
+    let (screen, line) = (lab.scratch().join("screen"), format!("stty cols 100 rows 40; exec {SHIMAI} top"));
+    let _top = Server(spawn(
+        tool("script").args(["-qfc", &line, "/dev/null"]).env("SHIMAI_RUN_DIR", lab.nodes[1].run_dir()),
+        &screen,
+    ));
+    let mut command = inside(&lab.network.hub, "node");
+    command
+        .arg(own("tests/tools/page/follow.js"))
+        .args([own("target/page"), find("chromium")])
+        .arg("http://10.77.0.2:9942/");
+    let mut browser = Server(command.env("TMPDIR", lab.scratch()).stdout(Stdio::piped()).spawn().unwrap());
+    let mut writer = None;
+    for line in BufReader::new(browser.0.stdout.take().unwrap()).lines() {
+        match line.unwrap().as_str() {
+            "lose alpha" => lab.kill(0),
+            "write" => {
+                qemu_io(&lab.nodes[1].nbd_uri(0), &["write 10M 3M", "write 20M 9M"]);
+                writer = Some(lab.writer(1));
+            }
+            "bring alpha back, and hold the resync" => {
+                writer.take().map(crate::writer::Writer::stop);
+                lab.types(1, "pause-sync data");
+                lab.start(0);
+            }
+            "lose bravo" => lab.kill(1),
+            figure => println!("{figure}"),
+        }
+    }
+    assert!(browser.0.wait().unwrap().success());
+    for words in [
+        "data: bravo Secondary ── Connected ── alpha Primary\x1b[K",
+        "data: bravo Primary",
+        "Node alpha is lost",
+        "No answer",
+    ] {
+        soon(words, || {
+            std::fs::read_to_string(&screen)
+                .is_ok_and(|it| it.contains(words))
+                .then_some(())
+                .ok_or("top lacks it".into())
+        });
+    }
+}

@@ -1,0 +1,213 @@
+//! Machines that boot systemd (`tests/tools/boot`), at one switch, with our package at hand. They lose power, and come back.
+
+use super::{BALANCERS, PREFIX, TUTORIAL, own};
+use crate::harness::disks::make_sparse;
+use crate::harness::network::inside;
+use crate::harness::node::SHIMAI;
+use crate::harness::tools::{assert_root, output, run, tool};
+use crate::harness::wait::{LONG, SHORT, until};
+use crate::network::Network;
+use crate::site::{commands, section};
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
+use tempfile::TempDir;
+
+pub(super) const NAMES: [&str; 3] = ["alpha", "bravo", "charlie"];
+pub(super) const CHARLIE: usize = 2;
+
+/// Of the programs under test.
+pub(super) static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| package(env!("CARGO_PKG_VERSION")));
+
+pub(super) fn package(version: &str) -> PathBuf {
+    let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("shimai_{version}.deb"));
+    let mut command = Command::new(own("packaging/build-deb"));
+    command.arg(Path::new(SHIMAI).parent().expect("it is in a folder")).arg(&file).arg(version);
+    run(command.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
+    file
+}
+
+pub(super) struct Room {
+    /// Whose standard input is the power switch, and the process that is systemd.
+    machines: Vec<Option<(Child, String)>>,
+    pub(super) network: Network,
+    system: PathBuf,
+    cgroup: PathBuf,
+    /// What machines write: an overlay's changes cannot lie within the tree below it.
+    memory: TempDir,
+    pub(super) folder: TempDir,
+}
+
+impl Room {
+    /// Machines with all that is installed here.
+    pub(super) fn of(count: usize, disk_mib: u64) -> Self {
+        Self::with(count, disk_mib, Path::new("/"), &PACKAGE)
+    }
+
+    pub(super) fn with(count: usize, disk_mib: u64, system: &Path, package: &Path) -> Self {
+        assert_root();
+        let network = Network::of(count);
+        let [memory, folder] =
+            ["/dev/shm".into(), std::env::temp_dir()].map(|it: PathBuf| TempDir::with_prefix_in(PREFIX, it).unwrap());
+        let cgroups = run(tool("findmnt").args(["--first-only", "-n", "-t", "cgroup2", "-o", "TARGET"]));
+        let (cgroup, machines) = (Path::new(cgroups.trim()).join(&network.hub), (0..count).map(|_| None).collect());
+        let mut room = Self { machines, network, system: system.into(), cgroup, memory, folder };
+        for (side, name) in NAMES.iter().enumerate().take(count) {
+            let (disk, home) = (room.disk(side), room.memory.path().join(name));
+            make_sparse(&disk, disk_mib << 20);
+            fs::create_dir(&home).and_then(|()| std::os::unix::fs::symlink(disk, home.join("disk"))).unwrap();
+            room.switch_on(side);
+            room.sh(side, "chgrp disk /dev/vg/data && chmod 660 /dev/vg/data");
+            fs::copy(package, room.path(side, "/shimai.deb")).unwrap();
+        }
+        room
+    }
+
+    /// The tutorial's cluster, with its ports open.
+    pub(super) fn clustered(self) -> Self {
+        self.follow(TUTORIAL, "One disk");
+        self.follow(BALANCERS, "Asking a node");
+        self.follow(TUTORIAL, "A cluster");
+        self.serving();
+        self
+    }
+
+    pub(super) fn switch_on(&mut self, side: usize) {
+        let mut command = inside(&self.network.namespaces[side], "unshare");
+        command.arg("--mount").arg(own("tests/tools/boot")).arg(NAMES[side]);
+        command.args([&self.memory.path().join(NAMES[side]), &self.system, &self.cgroup]);
+        let (mut keeper, mut process) =
+            (command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), String::new());
+        BufReader::new(keeper.stdout.take().unwrap()).read_line(&mut process).unwrap();
+        self.machines[side] = Some((keeper, process.trim().to_owned()));
+        // Until then it has our own root, in which nothing is to be typed.
+        until("systemd runs", SHORT, || match fs::read_to_string(format!("/proc/{}/comm", process.trim())) {
+            Ok(name) if name == "systemd\n" => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+        self.wait(side, "systemctl is-active basic.target");
+    }
+
+    /// Nothing leaves it any more, not even the end of a connection.
+    pub(super) fn pull_plug(&mut self, side: usize) {
+        if let Some((mut keeper, _)) = self.machines[side].take() {
+            run(inside(&self.network.namespaces[side], "ip").args(["link", "set", "wire0", "down"]));
+            keeper.wait().unwrap();
+        }
+    }
+
+    /// Another one may have switched it off.
+    pub(super) fn has_power(&mut self, side: usize) -> bool {
+        self.machines[side].as_mut().is_some_and(|(keeper, _)| keeper.try_wait().unwrap().is_none())
+    }
+
+    pub(super) fn disk(&self, side: usize) -> PathBuf {
+        self.folder.path().join(NAMES[side])
+    }
+
+    fn process(&self, side: usize) -> &str {
+        &self.machines[side].as_ref().expect("it has power").1
+    }
+
+    /// A machine's file, from outside.
+    pub(super) fn path(&self, side: usize, path: &str) -> PathBuf {
+        format!("/proc/{}/root{path}", self.process(side)).into()
+    }
+
+    /// Writes a file on alpha and bravo.
+    pub(super) fn put(&self, path: &str, text: &str) {
+        for side in 0..2 {
+            self.sh(
+                side,
+                &format!("install -D -m {} /dev/null {path}", if text.starts_with("#!") { 755 } else { 644 }),
+            );
+            fs::write(self.path(side, path), text).unwrap();
+        }
+    }
+
+    /// What a line for the shell prints, if it succeeds and if not.
+    pub(super) fn try_sh(&self, side: usize, line: &str) -> Result<String, String> {
+        let mut command = tool("nsenter");
+        command.args(["--all", "--target", self.process(side), "env", "-i", "HOME=/", "PATH=/usr/sbin:/usr/bin"]);
+        let done = output(command.args(["LC_ALL=C.UTF-8", "timeout", &LONG.as_secs().to_string(), "sh", "-c", line]));
+        let [out, errors] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
+        if done.status.success() { Ok(out) } else { Err(format!("{}: {out}\n{errors}", done.status)) }
+    }
+
+    pub(super) fn sh(&self, side: usize, line: &str) -> String {
+        self.try_sh(side, line).unwrap_or_else(|why| panic!("{}: {line}: {why}", NAMES[side]))
+    }
+
+    /// On alpha, then on bravo.
+    pub(super) fn both(&self, line: &str) {
+        (0..2).for_each(|side| drop(self.sh(side, line)));
+    }
+
+    /// Until it succeeds.
+    pub(super) fn wait(&self, side: usize, line: &str) -> String {
+        soon(&format!("{}: {line}", NAMES[side]), || self.try_sh(side, line))
+    }
+
+    /// Types the commands of a page's section where they belong; what they have printed.
+    pub(super) fn follow(&self, page: &str, title: &str) -> String {
+        let mut printed = String::new();
+        for line in commands(section(page, title)) {
+            println!("{line}");
+            let (command, comment) = line.split_once(" # ").unwrap_or((&line, ""));
+            let machines = if comment.split(", ").all(|it| NAMES.contains(&it)) { comment } else { NAMES[0] };
+            let (command, remote) = command.split_once(" | ssh ").unwrap_or((command, ""));
+            for side in (0..NAMES.len()).filter(|side| machines.contains(NAMES[*side])) {
+                let said = self.sh(side, command);
+                if let Some((name, command)) = remote.split_once(' ') {
+                    self.sh(NAMES.iter().position(|it| *it == name).unwrap(), &format!("echo {said} | {command}"));
+                }
+                printed += &said;
+            }
+        }
+        printed
+    }
+
+    /// Who is Primary, once the other one has everything.
+    pub(super) fn primary(&self) -> usize {
+        soon("one is Primary, and the other its replica", || {
+            let side = usize::from(self.try_sh(0, "shimai check primary").is_err());
+            self.try_sh(side, "shimai check health").and(self.try_sh(1 - side, "shimai check replica")).map(|_| side)
+        })
+    }
+
+    /// The same, once our cluster could do without it.
+    pub(super) fn serving(&self) -> usize {
+        self.primary();
+        self.wait(
+            CHARLIE,
+            "shimai status | grep -F 'up to date on [ alpha bravo ]' && shimai quorum status | grep '3 of 3'",
+        );
+        self.primary()
+    }
+}
+
+/// As `until`, for looks that start programs.
+pub(super) fn soon<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
+    until(what, 2 * SHORT, || look().inspect_err(|_| crate::pause(std::time::Duration::from_millis(250))))
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        for (side, name) in NAMES.iter().enumerate().take(self.machines.len()) {
+            if std::thread::panicking() && self.has_power(side) {
+                eprintln!(
+                    "--- {name}\n{}",
+                    self.try_sh(
+                        side,
+                        "journalctl | grep -v 'ping state\\|notify operation' | tail -n 60; shimai top -1; :"
+                    )
+                    .unwrap_or_default()
+                );
+            }
+        }
+        (0..self.machines.len()).for_each(|side| self.pull_plug(side));
+        let _ = fs::remove_dir(&self.cgroup);
+    }
+}
