@@ -4,6 +4,7 @@
 //! step that fails and says which one it was; the long runs go on and say in the end which ones failed.
 
 mod bench;
+mod dist;
 mod fuzz;
 mod packages;
 mod run;
@@ -21,6 +22,7 @@ usage: cargo xtask test [STEP...]   everything that must hold before a change go
        cargo xtask mutants          planted bugs that the simulators must find
        cargo xtask torture          real daemons on disks that lose power
        cargo xtask bench [NAME...]  the benchmarks, and what other servers need for the same
+       cargo xtask dist [NAME...]   the Debian package, and a program that needs no library
        cargo xtask steps            the names of all steps";
 
 fn main() -> ExitCode {
@@ -40,6 +42,7 @@ fn dispatch(arguments: &[String]) -> Result<()> {
         [command, names @ ..] if command == "test" => run::run("test", steps::TEST, names, AfterFailure::Stop),
         [command, names @ ..] if command == "full" => run::run("full", steps::FULL, names, AfterFailure::GoOn),
         [command, names @ ..] if command == "bench" => run::run("bench", steps::BENCH, names, AfterFailure::GoOn),
+        [command, names @ ..] if command == "dist" => run::run("dist", steps::DIST, names, AfterFailure::Stop),
         [command] if command == "interop" => run::run("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         [command] if command == "mutants" => part_of_full(&["mutants"]),
         [command] if command == "torture" => part_of_full(&["packages", "torture", "kernel-torture"]),

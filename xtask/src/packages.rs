@@ -45,6 +45,20 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("faketime", &["/usr/bin/faketime"]),
     ("util-linux-extra", &["/usr/bin/fincore"]),
     ("systemd", &["/usr/bin/systemd-socket-activate"]),
+    ("dbus", &["/lib/systemd/system/dbus.service"]),
+    ("procps", &["/usr/bin/pkill"]),
+    ("haproxy", &["/usr/sbin/haproxy"]),
+    ("keepalived", &["/usr/sbin/keepalived"]),
+    ("crmsh", &["/usr/sbin/crm"]),
+    ("libxml2-utils", &["/usr/bin/xmllint"]),
+    ("prometheus", &["/usr/bin/prometheus"]),
+    ("snmpd", &["/usr/sbin/snmpd"]),
+    ("lintian", &["/usr/bin/lintian"]),
+    ("debootstrap", &["/usr/sbin/debootstrap"]),
+    ("chromium", &["/usr/bin/chromium"]),
+    ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
+    ("npm", &["/usr/bin/npm", "/usr/local/bin/npm"]),
+    OPENSSL,
 ];
 
 /// Names the kernel of the day, which has DRBD as a module.
@@ -75,6 +89,10 @@ const DAEMONS: &[(&str, &str)] = &[
     ("pcs", "pcsd"),
     ("pcs", "pcsd-ruby"),
     ("snmptrapd", "snmptrapd.socket"),
+    ("haproxy", "haproxy"),
+    ("keepalived", "keepalived"),
+    ("prometheus", "prometheus"),
+    ("snmpd", "snmpd"),
 ];
 
 /// Cargo's own parts, by the command that needs them.
@@ -148,7 +166,7 @@ pub(crate) fn install_compiler() -> Result<()> {
 /// Makes sure of what the benchmarks need besides.
 pub(crate) fn install_for_benchmarks() -> Result<()> {
     install()?;
-    install_missing(&[("linux-perf", &["/usr/bin/perf"]), OPENSSL])
+    install_missing(&[("linux-perf", &["/usr/bin/perf"])])
 }
 
 /// Builds the test programs of other projects.

@@ -121,6 +121,9 @@ pub(crate) fn write() -> Result<()> {
     ] {
         copy(target, &golden.join("cluster"), ending)?;
     }
+    for ending in ["conf", "txt"] {
+        copy("cluster_words", &golden.join("guides"), ending)?;
+    }
     put("address_frame", "unchanged", &[0; 128])?;
     put("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;
     let sweep: Vec<u8> = (0..200).flat_map(|place| [place, place % 16]).collect();

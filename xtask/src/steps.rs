@@ -1,7 +1,7 @@
 //! What is run: one row a step.
 
-use crate::bench::{curves, lines};
-use crate::{fuzz, packages};
+use crate::bench::{curves, lines, watching};
+use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
@@ -135,8 +135,22 @@ pub(crate) const TEST: &[Step] = &[
         heading: "eight minutes of worlds that the commit picks",
         work: Work::Beside { from: "e2e", command: some_seeds },
     },
+    ECOSYSTEM_PACKAGES,
     CLUSTER,
 ];
+
+const ECOSYSTEM_PACKAGES: Step = Step {
+    name: "ecosystem-packages",
+    heading: "a clean Debian, and what drives the browser",
+    work: Work::Beside {
+        from: "interop",
+        command: || {
+            let mut command = Command::new("tests/tools/fetch-ecosystem");
+            command.arg("target");
+            Ok(command)
+        },
+    },
+};
 
 /// Pairs with a kernel's node.
 const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in an emulated machine", true);
@@ -144,7 +158,7 @@ const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in
 /// Its stories wait most of the time, so more of them are told at once than there are cores.
 const CLUSTER: Step = Step {
     name: "cluster",
-    heading: "clusters of real daemons that lose nodes and links",
+    heading: "clusters of real daemons that lose nodes and links; under systemd, Pacemaker, balancers and monitors",
     work: Work::Target { target: "cluster", release: true, environment: &[("RUST_TEST_THREADS", "6")] },
 };
 
@@ -241,11 +255,30 @@ pub(crate) const FULL: &[Step] = &[
         packages::build_outside()?;
         run(&mut optimised(&["--test", "outside", "--", "--nocapture", "--test-threads=1"]))
     }),
+    ECOSYSTEM_PACKAGES,
+    Step {
+        name: "ecosystem",
+        heading: "50 failovers under Pacemaker, beside its Stateful; 20 behind HAProxy and keepalived",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--release", "--test", "cluster", "ecosystem::", "--", "--nocapture"],
+            environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
+        },
+    },
     Step {
         name: "failover",
         heading: "how long clients wait when a node is lost, here and under Pacemaker (SHIMAI_FAILOVER_RUNS)",
         work: Work::Cargo {
-            arguments: &["test", "--locked", "--release", "--test", "cluster", "failover", "--", "--nocapture"],
+            arguments: &[
+                "test",
+                "--locked",
+                "--release",
+                "--test",
+                "cluster",
+                "failover",
+                "--",
+                "--skip=ecosystem::",
+                "--nocapture",
+            ],
             environment: &[("SHIMAI_FAILOVER_RUNS", "100")],
         },
     },
@@ -325,19 +358,26 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next five steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next six steps measure", &["build", "--release", "--locked", "--bins"]),
     function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", lines::peers),
     function("replication", "what a peer adds, and what options do", lines::replication),
     function("resync", "beside a copy of the same bytes", lines::resync),
     function("scale", "many clients, many volumes, large volumes", curves::scale),
     function("activity-log", "what al-extents buys, and what it costs", curves::activity_log),
+    function("watching", "what health checks and scrapes cost", watching::watching),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];
 
+/// What is given to users.
+pub(crate) const DIST: &[Step] = &[
+    function("deb", "target/dist/shimai.deb", dist::deb),
+    function("static", "target/dist/shimai, which needs no library", dist::static_program),
+];
+
 /// Prints the names of all steps.
 pub(crate) fn print() {
-    for (command, steps) in [("test", TEST), ("full", FULL), ("bench", BENCH)] {
+    for (command, steps) in [("test", TEST), ("full", FULL), ("bench", BENCH), ("dist", DIST)] {
         for step in steps {
             println!("{command} {:12} {}", step.name, step.heading);
         }
@@ -423,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_step_can_be_named() {
-        for steps in [TEST, FULL, BENCH] {
+        for steps in [TEST, FULL, BENCH, DIST] {
             for (index, step) in steps.iter().enumerate() {
                 assert!(steps[..index].iter().all(|other| other.name != step.name), "{} stands twice", step.name);
             }

@@ -8,6 +8,7 @@ mod floor;
 pub(crate) mod lines;
 mod load;
 mod servers;
+pub(crate) mod watching;
 
 use anyhow::{Context, Result};
 

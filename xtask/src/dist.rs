@@ -1,0 +1,30 @@
+//! What is given to users (`docs/install.md`).
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::fuzz::TRIPLE;
+use crate::run::cargo;
+use crate::steps::{output, run};
+
+const BUILD: [&str; 3] = ["build", "--release", "--locked"];
+
+pub(crate) fn deb() -> Result<()> {
+    run(cargo().args(BUILD).arg("--bins"))?;
+    fs::create_dir_all("target/dist")?;
+    run(Command::new("packaging/build-deb").args(["target/release", "target/dist/shimai.deb"]))
+}
+
+pub(crate) fn static_program() -> Result<()> {
+    let (built, program) = (format!("target/{TRIPLE}/release/shimai"), "target/dist/shimai");
+    run(cargo()
+        .args(BUILD)
+        .args(["--bin", "shimai", "--target", TRIPLE])
+        .env("RUSTFLAGS", "-Ctarget-feature=+crt-static"))?;
+    run(Command::new("install").args(["-D", "--strip", &built, program]))?;
+    let needs = output(Command::new("readelf").args(["--dynamic", program]))?;
+    ensure!(!needs.contains("NEEDED"), "{program} needs libraries:{needs}");
+    run(Command::new(program).arg("--version"))
+}
