@@ -89,6 +89,7 @@ const DAEMONS: &[(&str, &str)] = &[
     ("pcs", "pcsd"),
     ("pcs", "pcsd-ruby"),
     ("snmptrapd", "snmptrapd.socket"),
+    ("nginx-light", "nginx"),
     ("haproxy", "haproxy"),
     ("keepalived", "keepalived"),
     ("prometheus", "prometheus"),

@@ -48,13 +48,14 @@ fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
     lab.network.unplug(0);
     lab.wait_served_by(1);
     assert!(call(&lab, "reboot").unwrap_err().contains("there is no device"));
-    assert!(call(&lab, "monitor").is_err());
+    assert!(call(&lab, "monitor").is_err(), "there is nothing to fence with");
     drop(lab);
 
     let (lab, mut dog) = guarded(true);
+    until("Pacemaker could start it", PATIENCE, || call(&lab, "monitor"));
     lab.network.unplug(0);
     std::thread::scope(|scope| {
-        let agent = scope.spawn(|| until("alpha is fenced", PATIENCE, || call(&lab, "reboot")));
+        let agent = scope.spawn(|| until("alpha is fenced", PATIENCE, || call(&lab, "off")));
         let hunger =
             until("the agent ends", 2 * PATIENCE, || dog.hunger().filter(|_| agent.is_finished()).ok_or("it waits"));
         assert!(hunger > TIMEOUT, "alpha has fed its watchdog {hunger:?} ago");

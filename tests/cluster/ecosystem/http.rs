@@ -125,5 +125,6 @@ fn slow_clients_keep_nobody_out_and_events_go_on() {
     a.ok(&["secondary", "data"]);
     let event: Value = serde_json::from_str(&line("events", r#""event":"change""#)).unwrap();
     assert_eq!([&event["object"], &event["name"], &event["role"]], ["resource", "data", "Secondary"]);
-    assert!(a.ok(&["events", "--json", "--now"]).lines().all(|line| serde_json::from_str::<Value>(line).is_ok()));
+    let dump = a.ok(&["events", "--json", "--now"]);
+    assert!(dump.contains("Secondary") && dump.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()));
 }

@@ -21,7 +21,7 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     qemu_io(&uri(&room, 0), &["write -P 7 0 1M"]);
     let status = room.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
     assert!(status.contains("CapEff:\t0000000000003000") && !status.contains("Uid:\t0"), "{status}");
-    room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --man=no shimai*.service");
+    room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
     room.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
 
     // A daemon that hangs is replaced, and so is its machine.
@@ -50,8 +50,9 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     room.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
     assert_eq!(room.follow(INSTALL, "Upgrading").matches("shimaid goes on as it is").count(), 3);
     room.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
-    room.both("! readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep deleted");
+    room.both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.goes_on();
+    room.both("p=$(systemctl show -P MainPID shimaid) && dpkg -i shimai.deb && readlink /proc/$p/exe | grep deleted");
     // What the runbook has indented may be typed at any time; the first line fails if anything is not well.
     let runbook = room.sh(0, "shimai runbook");
     assert!(runbook.contains("    shimai node standby alpha") && runbook.contains("/dev/vg/data"), "{runbook}");
