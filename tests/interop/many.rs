@@ -85,6 +85,8 @@ impl<'a> Member<'a> {
         self.count = count;
         match &mut self.kind {
             Kind::Kernel(machine) => {
+                // What the scenario before left behind holds the first minor, and would call at the first port.
+                machine.try_sh("umount /mnt; drbdsetup down data");
                 machine.put("/etc/drbd.conf", text.as_bytes());
                 machine.put("/run/blocks", &blocks_of(self.name));
                 machine.put("/run/end", &disk[(DISK_BYTES - END_BYTES) as usize..]);
@@ -105,8 +107,6 @@ impl<'a> Member<'a> {
             Kind::Kernel(machine) => {
                 let (kib, seek) = (DISK_BYTES / 1024, DISK_BYTES / END_BYTES - 1);
                 let copy = format!("dd if=/run/end of=/dev/ram$n bs={END_BYTES} seek={seek} 2> /dev/null || exit 1");
-                // What the scenario before left behind holds the first minor.
-                machine.try_sh("umount /mnt; drbdsetup down data");
                 machine.sh(&format!(
                     "rm -f /run/helper.*; rmmod brd 2> /dev/null; modprobe brd rd_nr={} rd_size={kib} || exit 1
                      for n in $(seq 0 {}); do {copy}; done; drbdadm up all",
