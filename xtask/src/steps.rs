@@ -109,7 +109,7 @@ pub(crate) const TEST: &[Step] = &[
         name: "build",
         heading: "what the remaining steps run, optimised",
         work: Work::Beside {
-            from: "tidy",
+            from: "packages",
             command: || {
                 Ok(optimised(&[
                     "--no-run",
