@@ -52,7 +52,16 @@ fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
     drop(lab);
 
     let (lab, mut dog) = guarded(true);
+    let power = lab.scratch().join("power");
+    std::fs::write(&power, "on").unwrap();
+    lab.types(
+        1,
+        &format!("stonith create rest fence_dummy status_file={} pcmk_host_list=bravo,charlie", power.display()),
+    );
+    lab.types(1, "property set stonith-enabled=true");
     until("Pacemaker could start it", PATIENCE, || call(&lab, "monitor"));
+    // So that it is the agent who fences.
+    lab.types(1, "property set stonith-enabled=false");
     lab.network.unplug(0);
     std::thread::scope(|scope| {
         let agent = scope.spawn(|| until("alpha is fenced", PATIENCE, || call(&lab, "off")));
