@@ -218,3 +218,19 @@ fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
     shop.lab.kill(ARBITER);
     shows("No status");
 }
+
+/// To forget it is a step for the log, which is out of reach.
+#[test]
+fn a_node_that_loses_the_majority_while_a_deleted_service_stops_comes_to_rest() {
+    let mut shop = Shop::open();
+    let (agent, gate) = (shop.lab.scratch().join("resource.d/lab/shop"), shop.lab.scratch().join("gate"));
+    install(&agent.with_extension("new"), &AGENT.replace("stop) ", "stop) until [ -e gate ]; do sleep 0.1; done; "));
+    fs::rename(agent.with_extension("new"), agent).expect("the folder is ours");
+    shop.lab.types(0, "resource delete shop");
+    [1, ARBITER].into_iter().for_each(|side| shop.lab.kill(side));
+    shop.lab.wait_to_read(0, "quorum status", "1 of 3");
+    fs::write(gate, "").expect("the folder is ours");
+    shop.lab.wait_to_read(0, "cluster promote data --alone bravo", "name them all");
+    shop.lab.types(0, "cluster promote data --alone bravo charlie");
+    assert!(!shop.lab.scratch().join("runs-alpha").exists());
+}

@@ -221,11 +221,19 @@ impl Controller {
                 }
             }
             for action in std::mem::take(&mut wanted) {
-                if let round::Action::Demand { node, demand } | round::Action::Turn { node, demand } = action
-                    && node == self.node
-                {
-                    executor.handle(now, date, node::Event::Demand(demand), &mut done);
-                }
+                let taken_for_done = match action {
+                    round::Action::Demand { node, demand } | round::Action::Turn { node, demand }
+                        if node == self.node =>
+                    {
+                        executor.handle(now, date, node::Event::Demand(demand), &mut done);
+                        continue;
+                    }
+                    // Only a log would answer these, and the next leader plans them anew.
+                    round::Action::Propose(report) => report,
+                    round::Action::Release { node } => Report::Left { node, at: Some(date) },
+                    _ => continue,
+                };
+                round.handle(now, round::Event::Report(&taken_for_done), &mut wanted);
             }
         }
         self.alone.work = Some((executor, round));
