@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum, value_parser};
 
+use super::telemetry::Collector;
 use crate::engine::{AllowedClient, NbdLimits};
 
 /// Runs replicated volumes and serves them over NBD.
@@ -70,6 +71,12 @@ pub struct Arguments {
     /// Answer HAProxy's agent-check
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_AGENT_LISTEN")]
     pub agent_listen: Option<SocketAddr>,
+    /// Send the metrics to this OpenTelemetry collector, over OTLP/HTTP
+    #[arg(long, value_name = "URL", env = "SHIMAI_OTLP_ENDPOINT", value_parser = Collector::at)]
+    pub otlp_endpoint: Option<Collector>,
+    /// How often
+    #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = value_parser!(u64).range(1..=3600))]
+    pub otlp_interval: u64,
     /// Look for work so long before sleeping, while it comes that soon: less latency for more CPU
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=10_000))]
     pub busy_poll: u64,

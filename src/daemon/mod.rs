@@ -42,6 +42,7 @@ mod server;
 pub mod settings;
 mod split_brain;
 mod start;
+mod telemetry;
 mod tenure;
 #[cfg(test)]
 mod tests;

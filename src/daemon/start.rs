@@ -26,6 +26,7 @@ use super::member;
 use super::node::{Ending, Node};
 use super::operate;
 use super::server;
+use super::telemetry;
 use crate::io::{descriptor_limit, listeners, unix};
 
 /// What is logged if nobody says it. Raft complains about every message that is late.
@@ -148,6 +149,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     let mut hang_up = signal(SignalKind::hangup())?;
     let mut ending = node.ending.subscribe();
     let gate = Gate::open(&node).await?;
+    tokio::spawn(telemetry::export(Arc::clone(&node)));
     tokio::spawn(reassure_systemd());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
     if let Err(problem) = member::begin(&node).await {

@@ -1,10 +1,13 @@
-//! A report in Prometheus' text format, version 0.0.4.
+//! A report in Prometheus' text format, version 0.0.4, and as OpenTelemetry's `ExportMetricsServiceRequest` in JSON (OTLP 1).
 //!
 //! What begins with `drbd_` has the name, labels and unit that drbd-reactor gives it, so that its dashboards and rules work. A state is one
 //! series for each value, with the metric's name as label.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
+use std::time::Duration;
+
+use serde_json::{Value, json};
 
 use super::check::{Check, Scope, objection};
 use super::{Report, ResourceReport};
@@ -60,55 +63,105 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_service_failures", "Failures of a service that were not cleaned up, one for each node and operation."),
 ];
 
-/// Samples by family, each of which has to stand together.
-#[derive(Default)]
-struct Samples(BTreeMap<&'static str, String>);
+/// OTLP's `AGGREGATION_TEMPORALITY_CUMULATIVE`.
+const CUMULATIVE: u8 = 2;
 
-impl Samples {
-    fn put(&mut self, name: &'static str, labels: &str, value: &dyn Display) {
-        let _ = writeln!(self.0.entry(name).or_default(), "{name}{{{labels}}} {value}");
+/// Names and values.
+type Labels<'a> = &'a [(&'a str, &'a str)];
+
+/// Takes each sample.
+struct Samples<'a>(&'a mut dyn FnMut(&'static str, Labels<'_>, f64));
+
+impl Samples<'_> {
+    fn put(&mut self, name: &'static str, labels: Labels<'_>, value: impl Into<u64>) {
+        self.fraction(name, labels, value.into() as f64);
     }
 
-    fn all(&mut self, labels: &str, rows: &[(&'static str, u64)]) {
-        rows.iter().for_each(|(name, value)| self.put(name, labels, value));
+    fn fraction(&mut self, name: &'static str, labels: Labels<'_>, value: f64) {
+        self.0(name, labels, value);
     }
 
-    fn state<'a>(&mut self, name: &'static str, labels: &str, states: impl Iterator<Item = &'a str>, now: &str) {
-        states.for_each(|state| self.put(name, &format!("{labels},{}", label(name, state)), &u8::from(state == now)));
+    fn all(&mut self, labels: Labels<'_>, rows: &[(&'static str, u64)]) {
+        rows.iter().for_each(|(name, value)| self.put(name, labels, *value));
+    }
+
+    fn state<'a>(&mut self, name: &'static str, labels: Labels<'_>, states: impl Iterator<Item = &'a str>, now: &str) {
+        states.for_each(|state| self.put(name, &[labels, &[(name, state)]].concat(), state == now));
     }
 }
 
-fn label(name: &str, value: &str) -> String {
-    format!("{name}=\"{}\"", value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"))
+/// Name, meaning and samples of each family that has some.
+fn families<T>(report: &Report, encode: impl Fn(Labels<'_>, f64) -> T) -> Vec<(&'static str, &'static str, Vec<T>)> {
+    let mut found: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    of_node(
+        &mut Samples(&mut |name, labels, value| found.entry(name).or_default().push(encode(labels, value))),
+        report,
+    );
+    let families = FAMILIES.iter().filter_map(|&(name, help)| Some((name, help, found.remove(name)?))).collect();
+    assert!(found.is_empty(), "every metric has its row");
+    families
+}
+
+fn is_counter(name: &str) -> bool {
+    name.ends_with("_total")
 }
 
 /// What a scrape gets.
 #[must_use]
 pub fn render(report: &Report) -> String {
-    let mut samples = Samples::default();
-    samples.put("shimai_build_info", &[label("node", &report.node), label("version", &report.version)].join(","), &1);
-    samples.put("drbd_resource_resources", "", &report.resources.len());
-    for name in report.down.iter().chain(&report.silent) {
-        samples.all(&label("name", name), &[("shimai_resource_up", 0), ("shimai_resource_ready", 0)]);
-    }
-    for resource in &report.resources {
-        let labels = label("name", &resource.status.name);
-        of_resource(&mut samples, &labels, report, resource);
-        of_volumes(&mut samples, &labels, report, resource);
-        resource.status.peers.iter().for_each(|peer| of_peer(&mut samples, &labels, peer));
-    }
-    report.cluster.iter().for_each(|cluster| of_cluster(&mut samples, report, cluster));
+    let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
+        true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
+        false => [name, "=\"", value, "\""].concat(),
+    };
+    let line =
+        |labels: Labels<'_>, value| format!("{{{}}} {value}\n", Vec::from_iter(labels.iter().map(label)).join(","));
     let mut text = String::new();
-    for (name, help) in FAMILIES {
-        let Some(lines) = samples.0.remove(name) else { continue };
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}");
+    for (name, help, lines) in families(report, line) {
+        let kind = if is_counter(name) { "counter" } else { "gauge" };
+        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        text.extend(lines.iter().flat_map(|line| [name, line]));
     }
-    assert!(samples.0.is_empty(), "every metric has its row");
     text
 }
 
-fn of_resource(samples: &mut Samples, labels: &str, report: &Report, resource: &ResourceReport) {
+/// What a collector gets; `now` is the time since 1970. Counters name no start: theirs is whenever a resource has come up.
+#[must_use]
+pub fn export(report: &Report, now: Duration) -> String {
+    let attributes = |labels: Labels<'_>| -> Value {
+        labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
+    };
+    let now = now.as_nanos().to_string();
+    let point =
+        |labels: Labels<'_>, value| json!({ "attributes": attributes(labels), "timeUnixNano": now, "asDouble": value });
+    let metrics = families(report, point).into_iter().map(|(name, help, points)| {
+        let (kind, data) = match is_counter(name) {
+            true => ("sum", json!({ "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true })),
+            false => ("gauge", json!({ "dataPoints": points })),
+        };
+        json!({ "name": name, "description": help, kind: data })
+    });
+    let scope = json!({ "scope": { "name": "shimai" }, "metrics": metrics.collect::<Value>() });
+    let own = [("service.name", "shimai"), ("service.instance.id", &report.node), ("service.version", &report.version)];
+    json!({ "resourceMetrics": [{ "resource": { "attributes": attributes(&own) }, "scopeMetrics": [scope] }] })
+        .to_string()
+}
+
+fn of_node(samples: &mut Samples<'_>, report: &Report) {
+    samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
+    samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
+    for name in report.down.iter().chain(&report.silent) {
+        samples.all(&[("name", name)], &[("shimai_resource_up", 0), ("shimai_resource_ready", 0)]);
+    }
+    for resource in &report.resources {
+        let labels = [("name", resource.status.name.as_str())];
+        of_resource(samples, &labels, report, resource);
+        of_volumes(samples, &labels, report, resource);
+        resource.status.peers.iter().for_each(|peer| of_peer(samples, &labels, peer));
+    }
+    report.cluster.iter().for_each(|cluster| of_cluster(samples, report, cluster));
+}
+
+fn of_resource(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
     let ResourceReport { status, vitals } = resource;
     let (promotion, scope) = (Promotion::of(status), Scope { resource: Some(&status.name), lag_bytes: None });
     samples.state("drbd_resource_role", labels, Role::ALL.iter().map(|it| it.name()), status.role.name());
@@ -123,17 +176,18 @@ fn of_resource(samples: &mut Samples, labels: &str, report: &Report, resource: &
     ];
     samples.all(labels, &rows);
     for (direction, traffic) in [("read", vitals.reads), ("write", vitals.writes)] {
-        let labels = format!("{labels},{}", label("direction", direction));
-        samples.put("shimai_requests_total", &labels, &traffic.requests);
-        samples.put("shimai_request_errors_total", &labels, &traffic.errors);
-        samples.put("shimai_request_bytes_total", &labels, &traffic.bytes);
-        samples.put("shimai_request_seconds_total", &labels, &(traffic.waited_us as f64 / 1e6));
+        let labels = [labels, &[("direction", direction)]].concat();
+        samples.put("shimai_requests_total", &labels, traffic.requests);
+        samples.put("shimai_request_errors_total", &labels, traffic.errors);
+        samples.put("shimai_request_bytes_total", &labels, traffic.bytes);
+        samples.fraction("shimai_request_seconds_total", &labels, traffic.waited_us as f64 / 1e6);
     }
 }
 
-fn of_volumes(samples: &mut Samples, labels: &str, report: &Report, resource: &ResourceReport) {
+fn of_volumes(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
     for volume in &resource.status.volumes {
-        let labels = format!("{labels},volume=\"{}\",minor=\"{}\"", volume.number, volume.minor);
+        let (number, minor) = (volume.number.to_string(), volume.minor.to_string());
+        let labels = [labels, &[("volume", &number), ("minor", &minor)]].concat();
         let verified = report.proofs.verified_s.get(&format!("{}/{}", resource.status.name, volume.number));
         samples.state("drbd_device_state", &labels, DiskState::ALL.iter().map(|it| it.name()), volume.disk.name());
         let rows = [
@@ -153,39 +207,41 @@ fn of_volumes(samples: &mut Samples, labels: &str, report: &Report, resource: &R
     }
 }
 
-fn of_peer(samples: &mut Samples, labels: &str, peer: &PeerStatus) {
-    let labels = format!("{labels},{},peer_node_id=\"{}\"", label("conn_name", &peer.name), peer.node_id);
+fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, peer: &PeerStatus) {
+    let id = peer.node_id.to_string();
+    let labels = [labels, &[("conn_name", &peer.name), ("peer_node_id", &id)]].concat();
     let apart = ConnectionState::ALL.iter().filter(|it| **it < ConnectionState::WfConnection).map(|it| it.name());
     samples.state("drbd_connection_state", &labels, apart.chain(["Connecting", "Connected"]), peer.connection_name());
-    samples.put("drbd_connection_congested", &labels, &u8::from(peer.congested));
-    samples.put("drbd_connection_apinflight_bytes", &labels, &(peer.ap_in_flight * SECTOR_BYTES));
-    samples.put("drbd_connection_rsinflight_bytes", &labels, &(peer.rs_in_flight * SECTOR_BYTES));
+    samples.put("drbd_connection_congested", &labels, peer.congested);
+    samples.put("drbd_connection_apinflight_bytes", &labels, peer.ap_in_flight * SECTOR_BYTES);
+    samples.put("drbd_connection_rsinflight_bytes", &labels, peer.rs_in_flight * SECTOR_BYTES);
     for volume in &peer.volumes {
-        let labels = format!("{labels},volume=\"{}\"", volume.number);
-        samples.put("drbd_peerdevice_outofsync_bytes", &labels, &(volume.out_of_sync_kib << 10));
-        samples.put("drbd_peerdevice_sent_bytes", &labels, &(volume.sent_kib << 10));
-        samples.put("drbd_peerdevice_received_bytes", &labels, &(volume.received_kib << 10));
+        let number = volume.number.to_string();
+        let labels = [&labels[..], &[("volume", &number)]].concat();
+        samples.put("drbd_peerdevice_outofsync_bytes", &labels, volume.out_of_sync_kib << 10);
+        samples.put("drbd_peerdevice_sent_bytes", &labels, volume.sent_kib << 10);
+        samples.put("drbd_peerdevice_received_bytes", &labels, volume.received_kib << 10);
         let Some(sync) = volume.sync else { continue };
-        samples.put("shimai_resync_left_bytes", &labels, &(sync.left_kib << 10));
-        samples.put("shimai_resync_done_ratio", &labels, &(sync.done_percent / 100.0));
-        samples.put("shimai_resync_paused", &labels, &u8::from(volume.resync_suspended.any()));
+        samples.put("shimai_resync_left_bytes", &labels, sync.left_kib << 10);
+        samples.fraction("shimai_resync_done_ratio", &labels, sync.done_percent / 100.0);
+        samples.put("shimai_resync_paused", &labels, volume.resync_suspended.any());
     }
 }
 
-fn of_cluster(samples: &mut Samples, report: &Report, cluster: &Overview) {
-    let labels = label("cluster_name", &cluster.cluster);
-    samples.put("shimai_cluster_quorum", &labels, &u8::from(cluster.has_quorum));
-    samples.put("shimai_cluster_survives_any_loss", &labels, &u8::from(cluster.survives_any_loss));
-    samples.put("shimai_drill_last_timestamp_seconds", &labels, &report.proofs.drilled_s.unwrap_or(0));
+fn of_cluster(samples: &mut Samples<'_>, report: &Report, cluster: &Overview) {
+    let labels = [("cluster_name", cluster.cluster.as_str())];
+    samples.put("shimai_cluster_quorum", &labels, cluster.has_quorum);
+    samples.put("shimai_cluster_survives_any_loss", &labels, cluster.survives_any_loss);
+    samples.put("shimai_drill_last_timestamp_seconds", &labels, report.proofs.drilled_s.unwrap_or(0));
     for member in &cluster.members {
-        let labels = format!("{labels},{}", label("member", &member.name));
-        samples.put("shimai_cluster_member_heard", &labels, &u8::from(member.is_heard));
+        let labels = [labels[0], ("member", &member.name)];
+        samples.put("shimai_cluster_member_heard", &labels, member.is_heard);
     }
     let mut services: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
     cluster.services.iter().for_each(|it| services.entry(&it.service).or_default()[0] += it.nodes.len() as u64);
     cluster.failures.iter().for_each(|it| services.entry(&it.service).or_default()[1] += 1);
     for (service, [instances, failures]) in services {
-        let labels = format!("{labels},{}", label("service", service));
+        let labels = [labels[0], ("service", service)];
         samples.all(&labels, &[("shimai_service_instances", instances), ("shimai_service_failures", failures)]);
     }
 }

@@ -57,6 +57,7 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("debootstrap", &["/usr/sbin/debootstrap"]),
     ("chromium", &["/usr/bin/chromium"]),
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
+    ("python3-pip", &["/usr/bin/pip3"]),
     ("npm", &["/usr/bin/npm", "/usr/local/bin/npm"]),
     OPENSSL,
 ];

@@ -1,4 +1,4 @@
-//! Prometheus and snmpd, each in a node's namespace.
+//! Prometheus, a receiver of OTLP and snmpd, each in a node's namespace.
 
 use super::http::pair;
 use super::room::soon;
@@ -66,6 +66,24 @@ fn prometheus_scrapes_and_alerts_come_and_go() {
 #[test]
 fn rules_that_take_long_fire_in_promtool() {
     run(tool("promtool").args(["test", "rules"]).arg(own("tests/golden/data/alerts.yml")));
+}
+
+#[test]
+fn a_collector_that_comes_late_gets_the_metrics_over_otlp() {
+    let options = ["--otlp-endpoint=http://127.0.0.1:4318", "--otlp-interval=1"];
+    let cluster = pair(|node| node.daemon_arguments.extend(options.map(String::from)));
+    let (points, log) = (cluster.scratch().join("points"), cluster.a.log());
+    let has = |file, words: &str| {
+        soon(words, || Some(fs::read_to_string(file).unwrap()).filter(|it| !it.contains(words)).map_or(Ok(()), Err));
+    };
+    has(&log, "gets no metrics: Connection refused");
+    qemu_io(&cluster.a.nbd_uri(0), &["write 0 1M"]);
+    let mut command = inside(&cluster.a.namespace, "env");
+    command.arg("/usr/bin/python3").arg(own("tests/tools/otlp/collector.py")).env("PYTHONPATH", own("target/otlp"));
+    let _collector = Server(spawn(&mut command, &points));
+    has(&points, "alpha sum shimai_request_bytes_total data write 1048576.0\n");
+    has(&points, "alpha gauge drbd_resource_role data Primary 1.0\n");
+    has(&log, "gets metrics again");
 }
 
 /// Debian has the standard modules only in non-free. These names are all that ours takes from them.

@@ -1,0 +1,90 @@
+//! Metrics for an OpenTelemetry collector, over OTLP/HTTP.
+//!
+//! Nothing is kept or tried again: the next export says all that a lost one has said. Nothing waits for the collector but this task.
+//!
+//! Not here: what is sent (`watch::metrics`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Request, Uri};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::lookout;
+use super::node::Node;
+use crate::io::clock;
+use crate::watch::metrics;
+
+/// For one export, as OpenTelemetry's own exporters have it.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Where a collector takes metrics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Collector {
+    /// `HOST:PORT`.
+    address: String,
+    path: String,
+}
+
+impl Collector {
+    /// Of the URL that all signals have in common.
+    pub(super) fn at(url: &str) -> anyhow::Result<Self> {
+        let is_plain = |it: &Uri| it.scheme_str() == Some("http") && it.port().is_some() && !url.contains(['@', '?']);
+        let url = url.parse().ok().filter(is_plain).context(
+            "expected http://HOST:PORT[/PATH], as http://localhost:4318; TLS and passwords are for a collector on this machine",
+        )?;
+        let address = url.authority().expect("it has a port").to_string();
+        Ok(Self { address, path: format!("{}/v1/metrics", url.path().trim_end_matches('/')) })
+    }
+
+    async fn post(&self, body: String) -> anyhow::Result<()> {
+        let request = Request::post(&self.path).header(HOST, &self.address).header(CONTENT_TYPE, "application/json");
+        let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(&self.address).await?)).await?;
+        let answer = sender.send_request(request.body(body)?);
+        let status = tokio::select! {
+            answer = answer => answer?.status(),
+            Err(error) = connection => return Err(error.into()),
+        };
+        ensure!(status.is_success(), "it answers {status}");
+        Ok(())
+    }
+}
+
+/// For as long as the daemon runs, if there is a collector. The log hears when that fails, and when it is back.
+pub(super) async fn export(node: Arc<Node>) {
+    let Some(collector) = &node.arguments().otlp_endpoint else { return };
+    let mut was_taken = true;
+    loop {
+        sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
+        let report = lookout::report(&node, lookout::FRESH).await;
+        let body = metrics::export(&report, clock::time_of_day());
+        let taken = timeout(PATIENCE, collector.post(body)).await.context("it does not answer").flatten();
+        match &taken {
+            Err(error) if was_taken => {
+                tracing::warn!("the collector at {} gets no metrics: {error:#}", collector.address)
+            }
+            Ok(()) if !was_taken => tracing::info!("the collector at {} gets metrics again", collector.address),
+            _ => {}
+        }
+        was_taken = taken.is_ok();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_is_plain_http_with_a_port() {
+        let expected = Collector { address: "[::1]:9090".into(), path: "/otlp/v1/metrics".into() };
+        assert_eq!(Collector::at("http://[::1]:9090/otlp/").unwrap(), expected);
+        for url in ["https://a:1", "a:1", "http://a", "http://a:99999", "http://me:secret@a:1", "http://a:1/?b", ""] {
+            assert!(Collector::at(url).unwrap_err().to_string().starts_with("expected http://"), "{url}");
+        }
+    }
+}
