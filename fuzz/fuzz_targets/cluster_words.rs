@@ -1,4 +1,4 @@
-//! Arbitrary bytes as commands of the cluster, as files of other managers, and as the answer of its policy: what is taken makes sense, and can be shown.
+//! Arbitrary bytes as commands of the cluster, as messages to translate, as files of other managers, and as the answer of its policy: what is taken makes sense, and can be shown.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -9,6 +9,7 @@ use shimai::cluster::words;
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
+    let _ = shimai::cli::language::translate(shimai::cluster::timeline::Language::Japanese, &text);
     let nodes =
         words::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
     let _ = words::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());

@@ -27,5 +27,6 @@ fn main() -> ExitCode {
     if first == "daemon" {
         return cli::parsed(program.into_iter().chain(words)).map_or_else(|exit| exit, daemon::run);
     }
+    cli::language::follow_environment();
     cli::parsed(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))
 }

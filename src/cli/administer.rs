@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use super::arguments::{Arguments, Command, Events, Status};
 use super::client::{ClientError, ask};
 use super::configuration::path_for_daemon;
+use super::language::translated;
 use super::poll::polled;
 use super::progress::{Progress, ProgressLine};
 use crate::control::refusal::ConfigurationRefusal;
@@ -27,6 +28,7 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
         request.options.config = path.map(path_for_daemon).transpose()?;
     }
     let only_looks = request.verb.only_looks();
+    let is_prose = is_prose(&request);
     let deadline = arguments.common.deadline(request.verb.waits() && !request.options.now);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
     let deadline = deadline.map(|limit| limit.saturating_add(trial));
@@ -46,6 +48,7 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     let mut page = Page {
         subject,
         only_looks,
+        is_prose,
         rendering: Rendering::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal()),
         out: io::stdout().lock(),
         err: io::stderr().lock(),
@@ -60,6 +63,17 @@ fn reads_configuration(verb: Verb) -> bool {
     let sets_options =
         matches!(verb, Verb::DiskOptions | Verb::NetOptions | Verb::ResourceOptions | Verb::PeerDeviceOptions);
     sets_options || matches!(verb, Verb::Up | Verb::Adjust | Verb::AdjustPlan)
+}
+
+/// Whether the answer is for people alone, and so in their language.
+fn is_prose(request: &Request) -> bool {
+    let words: Vec<&str> = request.options.words.iter().map(String::as_str).collect();
+    let lists_values =
+        matches!(words.as_slice(), ["node", "attribute", ..] | ["property", ..]) && !words.concat().contains('=');
+    let is_data = matches!(request.verb, Verb::Events | Verb::ShowGi | Verb::GetGi)
+        || matches!(words.as_slice(), ["resource", verb, ..] if verb.starts_with("debug-"))
+        || matches!(words.as_slice(), ["config"] | ["config", "show" | "save" | "diff", ..]);
+    !(is_data || lists_values || request.options.json || words.contains(&"--json"))
 }
 
 /// How a status is printed.
@@ -103,6 +117,7 @@ struct Page<O, E, P> {
     subject: String,
     /// What it prints is all there is to the command, so it ends where nobody reads that.
     only_looks: bool,
+    is_prose: bool,
     rendering: Rendering,
     out: O,
     err: E,
@@ -128,12 +143,14 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
     fn print_one(&mut self, response: Response) -> io::Result<Option<u8>> {
         let (text, exit) = match response {
             Response::Progress { sentence, percent, rate_bytes_per_s, seconds_left } => {
+                let sentence = translated(&sentence);
                 let _ = self.progress.show(&Progress { sentence: &sentence, percent, rate_bytes_per_s, seconds_left });
                 return Ok(None);
             }
             Response::Status(resources) => (self.rendering.render(&resources), None),
+            Response::Text(lines) if self.is_prose => (translated(&lines) + "\n", None),
             Response::Text(lines) => (lines + "\n", None),
-            Response::Done { sentence } => (sentence.map_or_else(String::new, |sentence| sentence + "\n"), Some(0)),
+            Response::Done { sentence } => (sentence.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0)),
             failure @ (Response::Refused { .. } | Response::Failed { .. }) => {
                 return Ok(Some(complain(&mut self.err, &self.subject, failure)));
             }
@@ -149,11 +166,11 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
 /// Says what failed and names the command that helps; the exit code. A failure never exits with 0, whatever the daemon says.
 pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -> u8 {
     if let Some(complaint) = failure.complaint() {
-        let _ = writeln!(err, "{subject}: {complaint}");
+        let _ = writeln!(err, "{subject}: {}", translated(&complaint));
     }
     let (Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. }) = failure else { return 1 };
     if let Some(next) = next {
-        let _ = writeln!(err, "next: shimai {next}");
+        let _ = writeln!(err, "{}", translated(&format!("next: shimai {next}")));
     }
     u8::try_from(exit).ok().filter(|&exit| exit != 0).unwrap_or(1)
 }
@@ -176,6 +193,7 @@ mod tests {
         let mut page = Page {
             subject: "data".into(),
             only_looks: true,
+            is_prose: true,
             rendering: Rendering::Text(RenderOptions::default()),
             out: Vec::new(),
             err: Vec::new(),
@@ -243,6 +261,7 @@ mod tests {
             let mut page = Page {
                 subject: "data".into(),
                 only_looks: verb.only_looks(),
+                is_prose: true,
                 rendering: Rendering::Text(RenderOptions::default()),
                 out: Closed,
                 err: Closed,

@@ -429,7 +429,7 @@ pub struct CheckResize {
 pub struct Wait {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Go on while nobody looks for the peer, as after a split brain, until somebody has solved that
+    /// Keep waiting while nobody looks for the peer, as after a split brain, until somebody has solved that
     #[arg(long)]
     pub wait_after_sb: bool,
 }

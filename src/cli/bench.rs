@@ -329,7 +329,7 @@ fn print_json(tallies: &Tallies, seconds: f64) {
         });
         kinds.insert(kind.name().to_owned(), row);
     }
-    tell!("{}", serde_json::json!({ "seconds": seconds, "kinds": kinds }));
+    emit!("{}", serde_json::json!({ "seconds": seconds, "kinds": kinds }));
 }
 
 /// `87 µs`, `1.5 ms`.

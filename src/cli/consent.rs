@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::administer::complain;
 use super::arguments::{Common, Target};
 use super::client::ask;
+use super::language::translated;
 use crate::control::split_brain::{SplitBrainReport, SplitBrainVolume, size};
 use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
 use crate::control::{Request, Response, Verb};
@@ -72,19 +73,19 @@ pub(super) fn agreed(losses: &[String], question: &str, command: &str) -> Result
 fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<bool> {
     let mut err = io::stderr().lock();
     for loss in losses {
-        writeln!(err, "{loss}")?;
+        writeln!(err, "{}", translated(loss))?;
     }
     if !io::stdin().is_terminal() {
-        writeln!(err, "next: shimai {command} …    (if that is meant)")?;
+        remark!("next: shimai {command} …    (if that is meant)");
         return Ok(false);
     }
-    write!(err, "{question} [yes/no] ")?;
+    write!(err, "{} [yes/no] ", translated(question))?;
     err.flush()?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     let agrees = answer.trim() == "yes";
     if !agrees {
-        writeln!(err, "nothing was done")?;
+        remark!("nothing was done");
     }
     Ok(agrees)
 }
@@ -133,7 +134,10 @@ impl Told {
     fn unknown(self, target: &Target) -> Result<Option<String>, u8> {
         match (self.failure, &target.resource) {
             (Some(failure), Some(name)) => Err(complain(&mut io::stderr(), name, failure)),
-            (failure, _) => Ok(failure.and_then(|failure| Some(format!("{}\n{UNKNOWN} there", failure.complaint()?)))),
+            (failure, _) => {
+                Ok(failure
+                    .and_then(|failure| Some(failure.complaint()? + "\nwhat this will give up is not known there")))
+            }
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Which part of the program does what was typed.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -12,8 +11,8 @@ use super::backup::{self, Backups};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
-    administer, bench, configuration, consent, demo, device, drill, help, import, metadata, monitor, named, saved,
-    simulate, timeline, watching,
+    administer, bench, configuration, consent, demo, device, drill, help, import, language, metadata, monitor, named,
+    saved, simulate, timeline, watching,
 };
 
 /// Exit code: it could not be tried.
@@ -32,7 +31,11 @@ pub fn parsed<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A,
 
 /// As [`parsed`], with the exit code as a number.
 pub(super) fn understood<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A, u8> {
-    A::try_parse_from(words).map_err(|error| {
+    let words: Vec<OsString> = words.into_iter().collect();
+    A::try_parse_from(&words).map_err(|error| {
+        // Only now is it worth translating the help.
+        let command = language::explained_in(language::spoken(), A::command());
+        let error = command.try_get_matches_from(&words).err().unwrap_or(error);
         // Who asked may be gone; the exit code is told to who started us.
         let _ = error.print();
         usage_exit(&error)
@@ -55,7 +58,7 @@ pub(super) fn carry_out(arguments: &Arguments) -> u8 {
         Ok(exit) => exit,
         Err(error) if is_broken_pipe(&error) => 0,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "shimai: {}", sentence(&error));
+            remark!("shimai: {}", sentence(&error));
             EXIT_EXECUTION
         }
     }

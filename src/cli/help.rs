@@ -7,6 +7,7 @@ use std::io::Write;
 use clap::CommandFactory;
 
 use super::arguments::Arguments;
+use super::language::{explained_in, spoken, translated};
 use crate::cluster::words;
 
 /// Exit code: there is no such command.
@@ -14,7 +15,7 @@ const EXIT_USAGE: u8 = 1;
 
 /// What stands after `help`.
 pub(super) fn help(typed: &[String]) -> u8 {
-    let mut program = Arguments::command();
+    let mut program = explained_in(spoken(), Arguments::command());
     program.build();
     let Some(first) = typed.first() else { return printed(&program.render_long_help().to_string()) };
     if first == "--page" {
@@ -38,7 +39,7 @@ pub(super) fn asked(typed: &[String]) -> Option<Vec<String>> {
 /// A command of the manager, or all that begin like this.
 pub(super) fn explain(typed: &[String]) -> u8 {
     match words::explain(typed) {
-        Ok(text) => printed(&text),
+        Ok(text) => printed(&translated(&text)),
         Err(error) => {
             remark!("shimai: {error}\nnext: shimai help");
             EXIT_USAGE

@@ -9,9 +9,11 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use super::arguments::Arguments;
+use super::language::explained_in;
+use crate::cluster::timeline::Language;
 use crate::cluster::words;
 
-/// Writes them, of this program and of the daemon.
+/// Writes them, of this program and of the daemon; the Japanese pages of this program into `ja`.
 #[must_use]
 pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
     // The manager's commands have their grammar in a table of their own.
@@ -19,6 +21,8 @@ pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
         Ok(text) if command.is_disable_help_flag_set() => command.long_about(text),
         _ => command,
     });
+    let (mut japanese, ja) = (explained_in(Language::Japanese, own.clone()), folder.join("ja"));
+    japanese.build();
     let written = [own, daemon].into_iter().try_for_each(|mut program| {
         let name = program.get_name().to_owned();
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
@@ -27,6 +31,8 @@ pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
         pages(&program, folder)
     });
     written
+        .and_then(|()| std::fs::create_dir_all(&ja))
+        .and_then(|()| pages(&japanese, &ja))
         .inspect_err(|error| remark!("{}: {error}", folder.display()))
         .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

@@ -9,6 +9,7 @@ use anyhow::Context;
 
 use super::arguments::{CheckResize, Common, CreateMd, DumpMd, Forced, RestoreMd, SetGi, Target};
 use super::configuration::{is_standard_input, resources};
+use super::language::translated;
 use crate::config::{MetaDisk, Resource, Volume};
 use crate::engine::offline::{self, MetadataPlace, NewMetadata, OfflineError, Said};
 use crate::io::mapped::MappedFile;
@@ -110,7 +111,7 @@ fn one<S: Into<Said>>(
 fn answer(place: &Place, result: Result<impl Into<Said>, OfflineError>) -> u8 {
     match result.map(Into::into) {
         Ok(Said { text, remarks }) => {
-            let _ = std::io::stderr().write_all(remarks.as_bytes());
+            let _ = std::io::stderr().write_all(translated(&remarks).as_bytes());
             let mut out = std::io::stdout();
             match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
                 Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
@@ -134,7 +135,7 @@ fn complain(name: &str, error: &OfflineError) -> u8 {
         OfflineError::Unclean { .. } => remark!("next: shimai apply-al {name}"),
         OfflineError::CutOff { path, usable_bytes, extent, .. } => {
             if let Extent::Bytes(_) = extent {
-                remark!("next: shrink it to {} KiB or less, or", usable_bytes >> 10);
+                remark!("next: shrink what is on the disk to {} KiB or less, or", usable_bytes >> 10);
             }
             remark!("next: keep the metadata on another device (`meta-disk /dev/OTHER;`), or");
             remark!("next: if nobody needs what is there: wipefs --all {}", path.display());

@@ -9,8 +9,13 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "whoever reads may be gone: `tell!` and `remark!` go on")]
 
-/// A line of the answer.
+/// A line of the answer, for people.
 macro_rules! tell {
+    ($($words:tt)*) => { emit!("{}", $crate::cli::language::translated(&format!($($words)*))) };
+}
+
+/// A line of the answer that is the same in every language.
+macro_rules! emit {
     ($($words:tt)*) => {{
         use std::io::Write as _;
         let _ = writeln!(std::io::stdout(), $($words)*);
@@ -21,7 +26,7 @@ macro_rules! tell {
 macro_rules! remark {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stderr(), $($words)*);
+        let _ = writeln!(std::io::stderr(), "{}", $crate::cli::language::translated(&format!($($words)*)));
     }};
 }
 
@@ -41,6 +46,7 @@ pub mod groups;
 mod help;
 mod histogram;
 mod import;
+pub mod language;
 mod manual;
 mod metadata;
 mod monitor;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::administer::{Rendering, width};
 use super::arguments::Arguments;
 use super::client::answered;
+use super::language::translated;
 use crate::control::{Request, Response};
 use crate::io::{clock, date::date};
 
@@ -25,10 +26,11 @@ const CLEAR: &str = "\x1b[H\x1b[J";
 pub(super) fn watch(arguments: &Arguments, request: &Request) -> anyhow::Result<u8> {
     let (mut out, mut shown) = (io::stdout(), None);
     loop {
-        let picture = look(arguments, request).unwrap_or_else(|error| format!("No status: {error}\n"));
+        let picture = look(arguments, request).unwrap_or_else(|error| translated(&format!("No status: {error}\n")));
         if shown.as_ref() != Some(&picture) {
             let begin = if out.is_terminal() { CLEAR } else { "\n" };
-            write!(out, "{begin}Since {}:\n{picture}", date(clock::time_of_day().as_secs()))?;
+            let since = translated(&format!("Since {}:", date(clock::time_of_day().as_secs())));
+            write!(out, "{begin}{since}\n{picture}")?;
             out.flush()?;
             shown = Some(picture);
         }
@@ -41,7 +43,7 @@ fn look(arguments: &Arguments, request: &Request) -> anyhow::Result<String> {
     let patience = arguments.common.timeout.map_or(PATIENCE, Duration::from_secs);
     let text = |response| match response {
         Response::Status(resources) => rendering.render(&resources),
-        Response::Text(lines) | Response::Done { sentence: Some(lines) } => lines + "\n",
+        Response::Text(lines) | Response::Done { sentence: Some(lines) } => translated(&lines) + "\n",
         _ => String::new(),
     };
     Ok(answered(&arguments.common.socket(), request.clone(), patience)?.into_iter().map(text).collect())

@@ -70,7 +70,8 @@ impl FromStr for Address {
 }
 
 fn unescaped(part: &str) -> anyhow::Result<String> {
-    uri::unescaped(part).with_context(|| format!("{part:?} is no part of a URI: what follows a % are two digits"))
+    uri::unescaped(part)
+        .with_context(|| format!("{part:?} is no part of a URI: what follows a % are two hexadecimal digits"))
 }
 
 /// An open export.

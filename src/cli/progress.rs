@@ -49,7 +49,7 @@ impl<W: Write> ProgressLine<W> {
     /// Shows where it stands.
     pub fn show(&mut self, progress: &Progress<'_>) -> io::Result<()> {
         if self.is_terminal {
-            let line: String = rendered(progress).chars().take(self.width.saturating_sub(1)).collect();
+            let line = fitted(&rendered(progress), self.width.saturating_sub(1));
             write!(self.out, "\r\x1b[K{line}")?;
             self.is_open = true;
             return self.out.flush();
@@ -82,6 +82,15 @@ impl<W: Write> ProgressLine<W> {
     }
 }
 
+/// What has room of a line. A Japanese character takes two columns.
+pub(super) fn fitted(line: &str, columns: usize) -> String {
+    let take = |left: &mut usize, character: char| {
+        *left = left.checked_sub(unicode_width::UnicodeWidthChar::width(character).unwrap_or(1))?;
+        Some(character)
+    };
+    line.chars().scan(columns, take).collect()
+}
+
 /// `resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left`
 fn rendered(progress: &Progress<'_>) -> String {
     let mut line = progress.sentence.to_owned();
@@ -96,7 +105,7 @@ fn rendered(progress: &Progress<'_>) -> String {
         line += &format!("  {}", rate_in_words(rate));
     }
     if let Some(left) = progress.seconds_left {
-        line += &format!("  {}:{:02}:{:02} left", left / 3600, left / 60 % 60, left % 60);
+        line += &super::language::translated(&format!("  {}:{:02}:{:02} left", left / 3600, left / 60 % 60, left % 60));
     }
     line
 }

@@ -70,6 +70,10 @@ pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
     };
     // What has no date is as it is now.
     let now = cib.taken.unwrap_or_else(|| Moment(clock::time_of_day().as_secs()));
-    write!(std::io::stdout(), "{}", schedule(&cib.configuration, &cib.status, now))?;
+    write!(
+        std::io::stdout(),
+        "{}",
+        super::language::translated(&schedule(&cib.configuration, &cib.status, now).to_string())
+    )?;
     Ok(0)
 }

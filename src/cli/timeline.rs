@@ -12,9 +12,10 @@ use anyhow::Context;
 use super::administer::complain;
 use super::arguments::Common;
 use super::client::manager_says;
+use super::language::{spoken, wording};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::status::Moment;
-use crate::cluster::timeline::{Happening, Language, tell, tell_with_causes};
+use crate::cluster::timeline::{Happening, tell, tell_with_causes};
 use crate::cluster::words::{self, Command, Since, Telling, Wish};
 use crate::control::Response;
 use crate::io::{clock, date::date};
@@ -36,7 +37,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
                 return Ok(EXIT_USAGE);
             }
         };
-    let language = language.unwrap_or_else(|| Language::of(&environment_language(|name| std::env::var(name).ok())));
+    let wording = |phrase: &str| wording(language.unwrap_or_else(spoken), phrase);
     let since = match since {
         None => Moment(0),
         Some(Since::Date(date)) => date,
@@ -53,7 +54,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
             true => happenings.iter().map(serde_json::to_string).collect::<Result<_, _>>()?,
             false => {
                 let told =
-                    if has_causes { tell_with_causes(&happenings, language) } else { tell(&happenings, language) };
+                    if has_causes { tell_with_causes(&happenings, &wording) } else { tell(&happenings, &wording) };
                 told.into_iter().map(|(at, words)| format!("{}  {words}", date(at.0))).collect()
             }
         };
@@ -71,27 +72,5 @@ fn news(common: &Common, after: u64) -> anyhow::Result<Result<Vec<Happening>, Re
     match manager_says(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
         Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid speaks of other things")?)),
         Err(failure) => Ok(Err(failure)),
-    }
-}
-
-/// What messages are to be in, as every program finds it out.
-fn environment_language(variable: impl Fn(&str) -> Option<String>) -> String {
-    let said = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(variable).find(|code| !code.is_empty());
-    said.unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_variable_that_says_something_counts() {
-        let found = |all: &[(&str, &str)]| {
-            environment_language(|name| Some(all.iter().find(|(known, _)| *known == name)?.1.to_owned()))
-        };
-        assert_eq!(found(&[("LANG", "ja_JP.UTF-8")]), "ja_JP.UTF-8");
-        assert_eq!(found(&[("LANG", "ja_JP.UTF-8"), ("LC_ALL", "C")]), "C");
-        assert_eq!(found(&[("LANG", "ja"), ("LC_ALL", "")]), "ja");
-        assert_eq!(found(&[]), "");
     }
 }

@@ -10,6 +10,8 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::arguments::Common;
 use super::client::answered;
+use super::language::translated;
+use super::progress::fitted;
 use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
 use crate::watch::check::{Check, NAMES, Scope, lag_bytes, objection};
@@ -103,9 +105,10 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
             Ok(report) => (screen.draw(&report), (!report.warnings.is_empty()).into()),
             Err(error) => (vec![format!("No answer: {error}")], 2),
         };
+        let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();
         match terminal::window(&out).filter(|_| !is_once) {
             Some((columns, rows)) => {
-                let cut = |line: &String| line.chars().take(columns - 1).collect::<String>() + "\x1b[K";
+                let cut = |line: &String| fitted(line, columns - 1) + "\x1b[K";
                 write!(out, "\x1b[H{}\x1b[J", lines.iter().take(rows).map(cut).collect::<Vec<_>>().join("\n"))?;
             }
             None => writeln!(out, "{}", lines.join("\n"))?,
@@ -123,15 +126,15 @@ fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
     let (mut lines, mut known) = (io::stdin().lines().map_while(Result::ok), None::<(Option<Report>, Instant)>);
     while let Some(verb) = lines.next() {
         match verb.as_str() {
-            "PING" => tell!("PONG"),
+            "PING" => emit!("PONG"),
             "get" | "getnext" => {
                 known.take_if(|(_, at)| at.elapsed() > LOOK);
                 let (report, _) = known.get_or_insert_with(|| (report(common).ok(), Instant::now()));
-                tell!("{}", snmp::answer(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
+                emit!("{}", snmp::answer(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
             }
             "set" => {
                 lines.nth(1);
-                tell!("not-writable");
+                emit!("not-writable");
             }
             _ => {}
         }

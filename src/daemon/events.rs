@@ -9,7 +9,7 @@ use tokio::sync::broadcast::error::TryRecvError;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
-use crate::cluster::timeline::{Language, words};
+use crate::cluster::timeline::words;
 use crate::control::status::ResourceStatus;
 use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use crate::control::{Options, Request, Response};
@@ -61,7 +61,7 @@ fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
         let mut line = serde_json::to_value(it).expect("a happening has text for keys");
         (line["event"], line["object"]) = ("happening".into(), "cluster".into());
         line["time"] = timestamp(Duration::from_secs(it.at.0)).into();
-        line["sentence"] = words(it, Language::English).into();
+        line["sentence"] = words(it).into();
         line.to_string()
     });
     lines.collect()

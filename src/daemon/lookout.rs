@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::member;
 use super::node::{Ending, Node};
 use crate::cluster::overview::Overview;
-use crate::cluster::timeline::{Happening, Kind, Language, words};
+use crate::cluster::timeline::{Happening, Kind, words};
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::io::{clock, files};
@@ -163,5 +163,5 @@ fn sentence(happening: &Happening) -> String {
         let head = happening.detail.split('=').next().unwrap_or_default();
         shown.detail = head.split(' ').take(3).collect::<Vec<_>>().join(" ");
     }
-    words(&shown, Language::English)
+    words(&shown)
 }

@@ -24,7 +24,7 @@ use super::problem::Problem;
 use super::server::Out;
 use super::{operate, rollout, tenure};
 use crate::cluster::grants::Timing;
-use crate::cluster::timeline::{Language, words};
+use crate::cluster::timeline::words;
 use crate::cluster::words::Hazard;
 use crate::io::{date::date, files, stack};
 use crate::manager::agents::Host;
@@ -176,7 +176,7 @@ async fn until_superseded(node: &Node, manager: &Weak<Manager>) -> Option<Arc<Ma
     loop {
         let latest = Arc::clone(&state.borrow_and_update());
         for it in latest.timeline.after(std::mem::replace(&mut told, latest.timeline.last())) {
-            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it, Language::English));
+            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it));
         }
         let others = latest.members.iter().filter(|(name, _)| *name != node.name());
         let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();

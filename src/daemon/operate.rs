@@ -147,12 +147,12 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
             }
             Ok(())
         }
-        Verb::WaitConnect => wait(&running, Command::WaitConnect, "waiting for the connection of", alone, out).await,
+        Verb::WaitConnect => wait(&running, Command::WaitConnect, "the connection", alone, out).await,
         Verb::WaitSync => {
             for volume in volumes {
                 let number = number(&running, volume);
                 let hopeless = |status: &ResourceStatus| alone(status).or_else(|| unsynced(status, number));
-                wait(&running, Command::WaitSync { volume }, "waiting for the resync of", hopeless, out).await?;
+                wait(&running, Command::WaitSync { volume }, "the resync", hopeless, out).await?;
             }
             Ok(())
         }
@@ -347,7 +347,7 @@ async fn wait(
     hopeless: impl Fn(&ResourceStatus) -> Option<Refusal>,
     out: &Out,
 ) -> Result<(), Problem> {
-    out.waits_for(format!("{what} {}", running.name()));
+    out.waits_for(format!("waiting for {what} of {}", running.name()));
     let work = running.command(command);
     tokio::pin!(work);
     let mut was_hopeless = false;
@@ -433,7 +433,7 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
     }
     let peers: Vec<String> =
         status.peers.iter().map(|peer| format!("{} is {}", peer.name, peer.connection.name())).collect();
-    let sentence = format!("{what} {} ({})", status.name, peers.join(", "));
+    let sentence = format!("waiting for {what} of {} ({})", status.name, peers.join(", "));
     Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None }
 }
 

@@ -184,7 +184,8 @@ pub enum OfflineError {
     },
     /// Metadata where the disk once ended, and metadata at its end.
     #[error(
-        "{path}: there is metadata where the disk ended when it had {known} bytes, as it was left here, and at its end now:          somebody else has moved it, or another disk's is there; nothing was changed (--forget takes the one at the end)",
+        "{path}: there is metadata where the disk ended when it had {known} bytes, as it was left here, and at its end now: \
+         somebody else has moved it, or another disk's is there; nothing was changed (--forget takes the one at the end)",
         path = path.display()
     )]
     TwoPlaces {

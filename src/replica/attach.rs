@@ -601,7 +601,8 @@ impl Resource {
             disk.closing = Some(Closing::Draining);
         }
         if let Some(attach) = unfinished {
-            let refusal = Refusal::state(StateRefusal::InTransientState, "the disk was detached while it was attached");
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "the disk was detached while it was being attached");
             self.answer(attach.command, Err(refusal));
         }
         self.set_disk_state(volume, DiskState::Failed);

@@ -386,7 +386,7 @@ impl Resource {
         let name = self.peers[peer].settings.name.clone();
         match answer {
             Word::Heard => {
-                let kept = if theirs.discard_my_data { "ours" } else { "its" };
+                let kept = if theirs.discard_my_data { "our" } else { "its" };
                 self.log(LogLevel::Warn, format!("the operator of {name} has decided for {kept} data"));
                 self.peers[peer].reason = None;
                 self.peers[peer].discard_my_data = false;

@@ -6,6 +6,7 @@
 mod bench;
 mod dist;
 mod fuzz;
+mod messages;
 mod packages;
 mod run;
 mod seeds;
@@ -23,6 +24,7 @@ usage: cargo xtask test [STEP...]   everything that must hold before a change go
        cargo xtask torture          real daemons on disks that lose power
        cargo xtask bench [NAME...]  the benchmarks, and what other servers need for the same
        cargo xtask dist [NAME...]   the Debian package, and a program that needs no library
+       cargo xtask messages         brings po/ja.po up to date with what the source says
        cargo xtask steps            the names of all steps";
 
 fn main() -> ExitCode {
@@ -46,6 +48,7 @@ fn dispatch(arguments: &[String]) -> Result<()> {
         [command] if command == "interop" => run::run("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         [command] if command == "mutants" => part_of_full(&["mutants"]),
         [command] if command == "torture" => part_of_full(&["packages", "torture", "kernel-torture"]),
+        [command] if command == "messages" => messages::update(),
         [command] if command == "steps" => {
             steps::print();
             Ok(())

@@ -1,7 +1,7 @@
 //! What is run: one row a step.
 
 use crate::bench::{curves, lines, watching};
-use crate::{dist, fuzz, packages};
+use crate::{dist, fuzz, messages, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
@@ -84,6 +84,7 @@ const PACKAGES: Step =
 pub(crate) const TEST: &[Step] = &[
     PACKAGES,
     cargo("fmt", "the layout of the code", &["fmt", "--all", "--check"]),
+    function("messages", "the catalogue has what the source says, and nothing else", messages::check),
     cargo(
         "clippy",
         "lints, warnings denied; also of the planted bugs, which nothing else of this run compiles",

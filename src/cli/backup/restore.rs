@@ -55,7 +55,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
             Connection::open(&uri.parse()?).and_then(|connection| write(&mut Pipeline::new(connection), chain));
         written.with_context(|| format!("{name} is restored in part, and must be again: volume {volume}"))?;
     }
-    tell!("{name} is {backup}");
+    tell!("{name} is restored from {backup}");
     Ok(0)
 }
 

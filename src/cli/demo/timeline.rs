@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::load::Verdict;
 use super::pair::NodeName;
 use super::thousands;
+use crate::cli::language::translated;
 
 const RED: &str = "31";
 const GREEN: &str = "32";
@@ -21,7 +22,7 @@ pub(super) struct Timeline {
 impl Timeline {
     pub(super) fn begin(title: &str) -> Self {
         let timeline = Self { begun: Instant::now(), is_terminal: std::io::stdout().is_terminal() };
-        tell!("{}\n", timeline.in_colour(BOLD, title));
+        emit!("{}\n", timeline.in_colour(BOLD, &translated(title)));
         timeline
     }
 
@@ -42,7 +43,7 @@ impl Timeline {
 
     fn line(&self, colour: &str, who: &str, what: &str) {
         let seconds = self.begun.elapsed().as_secs_f64();
-        tell!("{seconds:>7.2} s  {:<6} {}", who, self.in_colour(colour, what));
+        emit!("{seconds:>7.2} s  {:<6} {}", who, self.in_colour(colour, &translated(what)));
     }
 
     fn in_colour(&self, colour: &str, text: &str) -> String {
@@ -53,11 +54,11 @@ impl Timeline {
     pub(super) fn verdict(&self, gap: Duration, acknowledged: u64, verdicts: &[(NodeName, Verdict)]) -> bool {
         let wrong: u64 = verdicts.iter().map(|(_, verdict)| verdict.wrong).sum();
         let colour = if wrong == 0 { GREEN } else { RED };
-        tell!();
+        emit!();
         tell!("  writes acknowledged     {:>12}", thousands(acknowledged));
         tell!("  of these lost           {}", self.in_colour(colour, &format!("{wrong:>12}")));
         tell!("  gap without a Primary   {:>12}", format!("{} ms", gap.as_millis()));
-        tell!();
+        emit!();
         wrong == 0
     }
 }

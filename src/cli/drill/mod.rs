@@ -106,7 +106,8 @@ pub(super) fn prepare(
 ) -> anyhow::Result<(Scene, Vec<Row>)> {
     let scene = Scene::read(&desk.overview(None)?, &desk.configuration()?.written_out(), resource)?;
     let mut rows = plan(&scene, &|fault| hands.lacks(fault));
-    let is_wanted = |row: &Row| manner.only.is_empty() || manner.only.iter().any(|word| row.title().contains(word));
+    let has = |title: &str, word: &str| title.contains(word) || super::language::translated(title).contains(word);
+    let is_wanted = |row: &Row| manner.only.is_empty() || manner.only.iter().any(|word| has(&row.title(), word));
     rows.retain(is_wanted);
     Ok((scene, rows))
 }

@@ -99,14 +99,15 @@ impl Round<'_> {
             if !family.contains(&tie.dependent.as_str()) {
                 continue;
             }
-            let role = tie.primary_role.map(|role| format!(" is {role}")).unwrap_or_else(|| " is".to_owned());
-            let verb = match tie.score {
-                Score::ALWAYS => "must be where",
-                Score::NEVER => "must not be where",
-                score if score < Score::ZERO => "would rather not be where",
-                _ => "likes to be where",
+            let role = tie.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
+            let (one, other) = (&tie.dependent, &tie.primary);
+            let rule = match tie.score {
+                Score::ALWAYS => format!("{one} must be where {other} is{role}"),
+                Score::NEVER => format!("{one} must not be where {other} is{role}"),
+                score if score < Score::ZERO => format!("{one} would rather not be where {other} is{role}"),
+                _ => format!("{one} likes to be where {other} is{role}"),
             };
-            lines.push(format!("  {} {verb} {}{role} ({}: {})", tie.dependent, tie.primary, tie.id, tie.score));
+            lines.push(format!("  {rule} ({}: {})", tie.id, tie.score));
         }
         lines
     }

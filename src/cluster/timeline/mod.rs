@@ -21,7 +21,7 @@ use super::agent::answer;
 use super::history::{self, Report};
 use super::state::Revision;
 use super::status::{Moment, Record, Status, code};
-pub use phrases::{Language, tell, tell_with_causes, words};
+pub use phrases::{Language, Wording, tell, tell_with_causes, words};
 
 /// Happenings that are kept: weeks of a calm cluster, and days of one that fails all the time. A state is copied for everybody who
 /// looks at it while it goes on, and these with it.

@@ -1,4 +1,4 @@
-//! The words of the story, in every language that it is told in.
+//! The words of the story. Other languages have theirs in the catalogue of the command line.
 //!
 //! Programs look for these phrases in what is printed (`Node .* is lost`), so they are a promise: a phrase stays as it is once a
 //! version has had it, and what is new gets a new one. The test below has them all.
@@ -28,42 +28,32 @@ impl Language {
 }
 
 /// `{node}`, `{services}` and `{detail}` stand for what a happening says.
-const fn phrase(kind: Kind) -> (&'static str, &'static str) {
+const fn phrase(kind: Kind) -> &'static str {
     match kind {
-        Kind::NodeJoined => ("Node {node} has joined", "ノード {node} が参加しました"),
-        Kind::NodeLost => ("Node {node} is lost", "ノード {node} が応答しなくなりました"),
-        Kind::NodeLeft => ("Node {node} has left", "ノード {node} が離脱しました"),
-        Kind::FencingBegun => {
-            ("Fencing of {node} begins, by {detail}", "ノード {node} のフェンシングを開始しました (実行: {detail})")
-        }
-        Kind::FencingSucceeded => (
-            "Fencing of {node} succeeded, as {detail} says",
-            "ノード {node} のフェンシングに成功しました (確認: {detail})",
-        ),
-        Kind::FencingFailed => {
-            ("Fencing of {node} failed: {detail}", "ノード {node} のフェンシングに失敗しました: {detail}")
-        }
-        Kind::FailoverBegun => {
-            ("Start to fail-over from {node}: {services}", "{node} からのフェイルオーバーを開始しました: {services}")
-        }
-        Kind::FailoverSucceeded => {
-            ("Fail-over from {node} succeeded: {services}", "{node} からのフェイルオーバーに成功しました: {services}")
-        }
-        Kind::Started => ("{services} started on {node}", "{services} が {node} で起動しました"),
-        Kind::Stopped => ("{services} stopped on {node}", "{services} が {node} で停止しました"),
-        Kind::Promoted => ("{services} promoted on {node}", "{services} が {node} で昇格しました"),
-        Kind::Demoted => ("{services} demoted on {node}", "{services} が {node} で降格しました"),
-        Kind::Moved => {
-            ("{services} moved from {detail} to {node}", "{services} が {detail} から {node} に移動しました")
-        }
-        Kind::Failed => ("{services} failed on {node}: {detail}", "{services} が {node} で失敗しました: {detail}"),
-        Kind::Configured => ("{node} changed the configuration: {detail}", "{node} が設定を変更しました: {detail}"),
+        Kind::NodeJoined => "Node {node} has joined",
+        Kind::NodeLost => "Node {node} is lost",
+        Kind::NodeLeft => "Node {node} has left",
+        Kind::FencingBegun => "Fencing of {node} begins, by {detail}",
+        Kind::FencingSucceeded => "Fencing of {node} succeeded, as {detail} says",
+        Kind::FencingFailed => "Fencing of {node} failed: {detail}",
+        Kind::FailoverBegun => "Start to fail-over from {node}: {services}",
+        Kind::FailoverSucceeded => "Fail-over from {node} succeeded: {services}",
+        Kind::Started => "{services} started on {node}",
+        Kind::Stopped => "{services} stopped on {node}",
+        Kind::Promoted => "{services} promoted on {node}",
+        Kind::Demoted => "{services} demoted on {node}",
+        Kind::Moved => "{services} moved from {detail} to {node}",
+        Kind::Failed => "{services} failed on {node}: {detail}",
+        Kind::Configured => "{node} changed the configuration: {detail}",
     }
 }
 
+/// Makes of an English phrase that of another language, with the same holes.
+pub type Wording<'a> = &'a dyn Fn(&str) -> String;
+
 /// What has happened, in words and with its time. What happened to several services one after the other is one line.
 #[must_use]
-pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, language: Language) -> Vec<(Moment, String)> {
+pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, wording: Wording<'_>) -> Vec<(Moment, String)> {
     let mut told: Vec<Happening> = Vec::new();
     for happening in happenings {
         let is_same = |last: &&mut Happening| {
@@ -75,46 +65,46 @@ pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, language: L
             None => told.push(happening.clone()),
         }
     }
-    told.iter().map(|happening| (happening.at, words(happening, language))).collect()
+    told.iter().map(|happening| (happening.at, worded(happening, wording))).collect()
 }
 
 /// A line for each happening, with its number and that of its cause: `#8 <- #7  web started on b`.
 #[must_use]
 pub fn tell_with_causes<'a>(
     happenings: impl IntoIterator<Item = &'a Happening>,
-    language: Language,
+    wording: Wording<'_>,
 ) -> Vec<(Moment, String)> {
     let line = |happening: &Happening| {
         let cause = happening.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
-        (happening.at, format!("#{}{cause}  {}", happening.number, words(happening, language)))
+        (happening.at, format!("#{}{cause}  {}", happening.number, worded(happening, wording)))
     };
     happenings.into_iter().map(line).collect()
 }
 
-/// One happening.
+/// One happening, in English.
 #[must_use]
-pub fn words(happening: &Happening, language: Language) -> String {
+pub fn words(happening: &Happening) -> String {
+    worded(happening, &str::to_owned)
+}
+
+fn worded(happening: &Happening, wording: Wording<'_>) -> String {
     let Happening { kind, node, services, detail, .. } = happening;
-    let (english, japanese) = phrase(*kind);
     let left = services.len().saturating_sub(SERVICES_MAX);
     let mut named = services[..services.len() - left].join(", ");
     if left > 0 {
-        named += &match language {
-            Language::English => format!(" and {left} more"),
-            Language::Japanese => format!(" 他 {left} 件"),
-        };
+        named = filled(&wording("{services} and {detail} more"), node, &named, &left.to_string());
     }
-    let mut rest = match language {
-        Language::English => english,
-        Language::Japanese => japanese,
-    };
+    filled(&wording(phrase(*kind)), node, &named, detail)
+}
+
+fn filled(mut rest: &str, node: &str, services: &str, detail: &str) -> String {
     let mut said = String::new();
     // What is filled in may have braces of its own.
     while let Some((before, (name, after))) = rest.split_once('{').and_then(|(a, b)| Some((a, b.split_once('}')?))) {
         said += before;
         said += match name {
             "node" => node,
-            "services" => &named,
+            "services" => services,
             _ => detail,
         };
         rest = after;
@@ -149,10 +139,6 @@ mod tests {
         Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
     }
 
-    fn all(language: Language) -> String {
-        ALL.map(|kind| words(&happening(kind, &["S", "T"]), language)).join("\n")
-    }
-
     /// Somebody's monitoring looks for these: a line may be added, and none may change.
     #[test]
     fn phrases_stay_as_they_are() {
@@ -172,24 +158,7 @@ S, T demoted on N
 S, T moved from {node} to N
 S, T failed on N: {node}
 N changed the configuration: {node}";
-        let japanese = "\
-ノード N が参加しました
-ノード N が応答しなくなりました
-ノード N が離脱しました
-ノード N のフェンシングを開始しました (実行: {node})
-ノード N のフェンシングに成功しました (確認: {node})
-ノード N のフェンシングに失敗しました: {node}
-N からのフェイルオーバーを開始しました: S, T
-N からのフェイルオーバーに成功しました: S, T
-S, T が N で起動しました
-S, T が N で停止しました
-S, T が N で昇格しました
-S, T が N で降格しました
-S, T が {node} から N に移動しました
-S, T が N で失敗しました: {node}
-N が設定を変更しました: {node}";
-        assert_eq!(all(Language::English), english);
-        assert_eq!(all(Language::Japanese), japanese);
+        assert_eq!(ALL.map(|kind| words(&happening(kind, &["S", "T"]))).join("\n"), english);
     }
 
     #[test]
@@ -198,7 +167,7 @@ N が設定を変更しました: {node}";
         let mut all: Vec<Happening> = names.iter().map(|name| happening(Kind::Started, &[name])).collect();
         all.push(happening(Kind::Failed, &["s1"]));
         all.push(happening(Kind::Failed, &["s2"]));
-        let told: Vec<String> = tell(&all, Language::English).into_iter().map(|(_, words)| words).collect();
+        let told: Vec<String> = tell(&all, &str::to_owned).into_iter().map(|(_, words)| words).collect();
         let expected = [
             "s1, s2, s3, s4, s5, s6, s7, s8 and 2 more started on N",
             "s1 failed on N: {node}",

@@ -57,7 +57,7 @@ impl Story {
 
     /// What is told since the last time.
     fn told(&mut self) -> Vec<String> {
-        let told = tell(self.state.timeline.after(self.seen), Language::English);
+        let told = tell(self.state.timeline.after(self.seen), &str::to_owned);
         self.seen = self.state.timeline.last();
         told.into_iter().map(|(_, words)| words).collect()
     }
@@ -168,7 +168,7 @@ fn causes_lead_from_what_was_done_back_to_what_was_noticed() {
     story.report(lost("a"));
     story.ends("start web on b");
     story.ends("stop web on b");
-    let told = tell_with_causes(story.state.timeline.after(2), Language::English);
+    let told = tell_with_causes(story.state.timeline.after(2), &str::to_owned);
     let expected = [
         "#3  web started on a",
         "#4  web failed on a: monitor: not running",

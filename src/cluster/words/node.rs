@@ -84,27 +84,27 @@ fn switch(
 ) -> Result<Outcome, WordError> {
     let nodes = chosen(draft, phrase)?;
     nodes.iter().for_each(|node| set(draft, node, name, value));
-    Ok(Outcome::Changed(format!("{} {sentence}", nodes.join(", "))))
+    Ok(Outcome::Changed(sentence.replace("{nodes}", &nodes.join(", "))))
 }
 
 /// `node standby NODE...`
 pub(super) fn standby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("standby", "on"), "is to be empty; it still votes")
+    switch(draft, phrase, ("standby", "on"), "{nodes} is to be empty; it still votes")
 }
 
 /// `node unstandby NODE...`
 pub(super) fn unstandby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("standby", ""), "may run resources")
+    switch(draft, phrase, ("standby", ""), "{nodes} may run resources")
 }
 
 /// `node maintenance NODE...`
 pub(super) fn maintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("maintenance", "on"), "is left alone: nothing there is started, stopped or watched")
+    switch(draft, phrase, ("maintenance", "on"), "{nodes} is left alone: nothing there is started, stopped or watched")
 }
 
 /// `node unmaintenance NODE...`
 pub(super) fn unmaintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("maintenance", ""), "is looked after again")
+    switch(draft, phrase, ("maintenance", ""), "{nodes} is looked after again")
 }
 
 /// `node attribute NODE [NAME=VALUE]...`

@@ -149,7 +149,7 @@ pub const VERBS: &[Verb] = verbs! {
         "The same with `monitor`." "web";
 
     "constraint location" "ID prefers|avoids NODE[=SCORE]..." constraint::location_wish,
-        "Says which nodes a resource likes; without a score, that it may run nowhere else, or never there." "web prefers a=50 b=20";
+        "Says which nodes a resource likes; without a score, that it runs there whenever it can, or never." "web prefers a=50 b=20";
     "constraint location rule" "ID [score=SCORE|score-attribute=NAME] [role=Promoted] [resource-discovery=...] [id=NAME] CONDITION" rule::location_rule,
         "Says for which nodes, and when, a resource has a score. Pacemaker's users type `constraint location ID rule ...`, which is the same." "web score=-INFINITY pingd lt 1 or not_defined pingd";
     "constraint location add" "NAME ID NODE SCORE [role=Promoted] [resource-discovery=always|never|exclusive] [temporary]" constraint::location_add,

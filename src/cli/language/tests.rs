@@ -1,0 +1,182 @@
+//! How sentences are taken apart, and what must hold of every translation.
+
+use std::collections::BTreeSet;
+
+use clap::CommandFactory;
+use proptest::prelude::*;
+
+use super::catalogue::Format;
+use super::*;
+use crate::cli::arguments::Arguments;
+use crate::cluster::status::Moment;
+use crate::cluster::timeline::{Happening, Kind, tell};
+use crate::cluster::words::VERBS;
+
+#[test]
+fn the_first_variable_that_says_something_counts() {
+    let found =
+        |all: &[(&str, &str)]| of_environment(|name| Some(all.iter().find(|(known, _)| *known == name)?.1.to_owned()));
+    assert_eq!(found(&[("LANG", "ja_JP.UTF-8")]), Language::Japanese);
+    assert_eq!(found(&[("LANG", "ja_JP.UTF-8"), ("LC_ALL", "C")]), Language::English);
+    assert_eq!(found(&[("LANG", "ja"), ("LC_ALL", "")]), Language::Japanese);
+    assert_eq!(found(&[]), Language::English);
+}
+
+#[test]
+fn a_sentence_is_taken_apart_into_its_messages() {
+    let messages = [
+        ("cannot write {path}: {why}", "{path} に書けません: {why:text}"),
+        ("it is in use", "使用中です"),
+        ("{nodes} are lost", "失われました: {nodes:text}"),
+        ("{a} is like {a}", "{a} と同じ"),
+        ("type `{command}`", "`{command:text}` を実行"),
+    ];
+    let head = include_str!("../../../po/ja.po").split_inclusive("\n\n").next().unwrap().to_owned();
+    let catalogue =
+        Catalogue::read(&(head + &messages.map(|(a, b)| format!("msgid {a:?}\nmsgstr {b:?}\n\n")).concat()));
+    for (english, expected) in [
+        ("data: cannot write /x: it is in use\n", "data: /x に書けません: 使用中です\n"),
+        ("cannot write /x: nobody knows this", "/x に書けません: nobody knows this"),
+        ("  * it is in use.  up data (it is in use)", "  * 使用中です。  up data (使用中です)"),
+        ("data: a, b are lost", "data: 失われました: a, b"),
+        ("x is like x; x is like y", "x と同じ; x is like y"),
+        ("type `it is in use`", "`it is in use` を実行"),
+    ] {
+        assert_eq!(catalogue.translate(english), expected);
+    }
+    for stays in ["it is in use no more", "cannot write a b: c", "x=\"a: it is in use; b\"", "node add a: it is in use"]
+    {
+        assert_eq!(catalogue.translate(stays), stays);
+    }
+}
+
+#[test]
+fn what_others_have_written_is_not_taken_for_a_message_that_it_resembles() {
+    for foreign in [
+        "nginx not started on a",
+        "not started on a",
+        "no password is set",
+        "there is no lease yet",
+        "database is not there",
+        "Network is unreachable (os error 101)",
+    ] {
+        assert_eq!(JAPANESE.translate(foreign), foreign);
+    }
+}
+
+#[test]
+fn a_clause_behind_a_sentence_does_not_go_into_its_last_hole() {
+    let said = JAPANESE.translate("a changed 4 KiB without b since 2026-01-01 10:00:00 UTC, generation A1");
+    assert_eq!(said, "a は b と切断されている間に 4 KiB を変更しました (2026-01-01 10:00:00 UTC 以降)。世代 A1");
+}
+
+#[test]
+fn a_translation_has_the_holes_the_commands_and_the_options_of_its_message() {
+    let holes = |format: &Format| format.holes.iter().map(|(hole, _)| hole.name.clone()).collect::<BTreeSet<_>>();
+    for message in JAPANESE.messages() {
+        let (english, translation) = (message.english.open(), message.translation.open());
+        assert_eq!(holes(&message.english), holes(&message.translation), "{english}");
+        let options = english.split(|it: char| !it.is_ascii_lowercase() && it != '-').filter(|it| it.starts_with("--"));
+        for kept in english.split('`').skip(1).step_by(2).chain(options) {
+            assert!(translation.contains(kept), "{translation} lacks {kept}");
+        }
+    }
+}
+
+/// Two messages that read alike have to mean the same.
+#[test]
+fn no_message_is_taken_for_another_one() {
+    let mistaken = JAPANESE.messages().filter(|it| !it.english.holes.is_empty()).filter_map(|message| {
+        let follows_a_hole = |name: &str| message.english.open().contains(&["}{", name, "}"].concat());
+        let fill = |name: &str| format!("{}_{name}_", if follows_a_hole(name) { " " } else { "" });
+        let [english, meant] = [&message.english, &message.translation].map(|it| it.filled(fill));
+        let said = JAPANESE.translate(&english);
+        (said != meant).then(|| format!("{}\n    {meant}\n    {said}\n", message.english.open()))
+    });
+    let mistaken: String = mistaken.collect();
+    assert!(mistaken.is_empty(), "{mistaken}");
+}
+
+#[test]
+fn a_command_that_is_advised_can_be_typed_in_every_language() {
+    let mut commands: Vec<_> = VERBS.iter().map(|verb| format!("shimai {} {}", verb.path, verb.example)).collect();
+    commands.extend(Arguments::command().get_subcommands().map(|it| format!("shimai {it} data")));
+    for command in commands {
+        assert_eq!(JAPANESE.translate(&command), command);
+        assert_eq!(JAPANESE.translate(&format!("next: {command}")), format!("次の操作: {command}"));
+    }
+}
+
+#[test]
+fn all_help_is_translated() {
+    fn helps(command: &Command) -> Vec<String> {
+        let own =
+            command.get_arguments().map(clap::Arg::get_help).chain([command.get_about(), command.get_long_about()]);
+        own.flatten().map(ToString::to_string).chain(command.get_subcommands().flat_map(helps)).collect()
+    }
+    let mut all = helps(&explained_in(Language::Japanese, Arguments::command()));
+    all.extend(VERBS.iter().map(|verb| JAPANESE.translate(verb.sentence)));
+    all.retain(|help| help.is_ascii() && help.contains(' '));
+    assert_eq!(all, [""; 0]);
+}
+
+/// Somebody's monitoring looks for these, too.
+#[test]
+fn the_japanese_phrases_of_the_timeline_stay_as_they_are() {
+    let kinds = [
+        Kind::NodeJoined,
+        Kind::NodeLost,
+        Kind::NodeLeft,
+        Kind::FencingBegun,
+        Kind::FencingSucceeded,
+        Kind::FencingFailed,
+        Kind::FailoverBegun,
+        Kind::FailoverSucceeded,
+        Kind::Started,
+        Kind::Stopped,
+        Kind::Promoted,
+        Kind::Demoted,
+        Kind::Moved,
+        Kind::Failed,
+        Kind::Configured,
+    ];
+    let all = kinds.map(|kind| {
+        let services = vec!["S".into(), "T".into()];
+        Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
+    });
+    let told: Vec<_> = tell(&all, &|it| wording(Language::Japanese, it)).into_iter().map(|it| it.1).collect();
+    let expected = "\
+ノード N が参加しました
+ノード N が応答しなくなりました
+ノード N が離脱しました
+ノード N のフェンシングを開始しました (実行: {node})
+ノード N のフェンシングに成功しました (確認: {node})
+ノード N のフェンシングに失敗しました: {node}
+N からのフェイルオーバーを開始しました: S, T
+N からのフェイルオーバーに成功しました: S, T
+S, T が N で起動しました
+S, T が N で停止しました
+S, T が N で昇格しました
+S, T が N で降格しました
+S, T が {node} から N に移動しました
+S, T が N で失敗しました: {node}
+N が設定を変更しました: {node}";
+    assert_eq!(told.join("\n"), expected);
+}
+
+#[test]
+fn what_has_too_many_readings_is_given_up() {
+    for piece in ["a, ", "next: ", "( ", "a of b: "] {
+        assert!(JAPANESE.translate(&(piece.repeat(1400 / piece.len()) + "all is well: end")).contains("end"));
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_name_is_lost_from_messages_within_messages(outer: prop::sample::Index, inner: prop::sample::Index) {
+        let all: Vec<_> = JAPANESE.messages().map(|it| &it.english).filter(|it| !it.holes.is_empty()).collect();
+        let english = outer.get(&all).filled(|a| inner.get(&all).filled(|b| format!("«{a}/{b}»")));
+        let said = JAPANESE.translate(&english);
+        prop_assert!(english.split(['«', '»']).skip(1).step_by(2).all(|name| said.contains(name)), "{english}\n{said}");
+    }
+}

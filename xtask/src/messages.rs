@@ -1,0 +1,224 @@
+//! Keeps the catalogue of messages true to the source, as `xgettext` and `msgmerge` do elsewhere (`docs/languages.md`).
+//!
+//! Nothing in the source is marked, so nothing can be forgotten: every string of several words is a message, unless it is for the
+//! log, a panic or a test, or stands in one of [`LEFT_OUT`].
+
+#[path = "../../src/cli/language/cut.rs"]
+mod cut;
+
+use std::fmt::Write;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use polib::catalog::Catalog;
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+
+const CATALOGUE: &str = "po/ja.po";
+
+/// The flag of what only looks like a message: a command, a part of a format.
+const VERBATIM: &str = "verbatim";
+
+/// Modules whose words reach nobody as messages of `shimai`.
+const LEFT_OUT: &[&str] = &[
+    "cli/language",
+    // They answer as other programs do.
+    "cli/tools",
+    "cluster/agent/tools",
+    "control/status",
+    "metadata/dump/write",
+    // They write files and documents.
+    "cli/demo/cluster/page",
+    "cli/demo/cluster/scripts",
+    "cluster/words/render",
+    "cluster/words/spelling",
+    "config/dump",
+    "config/sample",
+    "watch/runbook",
+    // They speak to the log, or over the network.
+    "daemon/arguments",
+    "daemon/http",
+    "daemon/telemetry",
+    "io/ring",
+    "nbd/negotiation",
+    "nbd/numbers",
+    "nbd/session",
+    "nbd/validate",
+    "watch/metrics",
+    "watch/snmp",
+];
+
+const UNSEEN_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", "panic", "unreachable"];
+
+/// Whose comments are help.
+const OF_CLAP: [&str; 4] = ["Parser", "Args", "Subcommand", "ValueEnum"];
+
+/// Adds what is new, without a translation, and removes what is gone.
+pub(crate) fn update() -> Result<()> {
+    fs::write(CATALOGUE, merged(&read()?)?)?;
+    check()
+}
+
+/// Fails if there is something to add, to remove or to translate.
+pub(crate) fn check() -> Result<()> {
+    let catalogue = read()?;
+    let is_current = merged(&catalogue)? == fs::read_to_string(CATALOGUE)?;
+    ensure!(is_current, "{CATALOGUE} is not what the source says; next: cargo xtask messages");
+    let open = catalogue.messages().filter(|it| !it.is_translated() && !it.flags().contains(VERBATIM));
+    let open: Vec<&str> = open.map(|it| it.msgid()).collect();
+    ensure!(open.is_empty(), "translate these in {CATALOGUE}, or flag them `#, {VERBATIM}`:\n{}", open.join("\n"));
+    println!("{} messages are translated", catalogue.messages().filter(|it| it.is_translated()).count());
+    Ok(())
+}
+
+fn read() -> Result<Catalog> {
+    polib::po_file::parse(Path::new(CATALOGUE)).context(CATALOGUE)
+}
+
+/// No line is folded, so that `grep` finds a message.
+fn merged(known: &Catalog) -> Result<String> {
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    let mut text = "msgid \"\"\nmsgstr \"\"\n".to_owned();
+    text.extend(known.metadata.export_for_po().split_inclusive('\n').map(|line| quoted(line) + "\n"));
+    let mut seen = std::collections::BTreeSet::new();
+    for (file, message) in of_module("src", "src/lib.rs")?.into_iter().filter(|it| seen.insert(it.1.clone())) {
+        let old = known.find_message(None, &message, None);
+        writeln!(text, "\n#: {file}")?;
+        if let Some(old) = old.filter(|it| !it.flags().is_empty()) {
+            writeln!(text, "#, {}", old.flags())?;
+        }
+        let translation = old.and_then(|it| it.msgstr().ok()).unwrap_or_default();
+        writeln!(text, "msgid {}\nmsgstr {}", quoted(&message), quoted(translation))?;
+    }
+    Ok(text)
+}
+
+/// Its messages and those of the modules in it, each behind its file.
+fn of_module(folder: &str, file: &str) -> Result<Vec<(String, String)>> {
+    let found = Found::of(&fs::read_to_string(file).with_context(|| file.to_owned())?)?;
+    let mut all: Vec<_> = found.messages.into_iter().map(|it| (file.to_owned(), it)).collect();
+    for inner in found.modules.iter().map(|name| format!("{folder}/{name}")) {
+        if !LEFT_OUT.contains(&inner.trim_start_matches("src/")) {
+            let file = Some(format!("{inner}.rs")).filter(|it| Path::new(it).exists());
+            all.extend(of_module(&inner, &file.unwrap_or_else(|| format!("{inner}/mod.rs")))?);
+        }
+    }
+    Ok(all)
+}
+
+#[derive(Default)]
+struct Found {
+    messages: Vec<String>,
+    modules: Vec<String>,
+}
+
+impl Found {
+    fn of(source: &str) -> Result<Self> {
+        let mut found = Self::default();
+        found.walk(source.parse().map_err(|error| anyhow!("{error}"))?, false);
+        Ok(found)
+    }
+
+    fn walk(&mut self, tokens: TokenStream, is_help: bool) {
+        let (mut tokens, mut last) = (tokens.into_iter(), [String::new(), String::new()]);
+        let (mut comment, mut is_claps) = (String::new(), false);
+        while let Some(token) = tokens.next() {
+            match (last.each_ref().map(String::as_str), &token) {
+                ([_, "#"] | ["#", "!"], TokenTree::Group(attribute)) => {
+                    let text = attribute.stream().to_string();
+                    let words: Vec<&str> = text.split([' ', '(', ')', ',']).filter(|it| !it.is_empty()).collect();
+                    match words.as_slice() {
+                        ["cfg", "test"] => drop(tokens.find(ends_an_item)),
+                        ["derive", traits @ ..] => is_claps |= traits.iter().any(|it| OF_CLAP.contains(it)),
+                        ["doc", ..] => comment.extend(attribute.stream().into_iter().filter_map(|it| string(&it))),
+                        ["command", "flatten"] | ["arg", "skip"] => comment.clear(),
+                        ["error" | "command" | "arg", ..] => self.walk(attribute.stream(), false),
+                        _ => {}
+                    }
+                }
+                (_, TokenTree::Ident(_)) if is_help || is_claps => self.add(&std::mem::take(&mut comment)),
+                (_, TokenTree::Ident(_)) => comment.clear(),
+                (["mod", name], TokenTree::Punct(_)) => self.modules.push(name.to_owned()),
+                ([".", "expect"], _) => {}
+                ([name, "!"], _) if UNSEEN_MACROS.contains(&name) || name.contains("assert") => {}
+                (_, TokenTree::Group(group)) => self.walk(group.stream(), is_help || is_claps),
+                _ => string(&token).into_iter().for_each(|text| self.add(&text)),
+            }
+            is_claps &= !ends_an_item(&token);
+            let word = if matches!(token, TokenTree::Group(_)) { String::new() } else { token.to_string() };
+            last = [std::mem::take(&mut last[1]), word];
+        }
+    }
+
+    fn add(&mut self, format: &str) {
+        let text = with_plain_holes(format);
+        let messages = cut::cells(&text).filter(|cell| has_words(cell)).map(|cell| cut::edges(cell).1);
+        self.messages.extend(messages.filter(|it| it.contains(' ')).map(str::to_owned));
+    }
+}
+
+fn ends_an_item(token: &TokenTree) -> bool {
+    match token {
+        TokenTree::Group(group) => group.delimiter() == Delimiter::Brace,
+        other => other.to_string() == ";",
+    }
+}
+
+/// An empty one parts the paragraphs of a comment.
+fn string(token: &TokenTree) -> Option<String> {
+    let TokenTree::Literal(literal) = token else { return None };
+    let value = litrs::StringLit::parse(literal.to_string()).ok()?.value().to_owned();
+    Some(if value.is_empty() { "\n".into() } else { value })
+}
+
+/// `{} of {all:>5}` becomes `{0} of {all}`.
+fn with_plain_holes(format: &str) -> String {
+    let (mut text, mut rest) = (String::new(), format);
+    let mut numbers = (0..).map(|it: u32| it.to_string()).filter(|it| !format.contains(&format!("{{{it}}}")));
+    while let Some((before, after)) = rest.split_once('{') {
+        text += &before.replace("}}", "}");
+        text.push('{');
+        rest = after.strip_prefix('{').unwrap_or(after);
+        if let Some((hole, after)) = after.split_once('}').filter(|(hole, _)| !hole.contains(['{', ' '])) {
+            text.extend(hole.split(':').next().filter(|it| !it.is_empty()).map(Into::into).or_else(|| numbers.next()));
+            text.push('}');
+            rest = after;
+        }
+    }
+    text + &rest.replace("}}", "}")
+}
+
+/// Outside its holes; and it does not begin as a command or a part of a document does.
+fn has_words(cell: &str) -> bool {
+    let mut outside = cell.split('}').filter_map(|it| it.split('{').next());
+    !cell.starts_with(['[', '|', '#', '<'])
+        && !cell.contains('\x1b')
+        && outside.any(|it| it.as_bytes().windows(2).any(|pair| pair.iter().all(u8::is_ascii_lowercase)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_are_errors_help_and_strings_but_not_logs_panics_or_tests() {
+        let source = r#"
+            mod inner;
+            #[cfg(test)] mod tests;
+            /// Not help
+            enum Error { #[error("{0} has {{ {} }} at {place:?}", 1)] Bad }
+            #[derive(Args)] pub(crate) struct On {
+                /// What it is
+                /// done to.
+                target: u8 }
+            fn say() {
+                warn!("a line of the log");
+                assert_eq!(it.expect("it is there"), "a panic");
+                it.expect("it is there").tell("  * first line:\nsecond line    its note", "word", "{a} {b}");
+            }"#;
+        let found = Found::of(source).unwrap();
+        assert_eq!(found.modules, ["inner"]);
+        let expected = ["{0} has { {1} } at {place}", "What it is done to", "first line", "second line", "its note"];
+        assert_eq!(found.messages, expected);
+    }
+}
