@@ -283,6 +283,26 @@ fn links_lead_to_files_and_headings() {
     }
 }
 
+/// How many blocks of commands a page has. The tests of `tests/cluster` type each: one more needs a place there, see `ecosystem/pages.rs`.
+const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 3, cluster 5, drill 3, fencing 5, guide 9, install 2, \
+    languages 1, migration 1, monitoring 1, nbd 2, pacemaker 2, quorum 4, recipes 3, scheduler 1, split-brain 2, topologies 3, \
+    tutorial.ja 4, tutorial 4";
+
+#[test]
+fn no_block_of_commands_is_added_unnoticed() {
+    let mut pages = sources("docs", "md");
+    pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("there is one")));
+    pages.sort();
+    let counts = pages.iter().filter_map(|(path, text)| {
+        // Those that call cargo are how tests are started.
+        let blocks = text.split("```").skip(1).step_by(2).filter(|it| !it.contains("\ncargo "));
+        let count =
+            blocks.filter(|it| ["sh\n", "console", "\nshimai", "\n$ "].iter().any(|sign| it.starts_with(sign))).count();
+        (count > 0).then(|| format!("{} {count}", path.trim_start_matches("docs/").trim_end_matches(".md")))
+    });
+    assert_eq!(counts.collect::<Vec<_>>().join(", "), TYPED);
+}
+
 #[test]
 fn the_japanese_tutorial_has_the_commands_that_are_tested() {
     let [english, japanese] = ["docs/tutorial.md", "docs/tutorial.ja.md"].map(|page| {

@@ -2,10 +2,11 @@
 
 use crate::harness::network::inside;
 use crate::harness::tools::spawn;
-use crate::lab::Lab;
 use crate::operations::{Beside, Shop, install};
+use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 /// `$1`: the node's daemon.
 const CHASSIS: &str = r#"#!/bin/sh
@@ -17,30 +18,29 @@ esac
 
 const COMMANDS: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02\nmc_enable 0x20\n";
 
-/// Alpha's BMC, at the switch.
-fn bmc(lab: &Lab) -> Beside {
-    let path = |name: &str| lab.scratch().join(name);
-    install(&path("chassis"), CHASSIS);
+/// A BMC at an address of the switch. `chassis` is the program that knows the power, and gets `machine` first.
+pub(crate) fn bmc(hub: &str, address: &str, folder: &Path, chassis: &str, machine: impl Display) -> Beside {
+    let path = |name: &str| folder.join(name);
+    install(&path("chassis"), chassis);
     let lan = format!(
-        "name \"alpha\"\nset_working_mc 0x20\nstartlan 1\naddr 10.77.0.254 623\npriv_limit admin\nallowed_auths_admin md5\n\
-         guid a123456789abcdefa123456789abcdef\nendlan\nchassis_control \"{} {}\"\nstartnow false\n\
+        "name \"alpha\"\nset_working_mc 0x20\nstartlan 1\naddr {address} 623\npriv_limit admin\nallowed_auths_admin md5\n\
+         guid a123456789abcdefa123456789abcdef\nendlan\nchassis_control \"{} {machine}\"\nstartnow false\n\
          user 2 true \"ha\" \"sesame\" admin 10 md5\n",
-        path("chassis").display(),
-        lab.nodes[0].process()
+        path("chassis").display()
     );
     for (name, text) in [("lan.conf", lan.as_str()), ("commands", COMMANDS), ("password", "sesame")] {
         fs::write(path(name), text).expect("the folder is ours");
         fs::set_permissions(path(name), fs::Permissions::from_mode(0o600)).expect("the file is ours");
     }
-    let mut command = inside(&lab.network.hub, "ipmi_sim");
-    command.current_dir(lab.scratch()).args(["-c", "lan.conf", "-f", "commands", "-s", ".", "-n"]);
+    let mut command = inside(hub, "ipmi_sim");
+    command.current_dir(folder).args(["-c", "lan.conf", "-f", "commands", "-s", ".", "-n"]);
     Beside(spawn(&mut command, &path("bmc.log")))
 }
 
 #[test]
 fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
     let shop = Shop::open();
-    let _bmc = bmc(&shop.lab);
+    let _bmc = bmc(&shop.lab.network.hub, "10.77.0.254", shop.lab.scratch(), CHASSIS, shop.lab.nodes[0].process());
     let folder = shop.lab.scratch().display();
     let ipmi = "fence_ipmilan ip=10.77.0.254 username=ha lanplus=1 cipher=3 pcmk_host_list=alpha";
     shop.types("stonith create disk fence_scsi --disabled");

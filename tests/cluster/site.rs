@@ -162,10 +162,15 @@ pub(crate) fn section<'a>(page: &'a str, title: &str) -> &'a str {
 }
 
 /// The first fenced block of that language in a text.
-fn block<'a>(text: &'a str, language: &str) -> Option<&'a str> {
+pub(crate) fn block<'a>(text: &'a str, language: &str) -> Option<&'a str> {
     // Every second part is inside.
     let blocks = text.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
     blocks.into_iter().find(|(known, _)| *known == language).map(|(_, block)| block)
+}
+
+/// What follows a section's first block of commands.
+pub(crate) fn further(section: &str) -> &str {
+    section.split_once("```sh").and_then(|(_, rest)| rest.split_once("```")).expect("it has commands").1
 }
 
 /// The commands of a section, as a shell takes them: a line may end within a word or before another one.
@@ -178,7 +183,7 @@ pub(crate) fn commands(section: &str) -> Vec<String> {
             Some(before) if is_open => *before = format!("{} {}", before.trim_end_matches('\\'), line.trim()),
             _ => found.push(line.to_owned()),
         }
-        let whole = found.last().expect("there is one now");
+        let whole = found.last().and_then(|it| it.split(" # ").next()).expect("there is one now");
         is_open = whole.ends_with('\\') || !whole.matches('\'').count().is_multiple_of(2);
     }
     found

@@ -49,7 +49,7 @@ fn pair(resource: &str) -> Room {
     room
 }
 
-fn start_cluster(room: &Room) {
+pub(super) fn start_cluster(room: &Room) {
     room.put("/etc/corosync/corosync.conf", &corosync_configuration(TOKEN));
     room.put("/cib.xml", CIB);
     room.both(
@@ -183,6 +183,17 @@ fn stateful(room: &mut Room, count: usize) {
         seconds
     });
     tell("ocf:pacemaker:Stateful", seconds.collect());
+}
+
+#[test]
+fn the_pages_snippet_promotes_and_our_scheduler_reads_that_cluster() {
+    let room = pair("webdata");
+    start_cluster(&room);
+    room.sh(0, "pcs resource create Web ocf:pacemaker:Dummy --group WebGroup");
+    room.follow(PAGE, "The snippet");
+    let side = promoted(&room, "Dummy");
+    let plan = room.follow(include_str!("../../../docs/scheduler.md"), "# ");
+    assert!(plan.contains(&format!("Web: Started on {}", NAMES[side])), "{plan}");
 }
 
 /// Comes before `shimai` on the agent's path, and once kills the agent when a promotion is through.

@@ -103,6 +103,11 @@ impl Room {
         self.machines[side].as_mut().is_some_and(|(keeper, _)| keeper.try_wait().unwrap().is_none())
     }
 
+    /// The cgroup whose end is that of the machine.
+    pub(super) fn power(&self, side: usize) -> PathBuf {
+        self.cgroup.join(NAMES[side])
+    }
+
     pub(super) fn disk(&self, side: usize) -> PathBuf {
         self.folder.path().join(NAMES[side])
     }
@@ -152,14 +157,25 @@ impl Room {
 
     /// Types the commands of a page's section where they belong; what they have printed.
     pub(super) fn follow(&self, page: &str, title: &str) -> String {
+        self.follow_on(NAMES[0], page, title)
+    }
+
+    /// The same, with these machines for a command whose comment does not begin with any.
+    pub(super) fn follow_on(&self, usual: &str, page: &str, title: &str) -> String {
         let mut printed = String::new();
         for line in commands(section(page, title)) {
             println!("{line}");
             let (command, comment) = line.split_once(" # ").unwrap_or((&line, ""));
-            let machines = if comment.split(", ").all(|it| NAMES.contains(&it)) { comment } else { NAMES[0] };
+            let comment = comment.split(':').next().unwrap_or_default();
+            let machines = if comment.split(", ").all(|it| NAMES.contains(&it)) { comment } else { usual };
             let (command, remote) = command.split_once(" | ssh ").unwrap_or((command, ""));
             for side in (0..NAMES.len()).filter(|side| machines.contains(NAMES[*side])) {
-                let said = self.sh(side, command);
+                // Nobody types as fast as a daemon starts.
+                let said = match command.trim_end().strip_suffix('&') {
+                    Some(daemon) => self
+                        .sh(side, &format!("systemd-cat {daemon} & until shimai check liveness; do sleep 0.1; done")),
+                    None => self.sh(side, command),
+                };
                 if let Some((name, command)) = remote.split_once(' ') {
                     self.sh(NAMES.iter().position(|it| *it == name).unwrap(), &format!("echo {said} | {command}"));
                 }
