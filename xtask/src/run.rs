@@ -110,17 +110,14 @@ fn perform(work: &Work) -> Result<()> {
         Work::Function(function) => function(),
         Work::Beside { command, .. } => run_command(&mut command()?),
         Work::Cargo { arguments, environment } => run_command(with_defaults(cargo().args(*arguments), environment)),
-        Work::Target { target, release, environment } => {
+        Work::Target { target, environment } => {
             let folder = format!("tests/{target}/main.rs");
             let file = format!("tests/{target}.rs");
             if !Path::new(&folder).exists() && !Path::new(&file).exists() {
                 bail!("there is neither {folder} nor {file}");
             }
             let mut command = cargo();
-            command.args(["test", "--locked", "--test", target]);
-            if *release {
-                command.arg("--release");
-            }
+            command.args(["test", "--locked", "--release", "--test", target]);
             run_command(with_defaults(&mut command, environment))
         }
     }

@@ -18,9 +18,9 @@ pub(crate) struct Step {
 pub(crate) enum Work {
     /// Cargo with these arguments, and these variables where they are not set already.
     Cargo { arguments: &'static [&'static str], environment: &'static [(&'static str, &'static str)] },
-    /// `cargo test` of `tests/NAME/main.rs` or `tests/NAME.rs`, with these variables as above. A target that is not there
+    /// `cargo test --release` of `tests/NAME/main.rs` or `tests/NAME.rs`, with these variables as above. A target that is not there
     /// fails the step: a test that is not run must not look like one that passed.
-    Target { target: &'static str, release: bool, environment: &'static [(&'static str, &'static str)] },
+    Target { target: &'static str, environment: &'static [(&'static str, &'static str)] },
     /// Rust code of this program.
     Function(fn() -> Result<()>),
     /// A program that begins with an earlier step, and takes what the steps `from` there on leave of the processors.
@@ -35,8 +35,8 @@ const fn function(name: &'static str, heading: &'static str, work: fn() -> Resul
     Step { name, heading, work: Work::Function(work) }
 }
 
-const fn target(name: &'static str, heading: &'static str, release: bool) -> Step {
-    Step { name, heading, work: Work::Target { target: name, release, environment: &[] } }
+const fn target(name: &'static str, heading: &'static str) -> Step {
+    Step { name, heading, work: Work::Target { target: name, environment: &[] } }
 }
 
 /// The simulator's seeds from 1 to this one must hold every law; docs/simulator.md has the last run.
@@ -76,6 +76,18 @@ const FUZZ_CLIPPY: &[&str] = &[
     "warnings",
 ];
 
+/// Our code with its assertions and not optimised, over the dependencies that the other steps have: they are built once.
+const UNIT: &[&str] = &[
+    "test",
+    "--locked",
+    "--release",
+    "--lib",
+    "--config=profile.release.package.shimai.opt-level=0",
+    "--config=profile.release.package.shimai.debug-assertions=true",
+    // Only so does it check the definitions of options.
+    "--config=profile.release.package.clap_builder.debug-assertions=true",
+];
+
 /// Comes first: whatever needs a program finds it there.
 const PACKAGES: Step =
     Step { name: "packages", heading: "programs that the tests use", work: Work::Function(packages::install) };
@@ -91,58 +103,48 @@ pub(crate) const TEST: &[Step] = &[
         &["clippy", "--workspace", "--all-targets", "--features", "shimai/mutants", "--locked", "--", "-D", "warnings"],
     ),
     cargo("fuzz-fmt", "the layout of the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
-    cargo("fuzz-clippy", "lints of the fuzz targets, which are a workspace of their own", FUZZ_CLIPPY),
-    Step {
-        name: "doc",
-        heading: "documentation, warnings denied",
-        work: Work::Cargo {
-            arguments: &["doc", "--workspace", "--no-deps", "--locked"],
-            environment: &[("RUSTDOCFLAGS", "-Dwarnings")],
-        },
-    },
-    target("tidy", "layers, pure folders, words, sizes", false),
-    cargo("unit", "tests beside the code", &["test", "--workspace", "--locked", "--lib", "--bins"]),
-    target("golden", "exact bytes and text", false),
-    target("scheduler", "the manager's plans beside Pacemaker's (SHIMAI_SCHEDULER_CASES)", false),
-    target("fencing", "fence agents, a BMC, a shared disk, a watchdog", false),
-    target("address", "virtual addresses between hosts made of namespaces", false),
     Step {
         name: "build",
         heading: "what the remaining steps run, optimised",
-        work: Work::Beside {
-            from: "packages",
-            command: || {
-                Ok(optimised(&[
-                    "--no-run",
-                    "--test=replay",
-                    "--test=interop",
-                    "--test=sim",
-                    "--test=e2e",
-                    "--test=cluster",
-                ]))
-            },
-        },
+        work: Work::Beside { from: "packages", command: || Ok(optimised(&["--no-run", "--test=*"])) },
     },
-    target("replay", "a kernel's words, changed at random", true),
+    target("tidy", "layers, pure folders, words, sizes"),
+    cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
+    cargo("unit", "tests beside the code", UNIT),
+    target("golden", "exact bytes and text"),
+    target("scheduler", "the manager's plans beside Pacemaker's (SHIMAI_SCHEDULER_CASES)"),
+    target("fencing", "fence agents, a BMC, a shared disk, a watchdog"),
+    target("address", "virtual addresses between hosts made of namespaces"),
+    target("replay", "a kernel's words, changed at random"),
     INTEROP,
-    target("e2e", "real daemons, real clients", true),
+    Step {
+        name: "e2e",
+        heading: "real daemons, real clients",
+        work: Work::Target { target: "e2e", environment: &[("RUST_TEST_THREADS", "3")] },
+    },
     Step {
         name: "sim",
         heading: "seeded worlds and their laws, without the manager and with it",
-        work: Work::Beside { from: "interop", command: || Ok(optimised(&["--test", "sim"])) },
+        work: Work::Beside { from: "tidy", command: || Ok(optimised(&["--test", "sim"])) },
     },
     Step {
         name: "seeds",
         heading: "eight minutes of worlds that the commit picks",
-        work: Work::Beside { from: "e2e", command: some_seeds },
+        work: Work::Beside { from: "interop", command: some_seeds },
     },
+    Step {
+        name: "fuzz-clippy",
+        heading: "lints of the fuzz targets, which are a workspace of their own",
+        work: Work::Beside { from: "e2e", command: || Ok(cargo_with(FUZZ_CLIPPY)) },
+    },
+    Step { name: "doc", heading: "documentation, warnings denied", work: Work::Beside { from: "e2e", command: doc } },
     ECOSYSTEM_PACKAGES,
     CLUSTER,
 ];
 
 const ECOSYSTEM_PACKAGES: Step = Step {
     name: "ecosystem-packages",
-    heading: "a clean Debian, and what drives the browser",
+    heading: "a clean Debian, what drives the browser, OpenTelemetry's definitions",
     work: Work::Beside {
         from: "interop",
         command: || {
@@ -154,13 +156,13 @@ const ECOSYSTEM_PACKAGES: Step = Step {
 };
 
 /// Pairs with a kernel's node.
-const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in an emulated machine", true);
+const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in an emulated machine");
 
 /// Its stories wait most of the time, so more of them are told at once than there are cores.
 const CLUSTER: Step = Step {
     name: "cluster",
     heading: "clusters of real daemons that lose nodes and links; under systemd, Pacemaker, balancers and monitors",
-    work: Work::Target { target: "cluster", release: true, environment: &[("RUST_TEST_THREADS", "6")] },
+    work: Work::Target { target: "cluster", environment: &[("RUST_TEST_THREADS", "6")] },
 };
 
 /// What `cargo xtask interop` runs.
@@ -174,7 +176,6 @@ pub(crate) const FULL: &[Step] = &[
         heading: "many seeded worlds (SHIMAI_SIM_SEEDS)",
         work: Work::Target {
             target: "sim",
-            release: true,
             environment: &[("SHIMAI_SIM_SEEDS", "20000"), ("SHIMAI_MODEL_FAULTS", "4"), ("RUST_TEST_NOCAPTURE", "1")],
         },
     },
@@ -209,14 +210,13 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "replay",
         heading: "a kernel's words, changed at random many times (SHIMAI_REPLAY_RUNS)",
-        work: Work::Target { target: "replay", release: true, environment: &[("SHIMAI_REPLAY_RUNS", "100000")] },
+        work: Work::Target { target: "replay", environment: &[("SHIMAI_REPLAY_RUNS", "100000")] },
     },
     Step {
         name: "scheduler",
         heading: "the manager's plans beside Pacemaker's, many clusters (SHIMAI_SCHEDULER_CASES)",
         work: Work::Target {
             target: "scheduler",
-            release: true,
             environment: &[("SHIMAI_SCHEDULER_CASES", "5000"), ("RUST_TEST_NOCAPTURE", "1")],
         },
     },
@@ -250,7 +250,7 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "e2e",
         heading: "real daemons, many rounds (SHIMAI_E2E_ROUNDS)",
-        work: Work::Target { target: "e2e", release: true, environment: &[("SHIMAI_E2E_ROUNDS", "20")] },
+        work: Work::Target { target: "e2e", environment: &[("SHIMAI_E2E_ROUNDS", "20")] },
     },
     function("outside", "the test programs of nbd and of libnbd, built from Debian's sources", || {
         packages::build_outside()?;
@@ -316,7 +316,6 @@ pub(crate) const FULL: &[Step] = &[
         heading: "clusters of real daemons, many misfortunes and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
         work: Work::Target {
             target: "cluster",
-            release: true,
             environment: &[
                 // Five clusters, one with two at a time, a pair that fences and one with a quorum disk.
                 ("SHIMAI_CLUSTER_ROUNDS", "100"),
@@ -328,7 +327,7 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "interop",
         heading: "pairs with the kernel's DRBD, an hour of everything at random (SHIMAI_INTEROP_SECONDS)",
-        work: Work::Target { target: "interop", release: true, environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
+        work: Work::Target { target: "interop", environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
     },
     KERNEL_BENCH,
     Step {
@@ -393,10 +392,20 @@ fn number_of_the_commit() -> Result<u64> {
     number.context("this is no checkout of git")
 }
 
-fn optimised(arguments: &[&str]) -> Command {
+fn cargo_with(arguments: &[&str]) -> Command {
     let mut command = crate::run::cargo();
-    command.args(["test", "--locked", "--release"]).args(arguments);
+    command.args(arguments);
     command
+}
+
+fn optimised(arguments: &[&str]) -> Command {
+    cargo_with(&[&["test", "--locked", "--release"], arguments].concat())
+}
+
+fn doc() -> Result<Command> {
+    let mut command = cargo_with(&["doc", "--workspace", "--no-deps", "--locked"]);
+    command.env("RUSTDOCFLAGS", "-Dwarnings");
+    Ok(command)
 }
 
 fn seeds(first: u64, count: u64) -> Command {
