@@ -91,6 +91,7 @@ pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     bravo.sh(&format!("echo {VOLUME} > /run/sectors; dmsetup create data --table \"0 {VOLUME} linear /dev/drbd0 0\""));
     bravo.sh("mkfs.ext4 -q -F /dev/dm-0 && mount -t ext4 /dev/dm-0 /mnt");
     bravo.put("/run/writer", WRITER.as_bytes());
+    bravo.sh(": > /run/sums");
     bravo.sh("/run/writer > /run/writer.log 2>&1 &");
     writes_on(bravo);
 
@@ -155,7 +156,6 @@ fn kib_of_resync(line: &str) -> Option<u64> {
 /// A new file every tenth of a second, durable before its digest is noted beside the volume.
 const WRITER: &str = "#!/bin/busybox sh
 n=0
-: > /run/sums
 while [ ! -e /run/stop ]; do
     n=$((n + 1))
     dd if=/dev/urandom of=/mnt/$n bs=16k count=1 conv=fsync 2> /dev/null || { echo \"file $n failed\"; exit 1; }
