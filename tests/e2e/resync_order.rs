@@ -33,7 +33,11 @@ fn the_second_volume_waits_for_the_first_on_both_nodes() {
         let mut nbd = Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{volume}")).expect("a Primary serves");
         (0..mib).for_each(|at| nbd.write(at << 20, &vec![at as u8 + 1; 1 << 20]).expect("the write is done"));
     }
+    // Only a resync that has begun is waited for, and which begins first is up to the disks.
+    cluster.b.ok(&["pause-sync", &format!("{RESOURCE}/1")]);
     cluster.b.ok(&["connect", RESOURCE]);
+    cluster.b.wait("the first has begun", LONG, |it| peer(it).volumes[0].replication == ConnectionState::SyncTarget);
+    cluster.b.ok(&["resume-sync", &format!("{RESOURCE}/1")]);
     cluster.a.wait("the second is held", LONG, |status| {
         let [first, second] = [0, 1].map(|volume| &peer(status).volumes[volume]);
         first.replication == ConnectionState::SyncSource
