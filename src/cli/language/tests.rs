@@ -123,24 +123,7 @@ fn all_help_is_translated() {
 /// Somebody's monitoring looks for these, too.
 #[test]
 fn the_japanese_phrases_of_the_timeline_stay_as_they_are() {
-    let kinds = [
-        Kind::NodeJoined,
-        Kind::NodeLost,
-        Kind::NodeLeft,
-        Kind::FencingBegun,
-        Kind::FencingSucceeded,
-        Kind::FencingFailed,
-        Kind::FailoverBegun,
-        Kind::FailoverSucceeded,
-        Kind::Started,
-        Kind::Stopped,
-        Kind::Promoted,
-        Kind::Demoted,
-        Kind::Moved,
-        Kind::Failed,
-        Kind::Configured,
-    ];
-    let all = kinds.map(|kind| {
+    let all = Kind::ALL.map(|kind| {
         let services = vec!["S".into(), "T".into()];
         Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
     });

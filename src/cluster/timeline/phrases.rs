@@ -113,26 +113,29 @@ fn filled(mut rest: &str, node: &str, services: &str, detail: &str) -> String {
 }
 
 #[cfg(test)]
+impl Kind {
+    pub(crate) const ALL: [Self; 15] = [
+        Self::NodeJoined,
+        Self::NodeLost,
+        Self::NodeLeft,
+        Self::FencingBegun,
+        Self::FencingSucceeded,
+        Self::FencingFailed,
+        Self::FailoverBegun,
+        Self::FailoverSucceeded,
+        Self::Started,
+        Self::Stopped,
+        Self::Promoted,
+        Self::Demoted,
+        Self::Moved,
+        Self::Failed,
+        Self::Configured,
+    ];
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
-
-    const ALL: [Kind; 15] = [
-        Kind::NodeJoined,
-        Kind::NodeLost,
-        Kind::NodeLeft,
-        Kind::FencingBegun,
-        Kind::FencingSucceeded,
-        Kind::FencingFailed,
-        Kind::FailoverBegun,
-        Kind::FailoverSucceeded,
-        Kind::Started,
-        Kind::Stopped,
-        Kind::Promoted,
-        Kind::Demoted,
-        Kind::Moved,
-        Kind::Failed,
-        Kind::Configured,
-    ];
 
     fn happening(kind: Kind, services: &[&str]) -> Happening {
         let services = services.iter().map(|name| (*name).to_owned()).collect();
@@ -158,7 +161,7 @@ S, T demoted on N
 S, T moved from {node} to N
 S, T failed on N: {node}
 N changed the configuration: {node}";
-        assert_eq!(ALL.map(|kind| words(&happening(kind, &["S", "T"]))).join("\n"), english);
+        assert_eq!(Kind::ALL.map(|kind| words(&happening(kind, &["S", "T"]))).join("\n"), english);
     }
 
     #[test]
