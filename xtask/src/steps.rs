@@ -171,6 +171,11 @@ pub(crate) const INTEROP_ONLY: &[Step] = &[PACKAGES, INTEROP];
 /// The long runs. Counts are taken from the environment where it has them.
 pub(crate) const FULL: &[Step] = &[
     PACKAGES,
+    cargo(
+        "assertions",
+        "the short tests that `test` runs optimised, with debug assertions",
+        &["test", "--locked", "--test=golden", "--test=scheduler", "--test=fencing", "--test=address"],
+    ),
     Step {
         name: "sim",
         heading: "many seeded worlds (SHIMAI_SIM_SEEDS)",
