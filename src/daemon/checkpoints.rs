@@ -29,7 +29,8 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
         (Verb::CheckpointCreate, since) => {
             let random =
                 random_u64().map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
-            let id = CheckpointId(clock::time_of_day().as_secs() << 32 | random >> 32);
+            let known = listed.iter().filter_map(|known| CheckpointId::parse(&known.name));
+            let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
             running.make_checkpoint(id, since).await?;
             listed = running.checkpoints().await?;
             listed.retain(|known| known.name == id.to_string());

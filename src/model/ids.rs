@@ -45,11 +45,21 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A checkpoint: the second since 1970 in which it was made in the upper half, chance in the lower. Written as 16 hexadecimal digits.
+/// A checkpoint: about the second since 1970 in which it was made in the upper half, chance in the lower. Written as 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CheckpointId(pub u64);
 
 impl CheckpointId {
+    /// A name that is further ahead of the clock comes of a wrong one, and must not hand its date on.
+    const AHEAD_SECONDS_MAX: u64 = 600;
+
+    /// A new one, which sorts behind those that are `known`: also within one second, and if the peer's clock is a little ahead.
+    #[must_use]
+    pub fn after(known: impl IntoIterator<Item = Self>, now_s: u64, chance: u32) -> Self {
+        let credible = known.into_iter().filter(|it| it.made() <= now_s + Self::AHEAD_SECONDS_MAX);
+        Self(credible.map(|it| it.0 + 1).fold(now_s << 32, u64::max) + u64::from(chance))
+    }
+
     /// `None` if it is not written so.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -94,4 +104,18 @@ impl CommandId {
     pub const OF_THE_MACHINE: Self = Self(u64::MAX);
     /// What the loop around the machine asks of it.
     pub const OF_THE_LOOP: Self = Self(u64::MAX - 1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_sorts_behind_earlier_ones_but_does_not_inherit_a_wrong_date() {
+        let first = CheckpointId::after([], 1000, u32::MAX);
+        assert_eq!(first.made(), 1000);
+        assert!([990, 1000, 1001].iter().all(|now| CheckpointId::after([first], *now, 0) > first));
+        assert_ne!(CheckpointId::after([first], 1000, 1), CheckpointId::after([first], 1000, 2));
+        assert_eq!(CheckpointId::after([first, CheckpointId(u64::MAX)], 2000, 7).made(), 2000);
+    }
 }

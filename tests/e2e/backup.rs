@@ -161,6 +161,14 @@ fn a_chain_goes_on_after_a_restart_and_a_resize_and_begins_anew_when_both_have_c
 }
 
 #[test]
+fn of_checkpoints_made_in_a_hurry_it_is_the_oldest_that_make_room() {
+    let cluster = Cluster::with_primary(Options::default());
+    let made: Vec<_> = (0..20).map(|_| checkpoints(&cluster.b, "create").remove(0).name).collect();
+    let kept: Vec<_> = checkpoints(&cluster.b, "list").into_iter().map(|it| it.name).collect();
+    assert_eq!(kept, made[4..]);
+}
+
+#[test]
 fn libnbd_and_qemu_read_a_dirty_bitmap_and_an_image() {
     let cluster = Cluster::with_primary(Options::default());
     let first = checkpoints(&cluster.b, "create").remove(0).name;
