@@ -3,11 +3,13 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use shimai::nbd::client::Client;
+use shimai::nbd::client::{Client, Replies};
 use shimai_fuzz::script::steps;
 
 fuzz_target!(|input: &[u8]| {
-    let (mut client, _) = Client::with_context("data", (input.len() % 2 == 1).then_some("base:allocation"));
+    let context = (input.len() % 2 == 1).then_some("base:allocation");
+    let replies = if input.len() % 8 == 6 { Replies::Simple } else { Replies::Structured(context) };
+    let (mut client, _) = Client::asking_for("data", replies);
     let (mut events, mut out) = (Vec::new(), BytesMut::new());
     for (cookie, step) in (0..).zip(steps(input)) {
         out.clear();

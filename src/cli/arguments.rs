@@ -15,6 +15,7 @@ use super::device::Devices;
 use super::drill::{DRILL, Drill};
 use super::groups::{Group, Words};
 use super::import::Import;
+use super::map::Map;
 use super::simulate::{SIMULATE, Simulate};
 pub use super::target::Target;
 use super::watching::Watching;
@@ -193,6 +194,8 @@ pub enum Command {
     /// Block devices
     #[command(flatten)]
     Devices(Devices),
+    /// On a client: make a block device of a volume, and keep it connected through moves and failovers
+    Map(Map),
     /// Monitoring
     #[command(flatten)]
     Watching(Watching),
@@ -708,6 +711,7 @@ impl Command {
             | Self::Bench(_)
             | Self::Backups(_)
             | Self::Devices(_)
+            | Self::Map(_)
             | Self::Watching(_)
             | Self::Import(_)
             | Self::Simulate(_)
@@ -775,6 +779,7 @@ impl Command {
             | Self::Bench(_)
             | Self::Backups(_)
             | Self::Devices(_)
+            | Self::Map(_)
             | Self::Watching(_)
             | Self::Import(_)
             | Self::Simulate(_)

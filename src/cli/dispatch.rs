@@ -11,8 +11,8 @@ use super::backup::{self, Backups};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
-    administer, bench, configuration, consent, demo, device, drill, help, import, language, metadata, monitor, named,
-    saved, simulate, timeline, watching,
+    administer, bench, configuration, consent, demo, device, drill, help, import, language, map, metadata, monitor,
+    named, saved, simulate, timeline, watching,
 };
 
 /// Exit code: it could not be tried.
@@ -161,6 +161,7 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Backups(Backups::Backup(options)) => backup::backup(common, options),
         Command::Backups(Backups::Restore(options)) => backup::restore(common, options),
         Command::Devices(command) => device::perform(common, command),
+        Command::Map(options) => map::map(options),
         Command::Watching(command) => watching::perform(common, command),
         Command::Import(options) => import::import(common, options),
         Command::Demo(options) => demo::demo(options),

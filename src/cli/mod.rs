@@ -48,6 +48,7 @@ mod histogram;
 mod import;
 pub mod language;
 mod manual;
+mod map;
 mod metadata;
 mod monitor;
 mod named;

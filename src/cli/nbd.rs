@@ -14,9 +14,12 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
 
 use crate::io::buffer::{AlignedBuffer, BufferPool};
+use crate::io::nbd_device::Opened;
 use crate::io::unix;
-use crate::nbd::client::{Client, ClientEvent};
+use crate::nbd::client::{Client, ClientEvent, Replies};
+use crate::nbd::negotiation::NameError;
 use crate::nbd::uri;
+use crate::nbd::wire::STRING_BYTES_MAX;
 
 /// What one receive takes at most.
 const RECEIVE_BYTES: usize = 256 << 10;
@@ -88,6 +91,7 @@ pub(super) struct Connection {
     events: Vec<ClientEvent>,
     /// Size of the export.
     pub(super) bytes: u64,
+    flags: u16,
 }
 
 impl Connection {
@@ -98,21 +102,30 @@ impl Connection {
 
     /// The same, for who has less patience.
     pub(super) fn open_within(address: &Address, patience: Duration) -> anyhow::Result<Self> {
-        Self::negotiate(address, None, patience)
+        Self::negotiate(address, Replies::Structured(None), patience)
     }
 
     /// The same, for who will ask for block status.
     pub(super) fn open_with(address: &Address, context: &str) -> anyhow::Result<Self> {
-        Self::negotiate(address, Some(context), OPEN_PATIENCE)
+        Self::negotiate(address, Replies::Structured(Some(context)), OPEN_PATIENCE)
     }
 
-    fn negotiate(address: &Address, context: Option<&str>, patience: Duration) -> anyhow::Result<Self> {
+    /// Opens an export for the kernel's driver.
+    pub(super) fn open_for_kernel(address: &Address) -> anyhow::Result<Opened> {
+        let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_PATIENCE)?;
+        Ok(Opened { socket, bytes, flags })
+    }
+
+    fn negotiate(address: &Address, replies: Replies<'_>, patience: Duration) -> anyhow::Result<Self> {
+        if address.export.len() > STRING_BYTES_MAX {
+            bail!(NameError::TooLong(address.export.len()));
+        }
         let deadline = Instant::now() + patience;
         let socket = match &address.place {
             Place::Unix(path) => unix::connect(path)?,
             Place::Tcp(host, port) => connect_tcp(host, *port, patience)?.into(),
         };
-        let (client, greeting) = Client::with_context(&address.export, context);
+        let (client, greeting) = Client::asking_for(&address.export, replies);
         let buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
         let mut connection = Self {
             socket,
@@ -124,6 +137,7 @@ impl Connection {
             long: None,
             events: Vec::new(),
             bytes: 0,
+            flags: 0,
         };
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -131,8 +145,8 @@ impl Connection {
                 bail!("the server does not open the export within {} s", patience.as_secs());
             }
             for event in connection.exchange(left)? {
-                if let ClientEvent::Ready { bytes, .. } = event {
-                    connection.bytes = bytes;
+                if let ClientEvent::Ready { bytes, flags } = event {
+                    (connection.bytes, connection.flags) = (bytes, flags);
                     return Ok(connection);
                 }
             }

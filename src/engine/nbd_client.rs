@@ -74,6 +74,8 @@ pub(super) struct NbdClient {
     has_taken_leave: bool,
     /// It was given up for somebody who waits for its place.
     pub(super) makes_room: bool,
+    /// A command has come from it.
+    pub(super) has_asked: bool,
 }
 
 impl NbdClient {
@@ -108,6 +110,7 @@ impl NbdClient {
             is_closing: false,
             has_taken_leave: false,
             makes_room: false,
+            has_asked: false,
         };
         let mut outputs = Vec::new();
         client.session.greeting(&mut outputs);
@@ -224,6 +227,11 @@ impl NbdClient {
     /// Whether work that has not begun is still to be done for it.
     pub(super) fn is_owed_work(&self) -> bool {
         !self.is_closing || self.has_taken_leave
+    }
+
+    /// What it has called itself.
+    pub(super) fn name(&self) -> Option<&str> {
+        self.session.client()
     }
 
     /// Whether it has opened nothing yet.

@@ -257,6 +257,7 @@ impl NbdServer {
     /// Parses what clients have sent; requests go to `events`.
     pub(super) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
         let Self { clients, openers, rests, gates, status, image_commands, outputs, .. } = self;
+        let mut successors = Vec::new();
         clients.step(|client| {
             client.step(exports, outputs);
             for output in outputs.drain(..) {
@@ -269,6 +270,9 @@ impl NbdServer {
                         events.extend(count_opener(openers, client, 1));
                     }
                     Output::Command(command) => {
+                        if !std::mem::replace(&mut client.has_asked, true) {
+                            successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
+                        }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
                         match translate(id, client.open.expect("it has commands"), command.kind, exports, ring) {
                             Translated::Request(request, remainder) => {
@@ -289,6 +293,12 @@ impl NbdServer {
                 }
             }
         });
+        // Before anything is answered. What the earlier ones have asked until now stays ahead of all that follows an answer.
+        for (id, open, name) in successors {
+            for earlier in clients.touch_all(|it| it.id < id && it.open == open && it.name() == Some(&name)) {
+                earlier.give_up("it has come back on another connection", exports.now, ring);
+            }
+        }
     }
 
     /// Whether a client has got a reply.

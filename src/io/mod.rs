@@ -28,6 +28,7 @@ pub mod interfaces;
 pub mod listeners;
 pub mod mapped;
 pub mod namespace;
+pub mod nbd_device;
 pub mod netlink;
 pub mod page_cache;
 pub mod process;

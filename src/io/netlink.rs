@@ -12,7 +12,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkDeserializable,
+    NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
@@ -107,7 +108,11 @@ impl Netlink {
     /// # Errors
     /// The kernel refused.
     pub fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        Self::of(NETLINK_ROUTE)
+    }
+
+    pub(super) fn of(protocol: isize) -> io::Result<Self> {
+        let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0 })
@@ -147,9 +152,13 @@ impl Netlink {
         }
     }
 
-    pub(super) fn ask(&mut self, request: RouteNetlinkMessage, flags: u16) -> io::Result<Vec<RouteNetlinkMessage>> {
+    pub(super) fn ask<M: NetlinkSerializable + NetlinkDeserializable>(
+        &mut self,
+        request: M,
+        flags: u16,
+    ) -> io::Result<Vec<M>> {
         self.sequence = self.sequence.wrapping_add(1);
-        let mut message = NetlinkMessage::from(request);
+        let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(request));
         message.header.flags = NLM_F_REQUEST | flags;
         message.header.sequence_number = self.sequence;
         message.finalize();
@@ -166,12 +175,11 @@ impl Netlink {
     }
 
     /// Takes the messages of a packet; whether the last one was among them.
-    fn read(&self, packet: &[u8], answers: &mut Vec<RouteNetlinkMessage>) -> io::Result<bool> {
+    fn read<M: NetlinkDeserializable>(&self, packet: &[u8], answers: &mut Vec<M>) -> io::Result<bool> {
         let broken = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
         let mut rest = packet;
         while !rest.is_empty() {
-            let message =
-                NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest).map_err(|error| broken(error.to_string()))?;
+            let message = NetlinkMessage::<M>::deserialize(rest).map_err(|error| broken(error.to_string()))?;
             let length = usize::try_from(message.header.length).unwrap_or(usize::MAX).next_multiple_of(4);
             rest = rest.get(length..).unwrap_or_default();
             // What is left of a question that failed half way.

@@ -5,7 +5,7 @@
 //! Requests are encoded one by one; the caller chooses cookies that are not in use and sends what was encoded.
 //!
 //! ```text
-//!   Greeting ──► StructuredReply ──► (Context) ──► Go ──► Reply ──► (SimpleData | ChunkData) ──► Reply …
+//!   Greeting ──► (StructuredReply) ──► (Context) ──► Go ──► Reply ──► (SimpleData | ChunkData) ──► Reply …
 //! ```
 //!
 //! Not here: TLS, more than one metadata context, the old way to open (`EXPORT_NAME`). The server is trusted no more than a client
@@ -125,11 +125,21 @@ enum Expect {
     Chunk(ChunkHeader),
 }
 
+/// What a client asks for before it opens an export.
+#[derive(Clone, Copy, Debug)]
+pub enum Replies<'a> {
+    /// Nothing: the kernel's driver, for one, reads no others.
+    Simple,
+    /// Structured replies, and the block status of that context.
+    Structured(Option<&'a str>),
+}
+
 /// A connection to a server.
 #[derive(Debug)]
 pub struct Client {
     input: Rope,
     expect: Expect,
+    wants_structure: bool,
     wants_context: bool,
     pending: BTreeMap<u64, Pending>,
 }
@@ -141,17 +151,20 @@ impl Client {
     /// When the name is longer than the protocol allows; check what a person typed.
     #[must_use]
     pub fn connect_bytes(export: &str) -> (Self, Bytes) {
-        Self::with_context(export, None)
+        Self::asking_for(export, Replies::Structured(None))
     }
 
-    /// The same for who will ask for the block status of a context.
+    /// The same with other wishes.
     #[must_use]
-    pub fn with_context(export: &str, context: Option<&str>) -> (Self, Bytes) {
+    pub fn asking_for(export: &str, replies: Replies<'_>) -> (Self, Bytes) {
         assert!(export.len() <= STRING_BYTES_MAX, "a name has {STRING_BYTES_MAX} bytes at most");
         let mut out = BytesMut::new();
         out.put_u32(ClientFlags::FIXED_NEWSTYLE.0);
-        OptionHeader { kind: OptionKind::STRUCTURED_REPLY, bytes: 0 }.encode(&mut out);
-        if let Some(context) = context {
+        let wants_structure = matches!(replies, Replies::Structured(_));
+        if wants_structure {
+            OptionHeader { kind: OptionKind::STRUCTURED_REPLY, bytes: 0 }.encode(&mut out);
+        }
+        if let Replies::Structured(Some(context)) = replies {
             let [export, context] =
                 [export, context].map(|name| [&(name.len() as u32).to_be_bytes(), name.as_bytes()].concat());
             let data = [export, 1u32.to_be_bytes().into(), context].concat();
@@ -171,7 +184,8 @@ impl Client {
         let client = Self {
             input: Rope::default(),
             expect: Expect::Greeting,
-            wants_context: context.is_some(),
+            wants_structure,
+            wants_context: matches!(replies, Replies::Structured(Some(_))),
             pending: BTreeMap::new(),
         };
         (client, out.freeze())
@@ -298,7 +312,7 @@ impl Client {
         if !greeting.flags.contains(HandshakeFlags::FIXED_NEWSTYLE) {
             return Err(ClientError::NotFixedNewstyle);
         }
-        self.expect = Expect::StructuredReply;
+        self.expect = if self.wants_structure { Expect::StructuredReply } else { Expect::Go { info: None } };
         Ok(true)
     }
 

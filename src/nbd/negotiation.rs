@@ -17,7 +17,7 @@ use super::export::{BLOCK_BYTES_PREFERRED, Catalogue, Export};
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output, Tls};
 use super::status::Context;
-use super::terms::{Headers, Terms};
+use super::terms::{Headers, Suffix, Terms};
 use super::wire::{
     ClientFlags, DecodeError, EXPORT_NAME_PADDING_BYTES, InfoKind, OptionHeader, OptionKind, OptionReplyHeader,
     OptionReplyKind, STRING_BYTES_MAX, clip,
@@ -236,7 +236,7 @@ impl Negotiation {
             Ok(name) => name,
             Err(error) => return Step::Closed(CloseReason::BadName(error)),
         };
-        let Some(export) = catalogue.find(name) else {
+        let Some(export) = find(catalogue, name) else {
             return Step::Closed(CloseReason::UnknownExport(name.to_owned()));
         };
         if let Some(refusal) = export.refusal {
@@ -248,7 +248,7 @@ impl Negotiation {
         if !self.client.contains(ClientFlags::NO_ZEROES) {
             answer.put_bytes(0, EXPORT_NAME_PADDING_BYTES);
         }
-        self.open(export, answer, out)
+        self.open(name, export, answer, out)
     }
 
     fn on_info_or_go(
@@ -263,7 +263,7 @@ impl Negotiation {
             Ok(request) => request,
             Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
         };
-        let Some(export) = catalogue.find(&name) else {
+        let Some(export) = find(catalogue, &name) else {
             return refuse_unknown(kind, &name, out);
         };
         let is_go = kind == OptionKind::GO;
@@ -274,7 +274,7 @@ impl Negotiation {
         self.put_infos(limits, kind, &export, &wanted, &mut answer);
         put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
         if is_go {
-            return self.open(export, answer, out);
+            return self.open(&name, export, answer, out);
         }
         out.push(Output::Send(answer.freeze()));
         Step::Progress
@@ -336,7 +336,7 @@ impl Negotiation {
             Ok(request) => request,
             Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
         };
-        let Some(Export { name, mut contexts, .. }) = catalogue.find(&name) else {
+        let Some(Export { name, mut contexts, .. }) = find(catalogue, &name) else {
             return refuse_unknown(kind, &name, out);
         };
         contexts.retain(|context| {
@@ -363,15 +363,23 @@ impl Negotiation {
     /// Contexts count for the export for which they were chosen.
     fn terms(&self, export: &Export) -> Terms {
         let chosen = self.chosen.as_ref().filter(|(name, _)| *name == export.name);
-        Terms { headers: self.headers, contexts: chosen.map(|(_, contexts)| contexts.clone()).unwrap_or_default() }
+        Terms {
+            headers: self.headers,
+            contexts: chosen.map(|(_, contexts)| contexts.clone()).unwrap_or_default(),
+            ..Terms::default()
+        }
     }
 
     /// `Opened` comes before the bytes that tell the client, so that the owner knows first.
-    fn open(&self, export: Export, answer: BytesMut, out: &mut Vec<Output>) -> Step {
+    fn open(&self, name: &str, export: Export, answer: BytesMut, out: &mut Vec<Output>) -> Step {
         out.push(Output::Opened(export.clone()));
         out.push(Output::Send(answer.freeze()));
-        Step::Opened { terms: self.terms(&export), export }
+        Step::Opened { terms: Terms { suffix: Suffix::split(name).1, ..self.terms(&export) }, export }
     }
+}
+
+fn find(catalogue: &dyn Catalogue, name: &str) -> Option<Export> {
+    catalogue.find(Suffix::split(name).0)
 }
 
 fn on_abort(out: &mut Vec<Output>) -> Step {

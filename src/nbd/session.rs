@@ -329,6 +329,12 @@ impl Session {
         }
     }
 
+    /// What the client has called itself, once an export is open.
+    #[must_use]
+    pub fn client(&self) -> Option<&str> {
+        if let Phase::Transmitting(transmission) = &self.phase { transmission.client() } else { None }
+    }
+
     /// Whether nothing more will be read from this client.
     #[must_use]
     pub fn is_closed(&self) -> bool {

@@ -1,8 +1,41 @@
 //! What a client and the server have agreed on when an export is opened.
 
+use std::fmt;
+
 use super::export::Export;
 use super::status::Context;
 use super::wire::{RequestHeader, TransmissionFlags};
+
+const WRITETHROUGH: &str = "/writethrough";
+const CLIENT: &str = "/client=";
+
+/// What a client that connects anew asks for behind the name of an export: `NAME[/writethrough][/client=WHO]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Suffix {
+    /// Every request counts as having `FUA`: its application would not learn of a cache that was lost.
+    pub writes_through: bool,
+    /// It uses one connection at a time. The first command on this one ends those before it, on which writes may still be under way
+    /// that it has sent again since, and overwritten.
+    pub client: Option<String>,
+}
+
+impl Suffix {
+    /// The export's own name, and what stands behind it.
+    #[must_use]
+    pub fn split(name: &str) -> (&str, Self) {
+        let named = name.rsplit_once(CLIENT).filter(|(_, who)| !who.is_empty() && !who.contains('/'));
+        let (name, client) = named.map_or((name, None), |(name, who)| (name, Some(who.to_owned())));
+        let plain = name.strip_suffix(WRITETHROUGH);
+        (plain.unwrap_or(name), Self { writes_through: plain.is_some(), client })
+    }
+}
+
+impl fmt::Display for Suffix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.writes_through { WRITETHROUGH } else { "" })?;
+        self.client.iter().try_for_each(|who| write!(f, "{CLIENT}{who}"))
+    }
+}
 
 /// How requests and replies are framed. Each form can say all that the one before can.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +67,8 @@ pub struct Terms {
     pub headers: Headers,
     /// What `BLOCK_STATUS` tells of, each once. None with simple replies.
     pub contexts: Vec<Context>,
+    /// What stood behind the name.
+    pub suffix: Suffix,
 }
 
 impl Terms {
@@ -44,5 +79,24 @@ impl Terms {
             | TransmissionFlags::SEND_DF.when(self.headers >= Headers::Structured)
             | TransmissionFlags::BLOCK_STATUS_PAYLOAD
                 .when(self.headers == Headers::Extended && !self.contexts.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suffix_that_is_not_understood_stays_in_the_name() {
+        let table = [
+            ("data/0@7/writethrough/client=db", "data/0@7"),
+            ("/client=db", ""),
+            ("data/client=db/writethrough", "data/client=db"),
+            ("data/client=", "data/client="),
+        ];
+        for (whole, expected) in table {
+            let (name, suffix) = Suffix::split(whole);
+            assert_eq!((name, format!("{name}{suffix}").as_str()), (expected, whole));
+        }
     }
 }

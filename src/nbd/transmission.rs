@@ -164,6 +164,10 @@ impl Transmission {
         Self { export, terms, expect: Expect::Header, in_flight: Slab::new(), payload_bytes_in_flight: 0 }
     }
 
+    pub(super) fn client(&self) -> Option<&str> {
+        self.terms.suffix.client.as_deref()
+    }
+
     pub(super) fn waits_for_memory(&self, allowed: Allowed) -> bool {
         matches!(&self.expect, Expect::Memory(request) if !self.has_room(request, allowed))
     }

@@ -75,7 +75,7 @@ pub fn complete(
     terms: &Terms,
 ) -> Result<CommandKind, Refused> {
     if request.command == CommandNumber::WRITE {
-        let fua = request.flags.contains(CommandFlags::FUA);
+        let fua = request.flags.contains(CommandFlags::FUA) || terms.suffix.writes_through;
         return Ok(CommandKind::Write { offset: request.offset, payload, fua });
     }
     let request = RequestHeader { bytes: payload.try_get_u64().unwrap_or(0), ..*request };
@@ -174,7 +174,7 @@ fn check_extent(request: &RequestHeader, export: &Export, bytes_max: u64) -> Res
 
 fn admit(request: &RequestHeader, terms: &Terms) -> CommandKind {
     let RequestHeader { flags, command, offset, bytes, .. } = *request;
-    let fua = flags.contains(CommandFlags::FUA);
+    let fua = flags.contains(CommandFlags::FUA) || terms.suffix.writes_through;
     match command {
         CommandNumber::READ => CommandKind::Read { offset, bytes: u32::try_from(bytes).expect("reads are limited") },
         CommandNumber::BLOCK_STATUS => block_status(request, terms.contexts.clone()),

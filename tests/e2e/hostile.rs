@@ -244,6 +244,19 @@ fn a_payload_that_is_only_announced_takes_no_memory() {
 }
 
 #[test]
+fn a_write_that_is_late_on_a_clients_earlier_connection_overwrites_nothing() {
+    let cluster = Cluster::with_primary(Options::default());
+    let open = |who| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/client={who}")).unwrap();
+    let [mut other, mut earlier, mut later, mut spare] = ["other", "db", "db", "db"].map(open);
+    earlier.write(0, &[1; 512]).expect("connections that are not used yet end none");
+    later.write(0, &[2; 512]).unwrap();
+    earlier.write(0, &[1; 512]).expect_err("it has a successor");
+    for client in [&mut other, &mut spare] {
+        assert_eq!(client.read(0, 512).unwrap()[..], [2; 512]);
+    }
+}
+
+#[test]
 fn ten_thousand_connections_at_each_socket_leave_nothing_behind() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 7, Ledger::default());

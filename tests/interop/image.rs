@@ -32,8 +32,8 @@ const MODULES: &[(&str, &str)] = &[
     ("drbd", "usermode_helper=/sbin/helper"),
     ("nbd", "nbds_max=4"),
 ];
-/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine.
-const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback"];
+/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine, a watchdog.
+const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog"];
 /// Programs of other packages, with the libraries that they need.
 const PROGRAMS: &[&str] = &[
     "drbdadm",

@@ -84,6 +84,21 @@ fn a_write_that_is_too_large_is_thrown_away_or_ends_the_session() {
 }
 
 #[test]
+fn all_that_writes_has_fua_under_the_name_that_writes_through() {
+    use CommandKind::{Trim, Write, WriteZeroes};
+    for (name, expected) in [("data", false), ("data/writethrough", true)] {
+        let mut session = session();
+        feed(&mut session, crate::nbd::Client::connect_bytes(name).1);
+        for (cookie, number) in (1..).zip([CommandNumber::WRITE, CommandNumber::TRIM, CommandNumber::WRITE_ZEROES]) {
+            let mut bytes = BytesMut::from(&request(number, CommandFlags::NONE, cookie, 0, 512)[..]);
+            bytes.put_bytes(3, if number == CommandNumber::WRITE { 512 } else { 0 });
+            let kind = command(&feed(&mut session, bytes)).kind;
+            assert!(matches!(kind, Write { fua, .. } | Trim { fua, .. } | WriteZeroes { fua, .. } if fua == expected));
+        }
+    }
+}
+
+#[test]
 fn a_payload_inside_one_chunk_is_not_copied() {
     let mut session = opened(false);
     let mut bytes = BytesMut::from(&request(CommandNumber::WRITE, CommandFlags::FUA, 1, 512, 512)[..]);

@@ -3,13 +3,15 @@
 use super::image::Image;
 use super::machine::{Machine, Place};
 use super::room::{CHARLIE, NAMES, Room, soon};
-use super::{CLIENTS, Server};
+use super::{CLIENTS, Server, file};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::{run, spawn};
 use crate::site::{commands, section};
 use std::fs;
 use std::path::PathBuf;
+
+const PACEMAKER: &str = include_str!("../../../docs/pacemaker.md");
 
 /// Each round reads what the one before has written, through one qemu-io. It ends with its parent.
 const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
@@ -30,6 +32,8 @@ impl Verifier {
         let lines = commands(section(CLIENTS, "QEMU"));
         run(inside(namespace, "sh").args(["-c", &lines[0]]));
         let image = lines[1].split(' ').find(|word| word.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
+        // The programs from which `an_upgrade_…` begins may not know it.
+        let image = image.replace("/client=$(hostname)", "");
         let verifier =
             Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", ROUNDS, &image]), &log)), log };
         verifier.goes_on();
@@ -64,37 +68,73 @@ fn a_node_that_loses_its_lease_hangs_up_and_answers_no_error() {
     client.goes_on();
 }
 
-/// On the first 160 MiB of the volume. One connection commits row after row, and ends at the first error.
+/// Each client has a part of the volume: `map` the first 16 MiB, then comes PostgreSQL, libnbd at 176, and from 177 on `nbd-client`.
+const VOLUME_MIB: u64 = 192;
+
+/// One connection commits row after row, and ends at the first error.
 const DATABASE: &str = r#"set -e; export PATH=$PATH:/usr/lib/postgresql/15/bin PGUSER=postgres
-    mkfs.ext4 -q -E nodiscard /run/data 160M; mount -o loop /run/data /mnt; chown postgres /mnt
+    mkfs.ext4 -qF -E nodiscard,offset=16777216 /run/data 160M; mount -o loop,offset=16M /run/data /mnt; chown postgres /mnt
     runuser -u postgres -- sh -ec 'initdb --no-sync -k -D /mnt/main; pg_ctl -D /mnt/main -l /tmp/log -t 200 start'
     psql -c 'CREATE TABLE book (number serial)'
     yes 'INSERT INTO book DEFAULT VALUES; SELECT pg_sleep(0.1);' 2>&- | psql -v ON_ERROR_STOP=1 >/committed 2>&1 &"#;
 
-const FILES: &str = "mkfs.ext4 -q -E nodiscard /dev/nbd0 && mount /dev/nbd0 /mnt && touch /written &&
-    { (n=0; while [ ! -e /enough ] && echo $n | dd of=/mnt/$n conv=fsync 2>&-; do echo $n; n=$((n + 1)); sleep 0.5; done; touch /ended) >/written & }";
+/// Goes on from the page's program.
+const BLOCKS: &str = r#"
+for number in range(10**9):
+    assert volume.ask(lambda it: it.pread(4096, 176 << 20)) == number.to_bytes(8, "big") * 512
+    volume.ask(lambda it: it.pwrite((number + 1).to_bytes(8, "big") * 512, 176 << 20))
+    print("wrote", flush=True)
+    time.sleep(0.02)
+"#;
+
+const FILES: &str = "mkdir /$d && mkfs.ext4 -q -E nodiscard /dev/$d 14M && mount /dev/$d /$d && touch /$d.written &&
+    { (n=0; while [ ! -e /enough ] && echo $n | dd of=/$d/$n conv=fsync 2>&-; do echo $n; n=$((n + 1)); sleep 0.5; done; touch /$d.ended) >/$d.written & }";
+
+const FILES_ARE_THERE: &str =
+    "touch /enough; until [ -e /$d.ended ]; do sleep 1; done; umount /$d && echo 3 >/proc/sys/vm/drop_caches &&
+    fsck.ext4 -fn /dev/$d && mount /dev/$d /$d && (cd /$d && xargs cat </$d.written | cmp - /$d.written) && umount /$d";
+
+const DEVICES: [&str; 2] = ["nbd0", "nbd1"];
 
 #[test]
 fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
-    let mut room = Room::of(3, 192).clustered();
+    let mut room = Room::of(3, VOLUME_MIB).clustered();
     room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let kernel = emulated(&room);
     ["QEMU", "libnbd"].iter().for_each(|title| drop(room.follow(CLIENTS, title)));
     room.sh(CHARLIE, DATABASE);
-    for line in ["QEMU", "The kernel"].iter().flat_map(|title| commands(section(CLIENTS, title))) {
-        kernel.sh(&line.replace("--fork", &format!("--fork --offset={}", 160 << 20)));
-    }
-    kernel.sh(FILES);
+    let (program, log) = (file(CLIENTS, "staying.py") + BLOCKS, room.folder.path().join("libnbd.log"));
+    let _libnbd = Server(spawn(inside(&room.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
+    let follow = |title| {
+        for line in commands(section(CLIENTS, title)) {
+            let line = line.replace("--fork", &format!("--fork --offset={}", 177 << 20));
+            kernel.sh(&line.replace(" &", " >>/map.log 2>&1 & echo $! >/map.pid"));
+        }
+    };
+    kernel.sh("cd / && cpio -idu </dev/vdc");
+    ["QEMU", "The kernel", "nbd-client"].into_iter().for_each(follow);
+    let on_both = |line| DEVICES.iter().for_each(|device| drop(kernel.sh(&format!("d={device}; {line}"))));
+    on_both(FILES);
     let rows = |room: &Room| room.sh(CHARLIE, "cat /committed").matches("INSERT").count();
     let all_go_on = |room: &Room| {
         grows("PostgreSQL commits", || rows(room));
-        grows("the kernel writes files", || kernel.sh("cat /written").lines().count());
+        grows("libnbd writes", || {
+            let log = fs::read_to_string(&log).unwrap();
+            assert!(!log.contains("Traceback"), "{}", log.replace("wrote\n", ""));
+            log.lines().count()
+        });
+        for device in DEVICES {
+            grows(&format!("{device} takes files"), || kernel.sh(&format!("cat /{device}.written")).lines().count());
+        }
     };
     all_go_on(&room);
     let next = 1 - room.serving();
     room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
     room.wait(next, "shimai check health");
     all_go_on(&room);
+    // The failover is seen through by a `map` that has not made the device.
+    kernel.sh("kill -9 $(cat /map.pid)");
+    follow("The kernel");
     room.pull_plug(room.serving());
     all_go_on(&room);
 
@@ -104,18 +144,44 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     room.sh(CHARLIE, &format!("{anew} stop && umount /mnt"));
     room.wait(CHARLIE, "umount /run/data");
     room.follow(CLIENTS, "libnbd");
-    room.sh(CHARLIE, &format!("e2fsck -fn /run/data && mount -o loop /run/data /mnt && {anew} start"));
+    room.sh(
+        CHARLIE,
+        &format!("e2fsck -fn '/run/data?offset=16777216' && mount -o loop,offset=16M /run/data /mnt && {anew} start"),
+    );
     let found =
         room.sh(CHARLIE, &format!("psql -U postgres -Atc 'SELECT count(*) FROM book WHERE number <= {committed}'"));
     assert_eq!(found, committed.to_string());
-    kernel.sh("touch /enough; until [ -e /ended ]; do sleep 1; done; umount /mnt && echo 3 >/proc/sys/vm/drop_caches");
-    kernel.sh("fsck.ext4 -fn /dev/nbd0 && mount /dev/nbd0 /mnt && (cd /mnt && xargs cat </written | cmp - /written) && umount /mnt");
+    on_both(FILES_ARE_THERE);
     kernel.sh("! dmesg | grep -i 'I/O error'");
+    kernel.sh(MAP);
     kernel.sh(DEVICE);
+    let gate = PACEMAKER.split('`').find_map(|it| it.strip_prefix("ExecStartPre=")).unwrap();
+    kernel.sh(&WATCHDOG.replace("GATE", gate));
 }
 
+/// `map` takes nobody's device, ends with its own, and lets requests fail when their time is up.
+const MAP: &str = r#"set -ex
+    shimai map nbd://10.77.0.100/data /dev/nbd0 2>&1 | grep 'another .shimai map'; kill $(cat /map.pid)
+    for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use for something else'; done
+    shimai map nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep 'refused the export'
+    nbd-client -d /dev/nbd1
+    shimai map --writeback --io-timeout 2 --reconnect-delay 2 nbd://10.77.0.100/data /dev/nbd2 &
+    reads() { dd if=/dev/nbd2 bs=4096 count=1 iflag=direct | wc -c | grep 4096; }
+    until grep -x nbd://10.77.0.100/data /sys/block/nbd2/backend && reads; do sleep 1; done
+    ip link set eth0 down; reads && exit 1
+    ip link set eth0 up; until reads; do sleep 1; done
+    nbd-client -d /dev/nbd2; wait $!"#;
+
+/// While there is a machine that may be reset: what is to hold Pacemaker back does so until a real driver is armed.
+const WATCHDOG: &str = r#"set -ex; modprobe softdog; GATE & gate=$!
+    shimai daemon >/log 2>&1 &
+    until shimai check liveness; do sleep 1; done; shimai cluster init own; sleep 2; kill -0 $gate
+    shimai stonith create dog watchdog timeout=60 pcmk_host_list=delta whole-node=true
+    wait $gate; grep -x 60 /sys/class/watchdog/watchdog0/timeout
+    shimai shutdown; wait $!; grep -x inactive /sys/class/watchdog/watchdog0/state"#;
+
 /// While there is a machine with the driver: `attach-device` takes a free device of it, and gives it back only when it is not in use.
-const DEVICE: &str = r#"set -ex; cd /; cpio -idu </dev/vdc
+const DEVICE: &str = r#"set -ex
     echo 'resource own { device /dev/drbd7; disk /dev/vda; meta-disk internal;
         on delta { address 127.0.0.1:1; } on echo { address 127.0.0.1:2; } }' >/etc/drbd.conf
     shimai create-md own; shimai daemon >/log 2>&1 &

@@ -1,0 +1,161 @@
+//! `map`: a volume of other machines as `/dev/nbdN`, which stays through moves and failovers. No data passes through this process.
+//!
+//! ```text
+//!   open the export ─▶ offer it to the kernel, again and again ─▶ it is hung up on ─▶ open the export …
+//! ```
+//!
+//! The kernel does not say whether it has taken an offer, hence the repetition. So a `map` that is started anew simply carries on: its
+//! connection is the spare of the one that the kernel has.
+//!
+//! Invariants: a device never gets an export of another name, or a smaller one; the kernel uses connections in the order in which they
+//! were opened, so the server can end those that it has left, whose writes could overwrite later ones.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use clap::{Args, value_parser};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::socket::{setsockopt, sockopt};
+use sd_notify::NotifyState;
+
+use super::nbd::{Address, Connection, Place};
+use crate::io::nbd_device::{NbdDevice, Opened, become_io_flusher};
+use crate::io::tcp::{self, StreamOptions};
+use crate::nbd::terms::Suffix;
+
+/// With the number of the device it names this client, whichever process keeps it.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// Between two looks at the device and its connection.
+const PAUSE: Duration = Duration::from_millis(500);
+/// A machine that is lost says nothing; the one that has taken its address answers this with a reset.
+const KEEPALIVE: Duration = Duration::from_secs(2);
+/// A day. The kernel counts in ticks, with 32 bits.
+const SECONDS_MAX: u64 = 86_400;
+
+/// Options of `map`.
+#[derive(Clone, Debug, Args)]
+pub struct Map {
+    /// The volume, at an address that follows it
+    #[arg(value_name = "nbd://HOST:PORT/EXPORT")]
+    uri: String,
+    /// The device to make, or to carry on with; `nbd-client -d` takes it away
+    #[arg(value_name = "/dev/nbdN", value_parser = index)]
+    device: u32,
+    /// How long requests wait for a connection before they fail
+    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
+    reconnect_delay: u64,
+    /// When a request without an answer is sent again; longer than the slowest takes
+    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
+    io_timeout: u64,
+    /// Have writes answered before they are stable; if all copies lose power, the device goes on without them, and no error
+    #[arg(long)]
+    writeback: bool,
+}
+
+fn index(device: &str) -> Result<u32, &'static str> {
+    device
+        .strip_prefix("/dev/nbd")
+        .and_then(|it| it.parse::<u16>().ok())
+        .map(u32::from)
+        .ok_or("/dev/nbd0 to /dev/nbd65535 is expected")
+}
+
+/// Runs until the device is taken away.
+pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
+    let mut address: Address = options.uri.parse()?;
+    ensure!(matches!(address.place, Place::Tcp(..)), "for a volume of this node there is `shimai attach-device`");
+    let boot = fs::read_to_string(BOOT_ID).context(BOOT_ID)?;
+    let suffix =
+        Suffix { writes_through: !options.writeback, client: Some(format!("{}-{}", boot.trim(), options.device)) };
+    address.export += &suffix.to_string();
+    let device = NbdDevice {
+        index: options.device,
+        backend: options.uri.clone(),
+        io_timeout: Duration::from_secs(options.io_timeout),
+        reconnect_delay: Duration::from_secs(options.reconnect_delay),
+    };
+    let _only_one = lock(&device)?;
+    become_io_flusher();
+    // The device outlives the terminal at which it was made.
+    SigSet::from(Signal::SIGHUP).thread_block()?;
+    let mut first = None;
+    if device.bytes().is_none() {
+        device.connect(first.insert(open(&address, &device, 0)?)).map_err(|error| refusal(&device, error))?;
+        ensure!(device.bytes().is_some(), "this takes Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
+    }
+    let _ = sd_notify::notify(&[NotifyState::Ready]);
+    keep(&address, &device, first);
+    Ok(0)
+}
+
+fn lock(device: &NbdDevice) -> anyhow::Result<File> {
+    let path = format!("/run/shimai-nbd{}.lock", device.index);
+    let file = File::options().append(true).create(true).mode(0o600).open(&path).context(path)?;
+    ensure!(
+        file.try_lock().is_ok(),
+        "another `shimai map` keeps /dev/nbd{}; end that, or name another device",
+        device.index
+    );
+    Ok(file)
+}
+
+/// Nothing but the end of the device ends this: without it the next failover would be an I/O error.
+#[expect(clippy::disallowed_methods, reason = "nothing tells when the server is back, or an offer is wanted")]
+fn keep(address: &Address, device: &NbdDevice, mut opened: Option<Opened>) {
+    let mut said = String::new();
+    while let Some(bytes) = device.bytes() {
+        let news = match tend(address, device, bytes, &mut opened) {
+            Ok(()) => format!("connected to {}", device.backend),
+            Err(error) => format!("{error:#}"),
+        };
+        if news != said {
+            remark!("/dev/nbd{}: {news}", device.index);
+            said = news;
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<Opened>) -> anyhow::Result<()> {
+    // The pause that follows lets a device go that is being taken away.
+    ensure!(opened.take_if(|it| is_hung_up(it)).is_none(), "the connection to the NBD server broke");
+    let opened = match opened {
+        Some(opened) => opened,
+        None => opened.insert(open(address, device, bytes)?),
+    };
+    // Opening takes time, and the driver does not guard a device that somebody has made since without naming a backend.
+    device.bytes().map_or(Ok(()), |_| device.offer(opened)).map_err(|error| refusal(device, error))
+}
+
+fn open(address: &Address, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<Opened> {
+    let opened = Connection::open_for_kernel(address)?;
+    ensure!(opened.bytes >= bytes_min, "the export has {} bytes, and the device {bytes_min}", opened.bytes);
+    let options =
+        StreamOptions { user_timeout: Some(device.io_timeout), keepalive: Some(KEEPALIVE), ..StreamOptions::default() };
+    tcp::configure(&opened.socket, &options)?;
+    // What was not sent when the driver lets go of it is never sent.
+    setsockopt(&opened.socket, sockopt::Linger, &libc::linger { l_onoff: 1, l_linger: 0 }).context("SO_LINGER")?;
+    Ok(opened)
+}
+
+/// By either end. What there is to read is the kernel's.
+fn is_hung_up(opened: &Opened) -> bool {
+    let ends = PollFlags::from_bits_retain(libc::POLLRDHUP);
+    poll(&mut [PollFd::new(opened.socket.as_fd(), ends)], PollTimeout::ZERO) == Ok(1)
+}
+
+fn refusal(device: &NbdDevice, error: io::Error) -> anyhow::Error {
+    match error.kind() {
+        ErrorKind::NotFound => anyhow!("this kernel has no NBD driver; next: modprobe nbd"),
+        ErrorKind::ResourceBusy => {
+            anyhow!("/dev/nbd{} is in use for something else; name another device", device.index)
+        }
+        ErrorKind::PermissionDenied => anyhow!("only root can set up a device"),
+        _ => anyhow!("the kernel refuses, and `dmesg` says why: {error}"),
+    }
+}
