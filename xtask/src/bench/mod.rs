@@ -24,10 +24,18 @@ enum Goal {
 }
 
 /// What each side has measured, by round.
-fn rounds<T, const SIDES: usize>(mut turn: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
+fn rounds<T, const SIDES: usize>(turn: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
+    many_rounds(1, turn)
+}
+
+/// So many times as many, of short turns.
+fn many_rounds<T, const SIDES: usize>(
+    times: usize,
+    mut turn: impl FnMut(usize) -> Result<T>,
+) -> Result<[Vec<T>; SIDES]> {
     let count = std::env::var("SHIMAI_BENCH_ROUNDS").map_or(Ok(ROUNDS), |text| text.parse());
     let mut results = std::array::from_fn(|_| Vec::new());
-    for round in 0..count.context("SHIMAI_BENCH_ROUNDS is not a number")?.max(1) {
+    for round in 0..count.context("SHIMAI_BENCH_ROUNDS is not a number")?.max(1) * times {
         for place in 0..SIDES {
             let side = if round % 2 == 0 { place } else { SIDES - 1 - place };
             results[side].push(turn(side)?);

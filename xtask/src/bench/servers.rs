@@ -51,6 +51,7 @@ pub(super) struct Setup<'a> {
     /// Sections of each resource.
     pub(super) options: &'a str,
     pub(super) arguments: &'a [&'a str],
+    pub(super) arguments_of_first: &'a [&'a str],
     /// Of each image. Other sizes than [`IMAGE_BYTES`] are holes.
     pub(super) bytes: u64,
     pub(super) resources: usize,
@@ -59,7 +60,16 @@ pub(super) struct Setup<'a> {
 
 impl Setup<'_> {
     pub(super) fn alone(store: Store) -> Self {
-        Self { store, has_peer: false, options: "", arguments: &[], bytes: IMAGE_BYTES, resources: 1, volumes: 1 }
+        Self {
+            store,
+            has_peer: false,
+            options: "",
+            arguments: &[],
+            arguments_of_first: &[],
+            bytes: IMAGE_BYTES,
+            resources: 1,
+            volumes: 1,
+        }
     }
 
     pub(super) fn pair(store: Store) -> Self {
@@ -116,6 +126,7 @@ impl Server {
             server.each_resource(setup, node, "create-md --force")?;
             let mut daemon = server.command("shimaid", node);
             daemon.arg("--state-dir").arg(server.path(host)).args(setup.arguments).env("SHIMAI_LOG", "error");
+            daemon.args(setup.arguments_of_first.iter().filter(|_| node == 0));
             daemon.args((setup.store != Store::Direct).then_some("--buffered"));
             if setup.options.contains("tls") {
                 daemon.arg("--link-tls-certificates").arg(server.certificates()?);

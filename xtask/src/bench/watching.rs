@@ -1,31 +1,42 @@
 //! What it costs to be watched: writes while a balancer asks, and a scrape of many volumes.
+//!
+//! A shared machine changes its pace by far more than 2 % within seconds. So the sides take hundreds of short turns on one connection,
+//! and a side against itself shows what is left of the noise.
 
 #![allow(clippy::disallowed_methods, reason = "those who watch have a pace")]
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
 use super::lines::seconds;
-use super::load::{LATENCY, Load, RATE, Turn};
 use super::servers::{Server, Setup, Store};
-use super::{COLUMNS, Goal, heading, rounds, row};
+use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
 
+/// As long as a daemon keeps an answer, so that each turn pays for a new one.
+const TURN: Duration = Duration::from_millis(100);
+const TURNS_A_ROUND: usize = 60;
+const BLOCK_BYTES: u32 = 4096;
+/// That are written in turn.
+const BLOCKS: u64 = 4096;
 const BETWEEN_CHECKS: Duration = Duration::from_millis(1);
 /// Longer than a daemon keeps an answer.
 const BETWEEN_SCRAPES: Duration = Duration::from_millis(300);
 
+/// Of a turn's writes in microseconds, the shortest first.
+type Latencies = Vec<f64>;
+const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
+const MEAN: Measure<Latencies> = ("mean µs", |it| it.iter().sum::<f64>() / it.len() as f64);
+const TAIL: Measure<Latencies> = ("p99 µs", |it| it[it.len() * 99 / 100]);
+
 pub(crate) fn watching() -> Result<()> {
     heading(COLUMNS);
-    let (server, address) = watched(Setup::alone(Store::Memory))?;
-    let load = Load { depth: 1, ..Load::WRITE };
-    let [asked, alone] =
-        rounds(|side| if side == 0 { while_asked(load, &server, &address) } else { load.on(&server) })?;
-    for (measure, goal) in [(LATENCY, Goal::AtMost(1.02)), (RATE, Goal::Stated)] {
-        println!("{}", row(&format!("{load}, 1000 checks/s"), measure, &asked, ("no checks", &alone), goal));
-    }
+    checked("alone", Setup::alone(Store::Memory))?;
+    checked("protocol C", Setup::pair(Store::Memory))?;
 
     let [many, one] =
         [100, 1].map(|resources| watched(Setup { resources, bytes: 64 << 20, ..Setup::alone(Store::Memory) }));
@@ -40,18 +51,63 @@ pub(crate) fn watching() -> Result<()> {
 
 fn watched(setup: Setup<'_>) -> Result<(Server, String)> {
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-    Ok((Server::ours(Setup { arguments: &["--http-listen", &address], ..setup })?, address))
+    Ok((Server::ours(Setup { arguments_of_first: &["--http-listen", &address], ..setup })?, address))
 }
 
-fn while_asked(load: Load, server: &Server, address: &str) -> Result<Turn> {
+fn checked(name: &str, setup: Setup<'_>) -> Result<()> {
+    let (server, address) = watched(setup)?;
+    let mut volume = open(&server)?;
+    let [asked, alone, again] = many_rounds(TURNS_A_ROUND, |side| {
+        if side == 0 { while_asked(&address, || writes(&mut volume)) } else { writes(&mut volume) }
+    })?;
+    for (measure, goal) in [(MEDIAN, Goal::AtMost(1.02)), (MEAN, Goal::Stated), (TAIL, Goal::Stated)] {
+        println!(
+            "{}",
+            row(&format!("write 4 KiB, {name}, 1000 checks/s"), measure, &asked, ("no checks", &alone), goal)
+        );
+    }
+    println!("{}", row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::Stated));
+    Ok(())
+}
+
+/// The default export, by `EXPORT_NAME` and without zeroes (`docs/nbd.md`).
+fn open(server: &Server) -> Result<UnixStream> {
+    let mut volume = UnixStream::connect(server.path("alpha/r0.nbd"))?;
+    volume.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0")?;
+    volume.read_exact(&mut [0; 18 + 10])?;
+    Ok(volume)
+}
+
+/// One after the other, for a turn.
+fn writes(volume: &mut UnixStream) -> Result<Latencies> {
+    let (begun, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
+    while begun.elapsed() < TURN {
+        let offset = (latencies.len() as u64 % BLOCKS * u64::from(BLOCK_BYTES)).to_be_bytes();
+        let (magic_and_write, cookie) = (&b"\x25\x60\x95\x13\0\0\0\x01"[..], offset);
+        let request =
+            [magic_and_write, &cookie, &offset, &BLOCK_BYTES.to_be_bytes(), &[1; BLOCK_BYTES as usize]].concat();
+        latencies.push(seconds(|| Ok(volume.write_all(&request).and_then(|()| volume.read_exact(&mut reply))?))? * 1e6);
+        ensure!(reply[4..8] == [0; 4], "a write has failed: {reply:?}");
+    }
+    latencies.sort_by(f64::total_cmp);
+    Ok(latencies)
+}
+
+fn while_asked<T>(address: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let (turn, mut due) = (scope.spawn(|| load.on(server)), Instant::now());
-        while !turn.is_finished() {
-            get(address, "/health")?;
-            due += BETWEEN_CHECKS;
-            std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        }
-        turn.join().expect("it does not panic")
+        let balancer = scope.spawn(|| {
+            let mut due = Instant::now();
+            while !is_done.load(Relaxed) {
+                get(address, "/health")?;
+                due += BETWEEN_CHECKS;
+                std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            }
+            Ok(())
+        });
+        let done = work();
+        is_done.store(true, Relaxed);
+        balancer.join().expect("it does not panic").and(done)
     })
 }
 
