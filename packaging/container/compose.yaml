@@ -1,12 +1,14 @@
-# One node; the same file runs on each machine. Commands are typed as: docker compose exec shimai shimai status
+# One node; the same file runs on each machine. See docs/install.md.
 services:
   shimai:
+    image: localhost/shimai
+    container_name: shimai
     build: { context: ../.., dockerfile: packaging/container/Containerfile }
     command: [daemon, --config, /etc/drbd.d/data.res, --http-listen, "127.0.0.1:9942"]
-    environment: { SHIMAI_CONFIG: /etc/drbd.d/data.res }
+    # NBD over TCP only if `.env` beside this file asks for it.
+    environment: [SHIMAI_CONFIG=/etc/drbd.d/data.res, SHIMAI_NBD_LISTEN]
     # The configuration knows the machine by its name and its addresses.
     network_mode: host
-    uts: host
     devices: [/dev/vg/data]
     volumes: ["/etc/drbd.d:/etc/drbd.d:ro", "/run/shimai:/run/shimai", "state:/var/lib/shimai"]
     cap_drop: [ALL]
@@ -14,7 +16,8 @@ services:
     # The usual profile forbids io_uring.
     security_opt: [seccomp=unconfined, "no-new-privileges:true"]
     ulimits: { memlock: -1 }
-    restart: unless-stopped
+    # Podman starts no others at boot.
+    restart: always
     stop_grace_period: 2m
 volumes:
   state:

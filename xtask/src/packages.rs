@@ -55,6 +55,9 @@ const PACKAGES: &[(&str, &[&str])] = &[
     ("snmpd", &["/usr/sbin/snmpd"]),
     ("lintian", &["/usr/bin/lintian"]),
     ("debootstrap", &["/usr/sbin/debootstrap"]),
+    ("podman", &["/usr/bin/podman"]),
+    ("crun", &["/usr/bin/crun"]),
+    ("docker-compose", &["/usr/bin/docker-compose"]),
     ("chromium", &["/usr/bin/chromium"]),
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
     ("python3-pip", &["/usr/bin/pip3"]),
@@ -95,6 +98,12 @@ const DAEMONS: &[(&str, &str)] = &[
     ("keepalived", "keepalived"),
     ("prometheus", "prometheus"),
     ("snmpd", "snmpd"),
+    ("podman", "podman"),
+    ("podman", "podman.socket"),
+    ("podman", "podman-restart"),
+    ("podman", "podman-auto-update"),
+    ("podman", "podman-auto-update.timer"),
+    ("resource-agents", "logd"),
 ];
 
 /// Cargo's own parts, by the command that needs them.

@@ -270,6 +270,15 @@ pub(crate) const FULL: &[Step] = &[
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
         },
     },
+    function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
+        run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
+        run(optimised(&["--test", "cluster", "an_upgrade_is"])
+            .env("SHIMAI_EARLIER_PACKAGE", "target/earlier/shimai.deb"))
+    }),
+    function("container", "a failover between containers that have nothing but the static program", || {
+        dist::static_program()?;
+        run(optimised(&["--test", "cluster", "container::"]).env("SHIMAI_STATIC_PROGRAM", "target/dist/shimai"))
+    }),
     Step {
         name: "failover",
         heading: "how long clients wait when a node is lost, here and under Pacemaker (SHIMAI_FAILOVER_RUNS)",

@@ -5,6 +5,7 @@
 
 mod balancers;
 mod clients;
+mod container;
 mod fence_agent;
 mod http;
 #[path = "../../interop/image.rs"]

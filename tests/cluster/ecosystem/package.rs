@@ -41,9 +41,11 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     qemu_io(&uri(&room, 1), &["read -P 7 0 1M"]);
 }
 
+/// From the same programs under a lower number, unless `cargo xtask full upgrade` has built earlier ones.
 #[test]
 fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
-    let room = Room::with(3, 32, &own(CLEAN), &package("0.0.1")).clustered();
+    let earlier = std::env::var("SHIMAI_EARLIER_PACKAGE").map_or_else(|_| package("0.0.1"), |path| own(&path));
+    let room = Room::with(3, 32, &own(CLEAN), &earlier).clustered();
     room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let client = Verifier::start(&room, "10.77.0.100");
     (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, room.path(side, "/shimai.deb")).unwrap());

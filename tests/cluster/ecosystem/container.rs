@@ -1,0 +1,63 @@
+//! The image and the compose file, by Podman on two machines; the arbiter has the package.
+//!
+//! No registry is asked: the stage that builds is a stand-in that has the program. That is `SHIMAI_STATIC_PROGRAM`, which
+//! `cargo xtask full container` makes; or else the one under test, whose libraries are then added to the image.
+
+use super::clients::Verifier;
+use super::room::{CHARLIE, Room};
+use super::{INSTALL, TUTORIAL, own};
+use crate::harness::tools::find;
+use crate::site::{commands, section};
+use std::fs;
+
+/// These machines' root is an overlay already, and they can raise no limit.
+const PODMAN: &str = r#"cd /etc/containers
+    printf '[storage]\ndriver="vfs"\ngraphroot="/var/lib/containers/storage"\nrunroot="/run/containers/storage"\n' >storage.conf
+    printf '[containers]\ncgroups="disabled"\ndefault_ulimits=["nofile=4096:4096","nproc=4096:4096"]\n' >containers.conf"#;
+
+const SOURCE: &str = r#"set -e; mkdir -p /source/packaging/container /source/libraries /etc/drbd.d; ln -s /source /usr/src/shimai
+    dpkg-deb -x shimai.deb /tmp/package; mv /tmp/package/usr/bin/shimai /source; rm -r /tmp/package"#;
+
+/// A container is given devices, and no files. What lies in that folder is detached with the machine.
+const DISK: &str = r#"set -e; file=/run/shimai/devices/disk; touch $file; mount --bind /dev/vg/data $file; umount /dev/vg/data
+    ln -sf $(losetup --find --show $file) /dev/vg/data"#;
+
+fn prepare(room: &Room, side: usize) {
+    let read = |name| fs::read_to_string(own("packaging/container").join(name)).unwrap();
+    let put = |name, text: String| fs::write(room.path(side, "/source/packaging/container").join(name), text).unwrap();
+    [PODMAN, SOURCE, DISK].iter().for_each(|lines| drop(room.sh(side, lines)));
+    match std::env::var("SHIMAI_STATIC_PROGRAM") {
+        Ok(path) => _ = fs::copy(own(&path), room.path(side, "/source/shimai")).unwrap(),
+        Err(_) => _ = room.sh(side, "cp --parents $(ldd /source/shimai | grep -o '/[^ ]*') /source/libraries"),
+    }
+    let recipe = read("Containerfile");
+    let last = &recipe[recipe.rfind("\nFROM ").unwrap()..];
+    put(
+        "Containerfile",
+        format!("FROM scratch AS build\nCOPY shimai /source/target/dist/shimai{last}COPY libraries /\n"),
+    );
+    put("compose.yaml", read("compose.yaml").replace("ulimits:", "#"));
+}
+
+#[test]
+fn a_volume_and_its_address_fail_over_between_containers() {
+    ["podman", "docker-compose"].into_iter().for_each(|program| drop(find(program)));
+    let mut room = Room::of(3, 32);
+    (0..2).for_each(|side| prepare(&room, side));
+    room.both(&commands(section(TUTORIAL, "One disk"))[1]);
+    room.follow(INSTALL, "Containers");
+    room.follow(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "A cluster");
+    room.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let client = Verifier::start(&room, "10.77.0.100");
+    room.both("podman healthcheck run shimai && grep 'CapEff.*0003000$' /proc/$(podman inspect -f {{.State.Pid}} shimai)/status");
+    let first = room.serving();
+    room.sh(first, "podman stop shimai && [ $(podman inspect -f {{.State.ExitCode}} shimai) = 0 ]");
+    client.goes_on();
+    room.sh(first, "podman start shimai");
+    let lost = room.serving();
+    room.pull_plug(lost);
+    client.goes_on();
+    room.switch_on(lost);
+    room.sh(lost, &format!("{DISK}; systemctl restart podman-restart"));
+    room.serving();
+}
