@@ -34,6 +34,14 @@ fn a_store_from_a_backup_is_found_out_and_its_member_begins_anew() {
     lab.end(writer, witnesses);
 }
 
+struct Mounted(std::path::PathBuf);
+
+impl Drop for Mounted {
+    fn drop(&mut self) {
+        let _ = tool("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
 #[test]
 fn the_log_is_not_begun_on_a_volume() {
     let mut lab = Lab::apart();
@@ -41,8 +49,8 @@ fn the_log_is_not_begun_on_a_volume() {
     // As the agent `mount` has it: a loop device of a file among the daemon's sockets.
     let (disk, state) = (lab.nodes[0].run_dir().join("data.0"), lab.scratch().join("alpha/state"));
     run(tool("mkfs.ext4").arg("-q").arg(&disk).arg("8M"));
-    let process = lab.nodes[0].process().to_string();
-    run(tool("nsenter").args(["--target", &process, "--mount", "mount", "-o", "loop"]).arg(disk).arg(state));
+    run(tool("mount").args(["-o", "loop"]).arg(disk).arg(&state));
+    let _mounted = Mounted(state);
     lab.wait_to_read(0, "cluster init lab", "needs a disk of the node's own");
 }
 
