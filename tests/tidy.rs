@@ -284,7 +284,7 @@ fn links_lead_to_files_and_headings() {
 }
 
 /// How many blocks of commands a page has. The tests of `tests/cluster` type each: one more needs a place there, see `ecosystem/pages.rs`.
-const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 3, cluster 5, drill 3, fencing 5, guide 9, install 2, \
+const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 4, cluster 6, drill 3, fencing 5, guide 9, install 3, \
     languages 1, migration 1, monitoring 1, nbd 2, pacemaker 2, quorum 4, recipes 3, scheduler 1, split-brain 2, topologies 3, \
     tutorial.ja 4, tutorial 4";
 

@@ -13,7 +13,7 @@ use crate::lab::{Lab, PATIENCE};
 const SAMPLES: &str = "/usr/share/pacemaker/alerts";
 
 /// Where the trap daemon listens, in a namespace of ours.
-const TRAPS: &str = "127.0.0.1:1162";
+const TRAPS: &str = "10.77.0.254:1162";
 
 /// Of the modules that Debian's `snmp` comes without, the names that the sample uses.
 const MIBS: [(&str, &str); 2] = [
@@ -120,7 +120,7 @@ fn a_fail_over_is_told_to_an_snmp_manager() {
     }
     let configuration = folder.join("snmptrapd.conf");
     fs::write(&configuration, "disableAuthorization yes\n").unwrap();
-    let mut daemon = inside(&lab.network.namespaces[1], "snmptrapd");
+    let mut daemon = inside(&lab.network.hub, "snmptrapd");
     // Numbers for names, since it has no modules; first of each line what kind of packet it was.
     daemon.args(["-f", "-On", "-Lo", "-F", "%P: %v\n", "-C", "-c"]).arg(&configuration).arg(format!("udp:{TRAPS}"));
     let _daemon = TrapDaemon(spawn(daemon.env("MIBS", "").env("SNMP_PERSISTENT_DIR", &folder), &log));
@@ -147,4 +147,11 @@ fn a_fail_over_is_told_to_an_snmp_manager() {
         r#".1.3.6.1.4.1.32723.1.4 = STRING: "ok""#,
     ];
     wait_for(&log, &[&lost, &promoted]);
+    lab.types(1, "alert update sample meta kinds=attributes");
+    let state = folder.join("flag");
+    lab.types(
+        1,
+        &format!("resource create flag ocf:pacemaker:attribute name=rack active_value=seven state={}", state.display()),
+    );
+    wait_for(&log, &[&[r#".32723.1.8 = STRING: "rack""#, r#".32723.1.9 = STRING: "seven""#]]);
 }

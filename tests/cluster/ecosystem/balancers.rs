@@ -2,7 +2,7 @@
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, NAMES, Room};
-use super::{BALANCERS, TUTORIAL, failovers, file};
+use super::{BALANCERS, INSTALL, TUTORIAL, failovers, file};
 use crate::harness::tools::find;
 use std::fs;
 
@@ -56,6 +56,30 @@ fn traffic_and_addresses_follow_the_primary() {
     let next = 1 - room.serving();
     room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
     all_reach(&room, next);
+}
+
+#[test]
+fn haproxy_is_a_resource_beside_its_address() {
+    find("haproxy");
+    let room = Room::of(3, 32).clustered();
+    room.follow(INSTALL, "Privileges");
+    room.serving();
+    room.put(
+        "/etc/haproxy/haproxy.cfg",
+        "listen web\n bind :80\n mode http\n http-request return content-type text/plain lf-string %H\n",
+    );
+    room.sh(0, "shimai resource create proxy systemd:haproxy op monitor interval=1s --group front");
+    room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --group front");
+    let ask = "curl -sf -m 1 10.77.0.100";
+    let side = usize::from(room.wait(CHARLIE, ask) == NAMES[1]);
+    room.sh(side, "shimai resource debug-monitor proxy | grep 'returned 0'");
+    room.sh(1 - side, "shimai resource debug-monitor proxy | grep 'returned 7'");
+    room.sh(side, "systemctl stop haproxy");
+    room.wait(CHARLIE, ask);
+    room.sh(0, &format!("shimai node standby {}", NAMES[side]));
+    room.wait(CHARLIE, &format!("{ask} | grep {}", NAMES[1 - side]));
+    room.sh(side, "! systemctl is-active haproxy && shimai resource debug-start proxy && systemctl is-active haproxy");
+    room.sh(side, "shimai resource debug-stop proxy && ! systemctl is-active haproxy");
 }
 
 #[test]

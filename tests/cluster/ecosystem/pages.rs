@@ -47,6 +47,17 @@ fn what_the_pages_say_can_be_typed() {
     room.wait(0, "shimai config show | grep 192.168.1.100 && shimai check primary");
 }
 
+#[test]
+fn a_cluster_that_is_destroyed_is_built_anew_over_its_volume() {
+    let room = Room::of(3, 32).clustered();
+    room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'write -P 9 0 4k'"));
+    let resyncs = || room.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
+    let before = resyncs();
+    room.follow(&read("cluster.md"), "Beginning anew");
+    room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'read -P 9 0 4k'"));
+    assert_eq!(resyncs(), before);
+}
+
 fn speaks_japanese(room: &Room) {
     let said = room.follow(&read("languages.md"), "# ");
     for line in include_str!("../../golden/data/status.ja.txt").split(['\n', '…']) {
