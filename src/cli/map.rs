@@ -67,12 +67,7 @@ fn index(device: &str) -> Result<u32, &'static str> {
 
 /// Runs until the device is taken away.
 pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
-    let mut address: Address = options.uri.parse()?;
-    ensure!(matches!(address.place, Place::Tcp(..)), "for a volume of this node there is `shimai attach-device`");
-    let boot = fs::read_to_string(BOOT_ID).context(BOOT_ID)?;
-    let suffix =
-        Suffix { writes_through: !options.writeback, client: Some(format!("{}-{}", boot.trim(), options.device)) };
-    address.export += &suffix.to_string();
+    let address = address(options, fs::read_to_string(BOOT_ID).context(BOOT_ID)?.trim())?;
     let device = NbdDevice {
         index: options.device,
         backend: options.uri.clone(),
@@ -91,6 +86,13 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     keep(&address, &device, first);
     Ok(0)
+}
+
+fn address(options: &Map, boot: &str) -> anyhow::Result<Address> {
+    let Address { place, export } = options.uri.parse()?;
+    ensure!(matches!(place, Place::Tcp(..)), "for a volume of this node there is `shimai attach-device`");
+    let suffix = Suffix { writes_through: !options.writeback, client: Some(format!("{boot}-{}", options.device)) };
+    Ok(Address { place, export: format!("{export}{suffix}") })
 }
 
 fn lock(device: &NbdDevice) -> anyhow::Result<File> {
@@ -157,5 +159,19 @@ fn refusal(device: &NbdDevice, error: io::Error) -> anyhow::Error {
         }
         ErrorKind::PermissionDenied => anyhow!("only root can set up a device"),
         _ => anyhow!("the kernel refuses, and `dmesg` says why: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_names_itself_and_writes_through_unless_it_is_told_not_to() {
+        for (writeback, export) in [(false, "data/1/writethrough/client=b-3"), (true, "data/1/client=b-3")] {
+            let options =
+                Map { uri: "nbd://vip/data/1".into(), device: 3, reconnect_delay: 1, io_timeout: 1, writeback };
+            assert_eq!(address(&options, "b").unwrap().export, export);
+        }
     }
 }

@@ -74,7 +74,7 @@ pub(super) struct NbdClient {
     has_taken_leave: bool,
     /// It was given up for somebody who waits for its place.
     pub(super) makes_room: bool,
-    /// A command has come from it.
+    /// A command other than `DISC` has come from it.
     pub(super) has_asked: bool,
 }
 

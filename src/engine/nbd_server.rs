@@ -270,7 +270,9 @@ impl NbdServer {
                         events.extend(count_opener(openers, client, 1));
                     }
                     Output::Command(command) => {
-                        if !std::mem::replace(&mut client.has_asked, true) {
+                        if !matches!(command.kind, CommandKind::Disconnect)
+                            && !std::mem::replace(&mut client.has_asked, true)
+                        {
                             successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);

@@ -248,7 +248,9 @@ fn a_write_that_is_late_on_a_clients_earlier_connection_overwrites_nothing() {
     let cluster = Cluster::with_primary(Options::default());
     let open = |who| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/client={who}")).unwrap();
     let [mut other, mut earlier, mut later, mut spare] = ["other", "db", "db", "db"].map(open);
-    earlier.write(0, &[1; 512]).expect("connections that are not used yet end none");
+    let uri = format!("nbd+unix:///{RESOURCE}/client=db?socket={}", cluster.a.nbd_socket().display());
+    run(tool("nbdinfo").args(["--size", &uri]));
+    earlier.write(0, &[1; 512]).expect("connections that are not used, or only take leave, end none");
     later.write(0, &[2; 512]).unwrap();
     earlier.write(0, &[1; 512]).expect_err("it has a successor");
     for client in [&mut other, &mut spare] {

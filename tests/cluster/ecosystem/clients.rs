@@ -33,7 +33,8 @@ impl Verifier {
         run(inside(namespace, "sh").args(["-c", &lines[0]]));
         let image = lines[1].split(' ').find(|word| word.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
         // The programs from which `an_upgrade_…` begins may not know it.
-        let image = image.replace("/client=$(hostname)", "");
+        let name = if std::env::var_os("SHIMAI_EARLIER_PACKAGE").is_some() { "" } else { "/client=verifier" };
+        let image = image.replace("/client=$(hostname)-$$", name);
         let verifier =
             Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", ROUNDS, &image]), &log)), log };
         verifier.goes_on();
@@ -94,6 +95,8 @@ const FILES_ARE_THERE: &str =
     "touch /enough; until [ -e /$d.ended ]; do sleep 1; done; umount /$d && echo 3 >/proc/sys/vm/drop_caches &&
     fsck.ext4 -fn /dev/$d && mount /dev/$d /$d && (cd /$d && xargs cat </$d.written | cmp - /$d.written) && umount /$d";
 
+const KILL_MAP: &str = r#"p=$(cat /map.pid) && kill -9 $p && while grep " $p " /proc/locks; do sleep 0.1; done"#;
+
 const DEVICES: [&str; 2] = ["nbd0", "nbd1"];
 
 #[test]
@@ -133,7 +136,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     room.wait(next, "shimai check health");
     all_go_on(&room);
     // The failover is seen through by a `map` that has not made the device.
-    kernel.sh("kill -9 $(cat /map.pid)");
+    kernel.sh(KILL_MAP);
     follow("The kernel");
     room.pull_plug(room.serving());
     all_go_on(&room);
@@ -141,7 +144,8 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     // Neither cache answers for the volume.
     let committed = rows(&room);
     let anew = "runuser -u postgres -- /usr/lib/postgresql/15/bin/pg_ctl -D /mnt/main -l /tmp/log -t 200";
-    room.sh(CHARLIE, &format!("{anew} stop && umount /mnt"));
+    room.sh(CHARLIE, &format!("{anew} stop"));
+    room.wait(CHARLIE, "umount /mnt");
     room.wait(CHARLIE, "umount /run/data");
     room.follow(CLIENTS, "libnbd");
     room.sh(
@@ -153,6 +157,8 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     assert_eq!(found, committed.to_string());
     on_both(FILES_ARE_THERE);
     kernel.sh("! dmesg | grep -i 'I/O error'");
+    kernel.sh("shimai map nbd://10.77.0.100/data /dev/nbd0 2>&1 | grep 'another .shimai map'");
+    kernel.sh(KILL_MAP);
     kernel.sh(MAP);
     kernel.sh(DEVICE);
     let gate = PACEMAKER.split('`').find_map(|it| it.strip_prefix("ExecStartPre=")).unwrap();
@@ -161,7 +167,6 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
 
 /// `map` takes nobody's device, ends with its own, and lets requests fail when their time is up.
 const MAP: &str = r#"set -ex
-    shimai map nbd://10.77.0.100/data /dev/nbd0 2>&1 | grep 'another .shimai map'; kill $(cat /map.pid)
     for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use for something else'; done
     shimai map nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep 'refused the export'
     nbd-client -d /dev/nbd1
