@@ -42,6 +42,18 @@ impl Agent {
         Self { programs }
     }
 
+    /// From now on these words for the shell come first whenever the agent gives that command.
+    fn before(&self, verb: &str, words: &str) {
+        let (text, program) = (self.programs.join("text"), self.programs.join("shimai"));
+        fs::write(
+            &text,
+            format!("#!/bin/sh\ncase $* in *' {verb} {RESOURCE}') {words} ;; esac\nexec '{SHIMAI}' \"$@\"\n"),
+        )
+        .unwrap();
+        fs::remove_file(&program).unwrap();
+        run(tool("install").args([text, program]));
+    }
+
     /// Runs an action with further parameters; it has at least five seconds.
     fn call(&self, node: &Node, action: &str, parameters: &[(&str, &str)]) -> Answer {
         let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("ra/volume");
@@ -93,7 +105,7 @@ fn score_file(node: &Node) -> PathBuf {
 
 #[test]
 fn the_scripts_are_plain_sh() {
-    let line = "shellcheck --shell=dash ra/* packaging/build-deb packaging/debian/p* tests/tools/cluster-node tests/tools/machine tests/tools/boot";
+    let line = "shellcheck --shell=dash ra/* packaging/build-deb packaging/debian/p* tests/tools/cluster-node tests/tools/machine tests/tools/boot tests/tools/build-earlier";
     find("shellcheck");
     run(tool("sh").args(["-c", line]).current_dir(env!("CARGO_MANIFEST_DIR")));
 }
@@ -153,7 +165,10 @@ fn the_agent_starts_promotes_demotes_and_stops() {
         agent.does(a, action, SUCCESS);
     }
     agent.scores(a, &[], PROMOTED, Some(10000));
+    // A second try would find the way free.
+    agent.before("primary", r#"[ -e "$SCORE.tried" ] && exit 0; touch "$SCORE.tried""#);
     agent.ends(b, "promote", &[("fail_promote_early_if_peer_primary", "true")], (GENERIC, "data"));
+    agent.before("primary", ":");
     agent.ends(b, "promote", &[("CRM_meta_timeout", "7000")], (GENERIC, "data"));
     for action in ["demote", "demote", "stop", "stop"] {
         agent.does(a, action, SUCCESS);
@@ -167,6 +182,29 @@ fn the_agent_starts_promotes_demotes_and_stops() {
     fs::remove_file(a.config()).expect("the harness wrote it");
     agent.does(a, "monitor", NOT_RUNNING);
     agent.does(a, "stop", SUCCESS);
+}
+
+/// A stop that fails has its node fenced.
+#[test]
+fn a_daemon_that_ends_in_the_middle_of_an_action_fails_no_stop_and_promotes_nobody() {
+    let mut cluster = Cluster::ready(Options::default());
+    let agent = Agent::new(&cluster);
+    let socket = cluster.a.run_dir().join("control.sock");
+    let until_gone = format!("while [ -e '{}' ]; do sleep 0.1; done", socket.display());
+    for (action, verb, exit) in
+        [("stop", "down", SUCCESS), ("demote", "secondary", SUCCESS), ("promote", "primary", GENERIC)]
+    {
+        for patience in [":", &until_gone] {
+            cluster.a.ok(&[if action == "promote" { "secondary" } else { "primary" }, RESOURCE]);
+            agent.before(verb, &format!("'{SHIMAI}' shutdown; {patience}"));
+            agent.does(&cluster.a, action, exit);
+            cluster.a.stop();
+            agent.does(&cluster.a, "monitor", NOT_RUNNING);
+            cluster.a.start();
+            cluster.a.up();
+            cluster.wait_in_sync();
+        }
+    }
 }
 
 /// Each state of the data has its score, and a failure its exit code.
