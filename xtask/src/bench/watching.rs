@@ -12,6 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 
 use super::lines::seconds;
 use super::servers::{Server, Setup, Store};
@@ -27,6 +29,36 @@ const BETWEEN_CHECKS: Duration = Duration::from_millis(1);
 /// Longer than a daemon keeps an answer.
 const BETWEEN_SCRAPES: Duration = Duration::from_millis(300);
 
+const THIS_THREAD: Pid = Pid::from_raw(0);
+
+/// Where the writer and the resources' threads run; where the asker and the control threads do.
+#[derive(Clone, Copy)]
+struct Processors {
+    data: CpuSet,
+    checks: CpuSet,
+}
+
+impl Processors {
+    fn apart(mut data: CpuSet) -> Result<Self> {
+        let (first, mut checks) =
+            ((0..CpuSet::count()).find(|it| data.is_set(*it) == Ok(true)).unwrap_or(0), CpuSet::new());
+        data.unset(first).and(checks.set(first))?;
+        ensure!(data != CpuSet::new(), "this takes two processors");
+        Ok(Self { data, checks })
+    }
+
+    fn place(&self, server: &Server) -> Result<()> {
+        for process in &server.processes {
+            for thread in std::fs::read_dir(format!("/proc/{}/task", process.id()))?.flatten() {
+                let Ok(name) = std::fs::read_to_string(thread.path().join("comm")) else { continue };
+                let id = Pid::from_raw(thread.file_name().to_string_lossy().parse()?);
+                sched_setaffinity(id, if name == "control\n" { &self.checks } else { &self.data })?;
+            }
+        }
+        Ok(sched_setaffinity(THIS_THREAD, &self.data)?)
+    }
+}
+
 /// Of a turn's writes in microseconds, the shortest first.
 type Latencies = Vec<f64>;
 const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
@@ -35,8 +67,11 @@ const TAIL: Measure<Latencies> = ("p99 µs", |it| it[it.len() * 99 / 100]);
 
 pub(crate) fn watching() -> Result<()> {
     heading(COLUMNS);
-    checked("alone", Setup::alone(Store::Memory))?;
-    checked("protocol C", Setup::pair(Store::Memory))?;
+    let all = sched_getaffinity(THIS_THREAD)?;
+    checked("alone", Setup::alone(Store::Memory), Processors { data: all, checks: all })?;
+    checked("protocol C", Setup::pair(Store::Memory), Processors { data: all, checks: all })?;
+    checked("protocol C, a spare core", Setup::pair(Store::Memory), Processors::apart(all)?)?;
+    sched_setaffinity(THIS_THREAD, &all)?;
 
     let [many, one] =
         [100, 1].map(|resources| watched(Setup { resources, bytes: 64 << 20, ..Setup::alone(Store::Memory) }));
@@ -54,20 +89,35 @@ fn watched(setup: Setup<'_>) -> Result<(Server, String)> {
     Ok((Server::ours(Setup { arguments_of_first: &["--http-listen", &address], ..setup })?, address))
 }
 
-fn checked(name: &str, setup: Setup<'_>) -> Result<()> {
+fn checked(name: &str, setup: Setup<'_>, processors: Processors) -> Result<()> {
     let (server, address) = watched(setup)?;
     let mut volume = open(&server)?;
-    let [asked, alone, again] = many_rounds(TURNS_A_ROUND, |side| {
-        if side == 0 { while_asked(&address, || writes(&mut volume)) } else { writes(&mut volume) }
+    sched_setaffinity(THIS_THREAD, &processors.checks)?;
+    let addresses = [address, bare_server()?];
+    processors.place(&server)?;
+    let [asked, bare, alone, again] = many_rounds(TURNS_A_ROUND, |side| match addresses.get(side) {
+        Some(address) => while_asked(address, &processors.checks, || writes(&mut volume)),
+        None => writes(&mut volume),
     })?;
+    let job = format!("write 4 KiB, {name}, 1000 checks/s");
     for (measure, goal) in [(MEDIAN, Goal::AtMost(1.02)), (MEAN, Goal::Stated), (TAIL, Goal::Stated)] {
-        println!(
-            "{}",
-            row(&format!("write 4 KiB, {name}, 1000 checks/s"), measure, &asked, ("no checks", &alone), goal)
-        );
+        println!("{}", row(&job, measure, &asked, ("no checks", &alone), goal));
+        println!("{}", row(&job, measure, &asked, ("checks of a bare socket", &bare), Goal::Stated));
     }
     println!("{}", row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::Stated));
     Ok(())
+}
+
+/// The least that answers: what is left is the cost of TCP and of the asker, who shares the processors here. It ends with this program.
+fn bare_server() -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?.to_string();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.read(&mut [0; 256]).and_then(|_| stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n"));
+        }
+    });
+    Ok(address)
 }
 
 /// The default export, by `EXPORT_NAME` and without zeroes (`docs/nbd.md`).
@@ -93,10 +143,11 @@ fn writes(volume: &mut UnixStream) -> Result<Latencies> {
     Ok(latencies)
 }
 
-fn while_asked<T>(address: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
+fn while_asked<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let balancer = scope.spawn(|| {
+            sched_setaffinity(THIS_THREAD, from)?;
             let mut due = Instant::now();
             while !is_done.load(Relaxed) {
                 get(address, "/health")?;
