@@ -92,6 +92,19 @@ fn each_kind_of_file_becomes_commands_that_load() {
 }
 
 #[test]
+fn the_resource_that_is_written_is_the_one_that_was_read() {
+    let (folder, given) = (tempfile::tempdir().unwrap(), format!("{GUIDES}/data.res"));
+    let shimai = |words: &[&str]| {
+        let output = Command::new(env!("CARGO_BIN_EXE_shimai")).current_dir(&folder).args(words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap().lines().filter(|line| !line.starts_with('#')).collect::<String>()
+    };
+    shimai(&["import", "-o", ".", &given]);
+    let [written, read] = ["drbd.conf", &given].map(|file| shimai(&["--node=ha-node1", "-c", file, "dump", "data"]));
+    assert!(written == read && read.contains("on ha-node2"), "{written}\n{read}");
+}
+
+#[test]
 fn half_a_configuration_is_not_written() {
     for (files, own, why) in
         [("web.txt", "", "nothing makes /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]

@@ -243,7 +243,7 @@ impl Node {
     }
 
     /// One request over the admin socket, without `shimai`: quick enough to ask a hundred times a second.
-    fn ask(&self, verb: Verb, resource: Option<&str>) -> Result<Vec<Response>, String> {
+    pub(crate) fn ask(&self, verb: Verb, resource: Option<&str>) -> Result<Vec<Response>, String> {
         let words = |error: std::io::Error| format!("the admin socket: {error}");
         let mut stream = UnixStream::connect(self.run_dir().join("control.sock")).map_err(words)?;
         stream.set_read_timeout(Some(SHORT)).map_err(words)?;

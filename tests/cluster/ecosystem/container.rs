@@ -5,7 +5,7 @@
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, Room};
-use super::{INSTALL, TUTORIAL, own};
+use super::{INSTALL, LoopDevice, TUTORIAL, own};
 use crate::harness::tools::find;
 use crate::site::{commands, section};
 use std::fs;
@@ -18,14 +18,10 @@ const PODMAN: &str = r#"cd /etc/containers
 const SOURCE: &str = r#"set -e; mkdir -p /source/packaging/container /source/libraries /etc/drbd.d; ln -s /source /usr/src/shimai
     dpkg-deb -x shimai.deb /tmp/package; mv /tmp/package/usr/bin/shimai /source; rm -r /tmp/package"#;
 
-/// A container is given devices, and no files. What lies in that folder is detached with the machine.
-const DISK: &str = r#"set -e; file=/run/shimai/devices/disk; touch $file; mount --bind /dev/vg/data $file; umount /dev/vg/data
-    ln -sf $(losetup --find --show $file) /dev/vg/data"#;
-
-fn prepare(room: &Room, side: usize) {
+fn prepare(room: &Room, side: usize) -> LoopDevice {
     let read = |name| fs::read_to_string(own("packaging/container").join(name)).unwrap();
     let put = |name, text: String| fs::write(room.path(side, "/source/packaging/container").join(name), text).unwrap();
-    [PODMAN, SOURCE, DISK].iter().for_each(|lines| drop(room.sh(side, lines)));
+    [PODMAN, SOURCE].iter().for_each(|lines| drop(room.sh(side, lines)));
     match std::env::var("SHIMAI_STATIC_PROGRAM") {
         Ok(path) => _ = fs::copy(own(&path), room.path(side, "/source/shimai")).unwrap(),
         Err(_) => _ = room.sh(side, "cp --parents $(ldd /source/shimai | grep -o '/[^ ]*') /source/libraries"),
@@ -37,13 +33,17 @@ fn prepare(room: &Room, side: usize) {
         format!("FROM scratch AS build\nCOPY shimai /source/target/dist/shimai{last}COPY libraries /\n"),
     );
     put("compose.yaml", read("compose.yaml").replace("ulimits:", "#"));
+    // A container is given devices, and no files.
+    let disk = LoopDevice::of(&room.disk(side));
+    room.sh(side, &format!("umount /dev/vg/data && ln -sf {} /dev/vg/data", disk.0));
+    disk
 }
 
 #[test]
 fn a_volume_and_its_address_fail_over_between_containers() {
     ["podman", "docker-compose"].into_iter().for_each(|program| drop(find(program)));
     let mut room = Room::of(3, 32);
-    (0..2).for_each(|side| prepare(&room, side));
+    let _disks = [0, 1].map(|side| prepare(&room, side));
     room.both(&commands(section(TUTORIAL, "One disk"))[1]);
     room.follow(INSTALL, "Containers");
     room.follow(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "A cluster");
@@ -58,6 +58,7 @@ fn a_volume_and_its_address_fail_over_between_containers() {
     room.pull_plug(lost);
     client.goes_on();
     room.switch_on(lost);
-    room.sh(lost, &format!("{DISK}; systemctl restart podman-restart"));
+    // It belongs to `default.target`, up to which these machines do not boot.
+    room.sh(lost, "systemctl start podman-restart");
     room.serving();
 }

@@ -20,7 +20,7 @@ mod page;
 mod pages;
 mod room;
 
-use crate::harness::tools::kill;
+use crate::harness::tools::{kill, output, run, tool};
 use crate::site::ADDRESSES;
 use std::path::{Path, PathBuf};
 use std::process::Child;
@@ -58,5 +58,20 @@ struct Server(Child);
 impl Drop for Server {
     fn drop(&mut self) {
         kill(&mut self.0);
+    }
+}
+
+/// A file as a block device, whose number stays while machines come and go.
+struct LoopDevice(String);
+
+impl LoopDevice {
+    fn of(file: &Path) -> Self {
+        Self(run(tool("losetup").args(["--find", "--show"]).arg(file)).trim().into())
+    }
+}
+
+impl Drop for LoopDevice {
+    fn drop(&mut self) {
+        output(tool("losetup").args(["--detach", &self.0]));
     }
 }

@@ -1,6 +1,6 @@
 //! Prometheus, a receiver of OTLP and snmpd, each in a node's namespace.
 
-use super::http::pair;
+use super::http::{listen, pair};
 use super::room::soon;
 use super::{MONITORING, Server, file, own};
 use crate::harness::clients::qemu_io;
@@ -8,7 +8,9 @@ use crate::harness::network::inside;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{output, run, spawn, tool};
 use crate::harness::{Cluster, Node};
+use crate::lab::Lab;
 use serde_json::Value;
+use shimai::control::Verb;
 use std::fs;
 
 fn query(node: &Node, expression: &str) -> Result<(), String> {
@@ -38,10 +40,8 @@ fn prometheus_scrapes_and_alerts_come_and_go() {
     holds("shimai_request_bytes_total{direction='write'} == 2^20 and shimai_request_seconds_total > 0");
     holds("drbd_connection_state{name='data',conn_name='alpha',drbd_connection_state='Connected'} == 1");
     let dashboard: Value = serde_json::from_slice(&fs::read(own("packaging/share/grafana.json")).unwrap()).unwrap();
-    for panel in dashboard["panels"].as_array().unwrap() {
-        holds(
-            &panel["targets"][0]["expr"].as_str().unwrap().replace("$name", "data").replace("$__rate_interval", "1m"),
-        );
+    for target in dashboard["panels"].as_array().unwrap().iter().flat_map(|it| it["targets"].as_array().unwrap()) {
+        holds(&target["expr"].as_str().unwrap().replace("$name", "data").replace("$__rate_interval", "1m"));
     }
     holds(&alert("UnverifiedAge"));
     a.ok(&["verify", "data"]);
@@ -61,6 +61,27 @@ fn prometheus_scrapes_and_alerts_come_and_go() {
     cluster.a.up();
     run(inside(&cluster.a.namespace, "sh")
         .args(["-c", "sleep 0.2; curl -s localhost:9942/metrics | grep '^shimai_verify.*} 1'"]));
+}
+
+#[test]
+fn the_word_that_a_drill_has_passed_becomes_a_metric() {
+    let mut lab = Lab::apart();
+    listen(&mut lab.nodes[0]);
+    let lab = lab.begun();
+    let reads = |value: &str| {
+        let line =
+            format!("curl -s localhost:9942/metrics | grep -E '^shimai_drill_last_timestamp_seconds.* {value}$'");
+        soon(&line, || {
+            output(inside(&lab.nodes[0].namespace, "sh").args(["-c", &line]))
+                .status
+                .success()
+                .then_some(())
+                .ok_or(String::new())
+        });
+    };
+    reads("0");
+    lab.nodes[0].ask(Verb::DrillPassed, None).unwrap();
+    reads("[0-9]{10}");
 }
 
 #[test]

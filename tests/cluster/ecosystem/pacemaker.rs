@@ -3,7 +3,7 @@
 use super::balancers::HTTPD;
 use super::clients::grows;
 use super::room::{NAMES, Room, soon};
-use super::{INSTALL, Server, TUTORIAL, failovers, file};
+use super::{BALANCERS, INSTALL, Server, TUTORIAL, failovers, file};
 use crate::harness::manager::{CIB, corosync_configuration};
 use crate::harness::network::inside;
 use crate::harness::tools::{find, run, spawn};
@@ -194,6 +194,12 @@ fn the_pages_snippet_promotes_and_our_scheduler_reads_that_cluster() {
     let side = promoted(&room, "Dummy");
     let plan = room.follow(include_str!("../../../docs/scheduler.md"), "# ");
     assert!(plan.contains(&format!("Web: Started on {}", NAMES[side])), "{plan}");
+
+    // A constraint that no handler has taken away.
+    let rule = format!("id=left role=Promoted score=-INFINITY '#uname' ne {}", NAMES[side]);
+    let monitor = "OCF_RESKEY_drbd_resource=webdata /usr/lib/ocf/resource.d/shimai/volume monitor";
+    room.sh(side, &format!("pcs constraint location WebData-clone rule constraint-id=drbd-fence-by-handler-webdata-WebData-clone {rule}"));
+    room.wait(side, &format!("OCF_RESKEY_unfence_if_all_uptodate=true {monitor}; ! {CONSTRAINT}"));
 }
 
 /// Comes before `shimai` on the agent's path, and once kills the agent when a promotion is through.
@@ -238,6 +244,17 @@ fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
     let room = Room::of(2, 32);
     room.follow(TUTORIAL, "One disk");
     let agents = "/usr/lib/ocf/resource.d/shimai";
+    // A client that says nothing would keep the volume open when its address has gone.
+    let vip = format!("OCF_RESKEY_ip=10.77.0.100 {agents}/vip");
+    room.follow(BALANCERS, "Asking a node");
+    room.wait(0, &format!("shimai check replica && shimai primary data; shimai check primary && {vip} start"));
+    room.sh(1, "systemd-run qemu-io -f raw nbd://10.77.0.100/data -c 'write -P 5 0 4k' -c 'sleep 999999'");
+    room.wait(0, "qemu-io -f raw nbd://localhost/data -c 'read -P 5 0 4k'");
+    room.sh(
+        0,
+        &format!("! shimai secondary data && {vip} stop && ! ss -Htn state established src 10.77.0.100 | grep ."),
+    );
+    room.wait(0, "shimai secondary data && shimai primary data");
     for (agent, parameters) in
         [("export", "volume=data"), ("vip", "ip=10.77.0.100 -o drbd_resource=data"), ("volume", "drbd_resource=data")]
     {

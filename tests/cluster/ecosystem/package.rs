@@ -23,6 +23,10 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     assert!(status.contains("CapEff:\t0000000000003000") && !status.contains("Uid:\t0"), "{status}");
     room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
     room.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
+    room.sh(0, "cd /usr/share && grep -q primary zsh/vendor-completions/_shimai && grep -q primary fish/vendor_completions.d/shimai.fish");
+    run(tool("xmllint")
+        .args(["--xpath", "/service/port[@port=7780]"])
+        .arg(room.path(0, "/usr/lib/firewalld/services/shimai.xml")));
 
     // A daemon that hangs is replaced, and so is its machine.
     room.put("/run/systemd/system/shimaid.service.d/quick.conf", "[Service]\nWatchdogSec=5\nWatchdogSignal=KILL\n");

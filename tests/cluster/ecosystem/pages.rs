@@ -4,10 +4,10 @@
 
 use super::pacemaker::start_cluster;
 use super::room::{CHARLIE, NAMES, Room, soon};
-use super::{INSTALL, TUTORIAL, own};
+use super::{INSTALL, LoopDevice, TUTORIAL, own};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
-use crate::harness::tools::{output, run, tool};
+use crate::harness::tools::run;
 use crate::ipmi::bmc;
 use crate::operations::Beside;
 use crate::site::{ADDRESSES, block, commands, further, section};
@@ -53,6 +53,7 @@ fn a_cluster_that_is_destroyed_is_built_anew_over_its_volume() {
     room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'write -P 9 0 4k'"));
     let resyncs = || room.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
     let before = resyncs();
+    room.sh(0, "! shimai cluster destroy --force --confirm other");
     room.follow(&read("cluster.md"), "Beginning anew");
     room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'read -P 9 0 4k'"));
     assert_eq!(resyncs(), before);
@@ -144,7 +145,7 @@ esac
 /// What the pages take for granted: a BMC for alpha and for bravo, and a disk that both reach.
 struct Hardware {
     _bmcs: [Beside; 2],
-    disk: String,
+    disk: LoopDevice,
 }
 
 impl Hardware {
@@ -158,10 +159,10 @@ impl Hardware {
         });
         let file = room.folder.path().join("shared");
         make_sparse(&file, 16 << 20);
-        let it = Self { _bmcs: bmcs, disk: run(tool("losetup").args(["--find", "--show"]).arg(file)).trim().into() };
+        let it = Self { _bmcs: bmcs, disk: LoopDevice::of(&file) };
         for side in 0..2 {
             room.sh(side, "ip route add 192.0.2.0/24 dev wire0 && mkdir -p /dev/disk/by-id");
-            room.sh(side, &format!("ln -s {} /dev/disk/by-id/scsi-SHARED", it.disk));
+            room.sh(side, &format!("ln -s {} /dev/disk/by-id/scsi-SHARED", it.disk.0));
         }
         room.put("/usr/sbin/editor", "#!/bin/sh\numask 077; echo sesame >$1\n");
         it
@@ -170,12 +171,6 @@ impl Hardware {
     /// The simulator does not say which ciphers it has.
     fn page(name: &str) -> String {
         read(name).replace("lanplus=1", "lanplus=1 cipher=3")
-    }
-}
-
-impl Drop for Hardware {
-    fn drop(&mut self) {
-        output(tool("losetup").args(["--detach", &self.disk]));
     }
 }
 

@@ -21,6 +21,7 @@ async function inspect(colorScheme) {
   assert.deepEqual(violations.map(it => `${it.id}: ${it.nodes[0].html}`), []);
   const folder = process.env.SHIMAI_SCREENSHOTS;
   if (folder) await page.screenshot({ path: `${folder}/page-${colorScheme}.png`, fullPage: true });
+  return page.evaluate(() => getComputedStyle(document.body).backgroundColor);
 }
 
 // By the keyboard alone.
@@ -50,18 +51,20 @@ await shows('Warnings', 'it is not heard');
 console.log('write');
 await shows('Resource data', /1\d\.\d MiB out of sync/);
 await shows('Resource data', /peak [\d.]+ MiB\/s/);
+await shows('Resource data', /peak [1-9][\d.]* (µs|ms)/);
+await page.getByRole('img', { name: /Out of sync in [1-9]/ }).waitFor();
 await press('alpha: it is not heard');
 await shows('Warnings', 'Why: its vote is missing');
 
 console.log('bring alpha back, and hold the resync');
 await shows('Resource data', /PausedSyncS: [\d.]+ % at/);
-await inspect('dark');
+const dark = await inspect('dark');
 await press('Resume resync of data');
 await page.keyboard.type('dat');
 assert(await page.getByRole('button', { name: 'Do it' }).isDisabled());
 await page.keyboard.type('a\n');
 await says('All is well');
-await inspect('light');
+assert.notEqual(await inspect('light'), dark);
 
 console.log('lose bravo');
 await says('No answer since');
