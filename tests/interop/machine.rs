@@ -3,7 +3,7 @@
 use super::image::Image;
 use crate::harness::network::inside;
 use crate::harness::tools::find;
-use crate::harness::wait::until;
+use crate::harness::wait::{LONG, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
@@ -192,6 +192,15 @@ impl Machine {
         let ran = self.try_sh(command);
         assert_eq!(ran.exit, 0, "{}: {command}: {}\n{}", self.name, ran.out, self.log_tail());
         ran.out
+    }
+
+    /// Takes down the resource that a scenario has left, if any. That is refused while its device is open, and a killed
+    /// program's files can stay open for a moment after its name has gone from the list of processes.
+    pub(crate) fn take_resource_down(&self) {
+        until(&format!("{} has no resource", self.name), LONG, || {
+            let ran = self.try_sh("umount /mnt; drbdsetup down data");
+            if ran.exit == 0 { Ok(()) } else { Err(ran.out) }
+        });
     }
 
     /// Writes a file, which can be run.

@@ -86,7 +86,7 @@ impl<'a> Member<'a> {
         match &mut self.kind {
             Kind::Kernel(machine) => {
                 // What the scenario before left behind holds the first minor, and would call at the first port.
-                machine.try_sh("umount /mnt; drbdsetup down data");
+                machine.take_resource_down();
                 machine.put("/etc/drbd.conf", text.as_bytes());
                 machine.put("/run/blocks", &blocks_of(self.name));
                 machine.put("/run/end", &disk[(DISK_BYTES - END_BYTES) as usize..]);

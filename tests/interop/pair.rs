@@ -238,7 +238,7 @@ impl<'a> Pair<'a> {
         let ours = Node::new("alpha", lab.namespace.clone(), folder.path().to_owned(), (vec![disk], vec![place]));
         fs::write(ours.config(), &text).expect("the folder is ours");
         let kernel = lab.kernel();
-        kernel.try_sh("umount /mnt; drbdsetup down data");
+        kernel.take_resource_down();
         (0..2).for_each(|number| kernel.set_disk_size(number, DISK_MIB << 20));
         kernel.sh("rm -f /var/lib/drbd/*; rm -f /run/helper.*; dmesg -c > /dev/null");
         // `down` is back before its kernel has closed the disk; without `-f` this opens it as drbdmeta does, for itself.

@@ -77,7 +77,7 @@ fn writes_on(machine: &Machine) {
 pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
     let (alpha, bravo) = (lab.twin(), lab.kernel());
     for machine in [alpha, bravo] {
-        machine.try_sh("umount /mnt; drbdsetup down data");
+        machine.take_resource_down();
         machine.sh(
             "rm -f /run/helper.* /run/stop; /usr/sbin/blkdiscard -f /dev/vda; dmesg -c > /dev/null; modprobe dm-mod",
         );
