@@ -257,7 +257,7 @@ pub struct SyncStatus {
     pub total_kib: u64,
     /// What is left of it.
     pub left_kib: u64,
-    /// Over the last seconds.
+    /// Over the last seconds; 0 while it is paused.
     pub rate_kib_per_s: u64,
     /// Since it began, pauses not counted.
     pub average_kib_per_s: u64,

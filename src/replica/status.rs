@@ -187,7 +187,7 @@ impl Resource {
         let left = self.bits_left(volume, peer).min(resync.total);
         let done = resync.total - left;
         let (since, bits) = resync.marks.oldest();
-        let rate = rate_kib(bits.saturating_sub(left), now.since(since));
+        let rate = if resync.is_held() { 0 } else { rate_kib(bits.saturating_sub(left), now.since(since)) };
         let (elapsed, held) = (now.since(resync.started), resync.held(now));
         SyncStatus {
             done_percent: if resync.total == 0 { 100.0 } else { done as f64 * 100.0 / resync.total as f64 },

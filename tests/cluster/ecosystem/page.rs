@@ -13,6 +13,12 @@ use crate::lab::Lab;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+/// Both nodes get this text; bravo takes it at once, and tells its peer how fast a resync is to be.
+fn configure(lab: &Lab, text: &str) {
+    lab.nodes[..2].iter().for_each(|node| std::fs::write(node.config(), text).expect("the folder is ours"));
+    lab.types(1, "adjust data");
+}
+
 #[test]
 fn the_page_and_the_terminal_follow_a_failover() {
     let mut lab = Lab::apart();
@@ -32,6 +38,7 @@ fn the_page_and_the_terminal_follow_a_failover() {
         .arg("http://10.77.0.2:9942/");
     let mut browser = Server(command.env("TMPDIR", lab.scratch()).stdout(Stdio::piped()).spawn().unwrap());
     let mut writer = None;
+    let quick = std::fs::read_to_string(lab.nodes[0].config()).unwrap();
     for line in BufReader::new(browser.0.stdout.take().unwrap()).lines() {
         match line.unwrap().as_str() {
             "lose alpha" => lab.kill(0),
@@ -39,10 +46,14 @@ fn the_page_and_the_terminal_follow_a_failover() {
                 qemu_io(&lab.nodes[1].nbd_uri(0), &["write 10M 3M", "write 20M 9M"]);
                 writer = Some(lab.writer(1));
             }
-            "bring alpha back, and hold the resync" => {
+            "bring alpha back, with a slow resync" => {
                 writer.take().map(crate::writer::Writer::stop);
-                lab.types(1, "pause-sync data");
+                configure(&lab, &quick.replace("resync-rate 400M", "resync-rate 80K"));
                 lab.start(0);
+            }
+            "hold the resync" => {
+                lab.types(1, "pause-sync data");
+                configure(&lab, &quick);
             }
             "lose bravo" => lab.kill(1),
             figure => println!("{figure}"),

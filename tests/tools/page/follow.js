@@ -56,8 +56,10 @@ await page.getByRole('img', { name: /Out of sync in [1-9]/ }).waitFor();
 await press('alpha: it is not heard');
 await shows('Warnings', 'Why: its vote is missing');
 
-console.log('bring alpha back, and hold the resync');
-await shows('Resource data', /PausedSyncS: [\d.]+ % at/);
+console.log('bring alpha back, with a slow resync');
+await shows('Resource data', /SyncSource: [\d.]+ % at [1-9][\d.]* KiB\/s, [\d.]+ (s|min|h) left/);
+console.log('hold the resync');
+assert.match(await page.getByText(/PausedSyncS: /).textContent(), / % at 0 B\/s$/);
 const dark = await inspect('dark');
 await press('Resume resync of data');
 await page.keyboard.type('dat');
