@@ -31,10 +31,30 @@ fn loaded(text: &str) -> Configuration {
 fn every_hazard_of_the_guides_is_named_by_its_code() {
     let files = "setup.txt web.txt gfs2.txt database.txt fencing.txt runbook.txt keepalived.conf corosync.conf hosts";
     let (_, remarks, _) = import(files, &resource().replace("ha-node1", "ha01-1-heartbeat"));
-    for number in 1..=15 {
+    let fixes: [&str; 15] = [
+        "take an arbiter",
+        "promoted-max=2",
+        "set fencing",
+        "VirtualIP --after WebServer",
+        "shimai why",
+        "needs no password",
+        "the same scripts",
+        "read from a file",
+        "correct the one",
+        "secauth: on",
+        "pcs cluster enable",
+        "shimai proc",
+        "more than half",
+        "symmetrical=false",
+        "Promoted and Unpromoted",
+    ];
+    for (number, fix) in (1..).zip(fixes) {
         let row = include_str!("../../docs/hazards.md").lines().find(|row| row.starts_with(&format!("| V{number} ")));
         let code = row.unwrap().split(" | ").nth(2).unwrap().trim_matches('`');
-        assert!(remarks.contains(&format!("{code}: ")), "V{number}, {code}:\n{remarks}");
+        let (_, said) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("V{number}:\n{remarks}"));
+        // A command stands on a line of its own, indented.
+        let said = said.replace("\n  ", " ");
+        assert!(said.lines().next().unwrap().contains(fix), "V{number}, {code} lacks {fix:?}:\n{remarks}");
     }
 }
 

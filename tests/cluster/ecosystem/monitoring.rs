@@ -10,7 +10,6 @@ use crate::harness::tools::{output, run, spawn, tool};
 use crate::harness::{Cluster, Node};
 use crate::lab::Lab;
 use serde_json::Value;
-use shimai::control::Verb;
 use std::fs;
 
 fn query(node: &Node, expression: &str) -> Result<(), String> {
@@ -64,7 +63,7 @@ fn prometheus_scrapes_and_alerts_come_and_go() {
 }
 
 #[test]
-fn the_word_that_a_drill_has_passed_becomes_a_metric() {
+fn a_whole_drill_that_has_passed_becomes_a_metric() {
     let mut lab = Lab::apart();
     listen(&mut lab.nodes[0]);
     let lab = lab.begun();
@@ -79,8 +78,10 @@ fn the_word_that_a_drill_has_passed_becomes_a_metric() {
                 .ok_or(String::new())
         });
     };
+    let drill = "drill --client nbd://10.77.0.1/data,nbd://10.77.0.2/data --patience 240 --confirm lab";
+    lab.types(0, &format!("{drill} --only moved"));
     reads("0");
-    lab.nodes[0].ask(Verb::DrillPassed, None).unwrap();
+    lab.types(0, drill);
     reads("[0-9]{10}");
 }
 
