@@ -243,7 +243,7 @@ fn volumes_with(
     found
 }
 
-fn is_volume(primitive: &Primitive) -> bool {
+pub(super) fn is_volume(primitive: &Primitive) -> bool {
     primitive.agent.parse::<Name>().is_ok_and(|name| name.class == Class::Native(Native::Volume))
 }
 

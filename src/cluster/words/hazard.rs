@@ -144,22 +144,29 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
     let is_shared = |it: &&Service| match &it.kind {
         ServiceKind::Primitive(it) => {
             let is_cluster = it.parameters.get("fstype").is_some_and(|it| CLUSTER_FILE_SYSTEMS.contains(&it.as_str()));
-            is_cluster && it.parameters.get("device").is_some_and(|device| device.contains("drbd"))
+            let is_replicated = it.parameters.get("device").is_some_and(|device| device.contains("drbd"));
+            is_cluster && (is_replicated || it.parameters.contains_key("volume"))
         }
         _ => false,
     };
     let Some(files) = all(parts(service)).into_iter().find(is_shared) else { return };
-    let is_data = |it: &&Service| {
-        let is_drbd = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if kind(it) == "drbd");
-        it.meta.is_promotable == Some(true)
-            && it.meta.promoted_max.unwrap_or(1) < 2
-            && parts(it).iter().any(|it| is_drbd(&it))
+    let cure = |data: &Service| {
+        let has = |agent: fn(&Primitive) -> bool| {
+            parts(data).iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if agent(it)))
+        };
+        // Grants let one node write, however many may be promoted.
+        if has(effective::is_volume) {
+            return Some(format!("resource unclone {}", service.id));
+        }
+        let is_single = has(|it| ["drbd", "volume"].contains(&kind(it))) && data.meta.promoted_max.unwrap_or(1) < 2;
+        is_single.then(|| format!("resource meta {} promoted-max=2", data.id))
     };
-    if let Some(data) = configuration.services.iter().find(is_data) {
+    let mut promotable = configuration.services.iter().filter(|it| it.meta.is_promotable == Some(true));
+    if let Some((data, cure)) = promotable.find_map(|data| Some((data, cure(data)?))) {
         found.push(hazard(
             "DUAL-PRIMARY",
             format!("{} mounts on several nodes what {} lets one node write", files.id, data.id),
-            format!("resource meta {} promoted-max=2", data.id),
+            cure,
         ));
     }
 }
@@ -334,11 +341,15 @@ mod tests {
              resource create www apache --group web",
             &["VIP-FIRST"],
         );
-        check(
-            "resource create data ocf:linbit:drbd drbd_resource=data promotable\n\
-             resource create fs Filesystem device=/dev/drbd0 fstype=gfs2 clone",
-            &["DUAL-PRIMARY"],
-        );
+        for (data, files, expected) in [
+            ("ocf:linbit:drbd drbd_resource=data promotable", "Filesystem device=/dev/drbd0", &["DUAL-PRIMARY"][..]),
+            ("ocf:shimai:volume drbd_resource=data promotable", "Filesystem device=/dev/drbd0", &["DUAL-PRIMARY"]),
+            ("volume promotable", "mount volume=data", &["DUAL-PRIMARY"]),
+            ("volume promotable promoted-max=2", "mount volume=data", &["DUAL-PRIMARY"]),
+            ("volume promotable", "mount device=/dev/san", &[]),
+        ] {
+            check(&format!("resource create data {data}\nresource create fs {files} fstype=gfs2 clone"), expected);
+        }
         check("stonith create ipmi fence_ipmilan ipaddr=192.0.2.9 login=ha passwd=secret", &["SECRET"]);
         check("resource create web Dummy --no-default-ops", &["NOT-WATCHED"]);
         check("resource template create t Dummy\nresource create web @t", &[]);
