@@ -8,12 +8,14 @@ mod dist;
 mod fuzz;
 mod messages;
 mod packages;
+#[cfg(test)]
+mod pages;
 mod run;
 mod seeds;
 mod steps;
 
 use anyhow::{Result, bail};
-use run::AfterFailure;
+use run::{AfterFailure, Plan};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
@@ -29,7 +31,7 @@ usage: cargo xtask test [STEP...]   everything that must hold before a change go
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match dispatch(&arguments) {
+    match dispatch(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("\nxtask: {error:#}");
@@ -38,26 +40,35 @@ fn main() -> ExitCode {
     }
 }
 
-fn dispatch(arguments: &[String]) -> Result<()> {
+fn dispatch(words: &[&str]) -> Result<()> {
     run::enter_workspace()?;
-    match arguments {
-        [command, names @ ..] if command == "test" => run::run("test", steps::TEST, names, AfterFailure::Stop),
-        [command, names @ ..] if command == "full" => run::run("full", steps::FULL, names, AfterFailure::GoOn),
-        [command, names @ ..] if command == "bench" => run::run("bench", steps::BENCH, names, AfterFailure::GoOn),
-        [command, names @ ..] if command == "dist" => run::run("dist", steps::DIST, names, AfterFailure::Stop),
-        [command] if command == "interop" => run::run("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
-        [command] if command == "mutants" => part_of_full(&["mutants"]),
-        [command] if command == "torture" => part_of_full(&["packages", "torture", "kernel-torture"]),
-        [command] if command == "messages" => messages::update(),
-        [command] if command == "steps" => {
-            steps::print();
-            Ok(())
-        }
-        _ => bail!("no such command\n{USAGE}"),
+    match understand(words)? {
+        Order::Run(plan) => plan.run()?,
+        Order::Messages => messages::update()?,
+        Order::Steps => steps::print(),
     }
+    Ok(())
 }
 
-fn part_of_full(names: &[&str]) -> Result<()> {
-    let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-    run::run("full", steps::FULL, &names, AfterFailure::GoOn)
+/// What a command line asks for.
+enum Order {
+    Run(Plan<'static>),
+    Messages,
+    Steps,
+}
+
+fn understand(words: &[&str]) -> Result<Order> {
+    let plan = match words {
+        ["test", names @ ..] => Plan::of("test", steps::TEST, names, AfterFailure::Stop),
+        ["full", names @ ..] => Plan::of("full", steps::FULL, names, AfterFailure::GoOn),
+        ["bench", names @ ..] => Plan::of("bench", steps::BENCH, names, AfterFailure::GoOn),
+        ["dist", names @ ..] => Plan::of("dist", steps::DIST, names, AfterFailure::Stop),
+        ["interop"] => Plan::of("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
+        ["mutants"] => return understand(&["full", "mutants"]),
+        ["torture"] => return understand(&["full", "packages", "torture", "kernel-torture"]),
+        ["messages"] => return Ok(Order::Messages),
+        ["steps"] => return Ok(Order::Steps),
+        _ => bail!("no such command\n{USAGE}"),
+    };
+    plan.map(Order::Run)
 }

@@ -25,10 +25,27 @@ pub(crate) enum AfterFailure {
     GoOn,
 }
 
-/// Runs all steps, or the named ones in the table's order.
-pub(crate) fn run(command: &str, steps: &[Step], names: &[String], after_failure: AfterFailure) -> Result<()> {
-    let chosen = choose(steps, names)?;
-    std::thread::scope(|scope| run_chosen(scope, command, &chosen, after_failure))
+/// Steps that are to be run.
+pub(crate) struct Plan<'a> {
+    command: &'static str,
+    chosen: Vec<&'a Step>,
+    after_failure: AfterFailure,
+}
+
+impl<'a> Plan<'a> {
+    /// All steps, or the named ones in the table's order.
+    pub(crate) fn of(
+        command: &'static str,
+        steps: &'a [Step],
+        names: &[&str],
+        after_failure: AfterFailure,
+    ) -> Result<Self> {
+        Ok(Self { command, chosen: choose(steps, names)?, after_failure })
+    }
+
+    pub(crate) fn run(&self) -> Result<()> {
+        std::thread::scope(|scope| run_chosen(scope, self.command, &self.chosen, self.after_failure))
+    }
 }
 
 fn run_chosen<'scope>(
@@ -87,12 +104,12 @@ fn run_chosen<'scope>(
     bail!("{} of {} steps failed; again: cargo xtask {command} {names}", failed.len(), chosen.len())
 }
 
-fn choose<'a>(steps: &'a [Step], names: &[String]) -> Result<Vec<&'a Step>> {
-    if let Some(unknown) = names.iter().find(|name| steps.iter().all(|step| step.name != name.as_str())) {
+fn choose<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
+    if let Some(unknown) = names.iter().find(|name| steps.iter().all(|step| step.name != **name)) {
         let known: Vec<&str> = steps.iter().map(|step| step.name).collect();
         bail!("there is no step `{unknown}`; there are: {}", known.join(", "));
     }
-    Ok(steps.iter().filter(|step| names.is_empty() || names.iter().any(|name| name == step.name)).collect())
+    Ok(steps.iter().filter(|step| names.is_empty() || names.contains(&step.name)).collect())
 }
 
 /// Printed before the last step, so that the test runner's own summary ends the run.
@@ -175,8 +192,9 @@ mod tests {
     ];
 
     fn outcome(names: &[&str], after_failure: AfterFailure) -> String {
-        let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        run("all", STEPS, &names, after_failure).map_or_else(|error| format!("{error:#}"), |()| "passed".into())
+        Plan::of("all", STEPS, names, after_failure)
+            .and_then(|plan| plan.run())
+            .map_or_else(|error| format!("{error:#}"), |()| "passed".into())
     }
 
     #[test]
@@ -196,7 +214,7 @@ mod tests {
                 work: Work::Beside { from: "first", command: || Ok(Command::new("false")) },
             },
         ];
-        let error = run("all", &steps, &[], AfterFailure::Stop).unwrap_err();
+        let error = Plan::of("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();
         assert_eq!(error.to_string(), "again: cargo xtask all beside");
     }
 

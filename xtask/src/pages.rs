@@ -1,0 +1,58 @@
+//! The pages' commands that start tests. No test can run them, since they take hours and would run it; so what they name is looked up.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+/// All files of a kind at or below a path of the workspace, as one text.
+fn text_of(path: &Path, extension: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    match fs::read_dir(&path) {
+        Ok(entries) => entries.map(|entry| text_of(&entry.unwrap().path(), extension)).collect(),
+        Err(_) if path.extension().is_some_and(|it| it == extension) => fs::read_to_string(path).unwrap_or_default(),
+        Err(_) => String::new(),
+    }
+}
+
+/// `tests` is the source of all of them.
+fn look_up(line: &str, tests: &str) -> Result<()> {
+    let (variables, command) = line.split_once("cargo ").unwrap_or_default();
+    for (name, _) in variables.split(' ').filter_map(|it| it.split_once('=')) {
+        ensure!(tests.contains(&format!("\"{name}\"")), "no test reads {name}");
+    }
+    // A remark follows two blanks.
+    match command
+        .split(' ')
+        .take_while(|it| !["", "#"].contains(it))
+        .filter(|it| *it != "--release")
+        .collect::<Vec<_>>()[..]
+    {
+        ["xtask", ref words @ ..] => drop(crate::understand(words)?),
+        ["test", "--test", target, ref rest @ ..] => {
+            let source = ["", ".rs"].map(|end| text_of(format!("tests/{target}{end}").as_ref(), "rs")).concat();
+            ensure!(!source.is_empty(), "there is no test {target}");
+            ensure!(rest.iter().all(|it| it.starts_with('-') || source.contains(it)), "{target} has no such name");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+#[test]
+fn steps_tests_and_variables_that_the_pages_name_are_there() {
+    let tests = text_of("tests".as_ref(), "rs");
+    let pages = ["README.md", "README.ja.md", "ARCHITECTURE.md", "docs"].map(|it| text_of(it.as_ref(), "md")).concat();
+    let lines: Vec<&str> = pages.split(['`', '\n']).filter(|it| it.contains("cargo ")).collect();
+    assert!(lines.len() > 30, "{lines:?}");
+    let faults = lines.iter().filter_map(|line| Some(format!("{line}: {}", look_up(line, &tests).err()?)));
+    assert_eq!(faults.collect::<Vec<_>>(), [""; 0]);
+    for planted in [
+        "cargo xtask full sin",
+        "cargo test --test sin",
+        "cargo test --test sim one_sead",
+        "SHIMAI_SIN=1 cargo xtask test",
+    ] {
+        assert!(look_up(planted, &tests).is_err(), "{planted}");
+    }
+}
