@@ -284,7 +284,7 @@ fn links_lead_to_files_and_headings() {
 }
 
 /// How many blocks of commands a page has. The tests of `tests/cluster` type each: one more needs a place there, see `ecosystem/pages.rs`.
-const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 4, cluster 6, drill 3, fencing 5, guide 9, install 3, \
+const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 5, cluster 6, drill 3, fencing 5, guide 9, install 3, \
     languages 1, migration 1, monitoring 1, nbd 2, pacemaker 2, quorum 4, recipes 3, scheduler 1, split-brain 2, topologies 3, \
     tutorial.ja 4, tutorial 4";
 
@@ -294,7 +294,7 @@ fn no_block_of_commands_is_added_unnoticed() {
     pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("there is one")));
     pages.sort();
     let counts = pages.iter().filter_map(|(path, text)| {
-        // Those that call cargo are how tests are started.
+        // Those that call cargo are how tests are started; `xtask/src/pages.rs` looks at them.
         let blocks = text.split("```").skip(1).step_by(2).filter(|it| !it.contains("\ncargo "));
         let count =
             blocks.filter(|it| ["sh\n", "console", "\nshimai", "\n$ "].iter().any(|sign| it.starts_with(sign))).count();

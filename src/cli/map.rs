@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use clap::{Args, value_parser};
@@ -46,6 +46,9 @@ pub struct Map {
     /// The device to make, or to carry on with; `nbd-client -d` takes it away
     #[arg(value_name = "/dev/nbdN", value_parser = index)]
     device: u32,
+    /// How long to try when the volume is not served at first, as after a power cut
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=SECONDS_MAX))]
+    open_timeout: u64,
     /// How long requests wait for a connection before they fail
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
     reconnect_delay: u64,
@@ -80,7 +83,8 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     SigSet::from(Signal::SIGHUP).thread_block()?;
     let mut first = None;
     if device.bytes().is_none() {
-        device.connect(first.insert(open(&address, &device, 0)?)).map_err(|error| refusal(&device, error))?;
+        let opened = open_first(&address, &device, Duration::from_secs(options.open_timeout))?;
+        device.connect(first.insert(opened)).map_err(|error| refusal(&device, error))?;
         ensure!(device.bytes().is_some(), "this takes Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
@@ -106,8 +110,18 @@ fn lock(device: &NbdDevice) -> anyhow::Result<File> {
     Ok(file)
 }
 
+/// A refusal is waited out as silence is: it is what a node says until it is promoted.
+fn open_first(address: &Address, device: &NbdDevice, patience: Duration) -> anyhow::Result<Opened> {
+    let (begun, mut said) = (Instant::now(), String::new());
+    loop {
+        match open(address, device, 0) {
+            Err(error) if begun.elapsed() < patience => tell_and_pause(device, &mut said, format!("{error:#}")),
+            result => return result,
+        }
+    }
+}
+
 /// Nothing but the end of the device ends this: without it the next failover would be an I/O error.
-#[expect(clippy::disallowed_methods, reason = "nothing tells when the server is back, or an offer is wanted")]
 fn keep(address: &Address, device: &NbdDevice, mut opened: Option<Opened>) {
     let mut said = String::new();
     while let Some(bytes) = device.bytes() {
@@ -115,12 +129,17 @@ fn keep(address: &Address, device: &NbdDevice, mut opened: Option<Opened>) {
             Ok(()) => format!("connected to {}", device.backend),
             Err(error) => format!("{error:#}"),
         };
-        if news != said {
-            remark!("/dev/nbd{}: {news}", device.index);
-            said = news;
-        }
-        std::thread::sleep(PAUSE);
+        tell_and_pause(device, &mut said, news);
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "nothing tells when the server is back, or an offer is wanted")]
+fn tell_and_pause(device: &NbdDevice, said: &mut String, news: String) {
+    if news != *said {
+        remark!("/dev/nbd{}: {news}", device.index);
+        *said = news;
+    }
+    std::thread::sleep(PAUSE);
 }
 
 fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<Opened>) -> anyhow::Result<()> {
@@ -169,8 +188,14 @@ mod tests {
     #[test]
     fn a_device_names_itself_and_writes_through_unless_it_is_told_not_to() {
         for (writeback, export) in [(false, "data/1/writethrough/client=b-3"), (true, "data/1/client=b-3")] {
-            let options =
-                Map { uri: "nbd://vip/data/1".into(), device: 3, reconnect_delay: 1, io_timeout: 1, writeback };
+            let options = Map {
+                uri: "nbd://vip/data/1".into(),
+                device: 3,
+                open_timeout: 0,
+                reconnect_delay: 1,
+                io_timeout: 1,
+                writeback,
+            };
             assert_eq!(address(&options, "b").unwrap().export, export);
         }
     }

@@ -1,4 +1,4 @@
-//! The machine's kernel and its first file system: Debian's kernel with its modules, a few programs, three scripts of ours.
+//! The machine's kernel and its first file system: Debian's kernel with its modules, a few programs, four scripts of ours.
 
 use super::PREFIX;
 use crate::harness::node::SHIMAI;
@@ -15,6 +15,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("init", include_str!("../tools/kernel/init")),
     ("sbin/agent", include_str!("../tools/kernel/agent")),
     ("sbin/helper", include_str!("../tools/kernel/helper")),
+    ("sbin/system", include_str!("../tools/kernel/system")),
 ];
 /// Loaded in this order, with these options. The helper is what DRBD calls in place of drbdadm.
 const MODULES: &[(&str, &str)] = &[
@@ -32,8 +33,9 @@ const MODULES: &[(&str, &str)] = &[
     ("drbd", "usermode_helper=/sbin/helper"),
     ("nbd", "nbds_max=4"),
 ];
-/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine, a watchdog.
-const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog"];
+/// There for those who load them: disks in memory, devices that pass requests on to others, vsock within one machine, a watchdog,
+/// the files of this machine.
+const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog", "9p", "9pnet_virtio", "overlay"];
 /// Programs of other packages, with the libraries that they need.
 const PROGRAMS: &[&str] = &[
     "drbdadm",

@@ -25,6 +25,8 @@ const MONITOR: &str = "monitor.sock";
 const PROCESS: &str = "qemu.pid";
 /// A further disk, if a machine's folder has it.
 pub(crate) const VOLATILE_DISK: &str = "vdd.img";
+/// A tree of files that a machine may read, if its folder has it.
+pub(crate) const SYSTEM: &str = "system";
 
 /// Where a machine is attached.
 #[derive(Clone, Debug)]
@@ -118,6 +120,10 @@ impl Machine {
         if volatile.exists() {
             let how = "format=raw,if=virtio,cache=none,discard=unmap,werror=report";
             command.args(["-drive", &format!("file={},{how}", volatile.display())]);
+        }
+        if let Ok(tree) = fs::read_link(folder.join(SYSTEM)) {
+            let how = "mount_tag=system,security_model=none,readonly=on,multidevs=remap";
+            command.args(["-virtfs", &format!("local,path={},{how}", tree.display())]);
         }
         command.arg("-pidfile").arg(folder.join(PROCESS)).stdin(Stdio::piped());
         let keeper = spawn_kept(&mut command, &folder.join("qemu.log"));

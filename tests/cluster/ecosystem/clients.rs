@@ -11,7 +11,7 @@ use crate::site::{commands, section};
 use std::fs;
 use std::path::PathBuf;
 
-const PACEMAKER: &str = include_str!("../../../docs/pacemaker.md");
+pub(super) const PACEMAKER: &str = include_str!("../../../docs/pacemaker.md");
 
 /// Each round reads what the one before has written, through one qemu-io. It ends with its parent.
 const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
@@ -103,7 +103,7 @@ const DEVICES: [&str; 2] = ["nbd0", "nbd1"];
 fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     let mut room = Room::of(3, VOLUME_MIB).clustered();
     room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
-    let kernel = emulated(&room);
+    let kernel = emulated(&room, 16);
     ["QEMU", "libnbd"].iter().for_each(|title| drop(room.follow(CLIENTS, title)));
     room.sh(CHARLIE, DATABASE);
     let (program, log) = (file(CLIENTS, "staying.py") + BLOCKS, room.folder.path().join("libnbd.log"));
@@ -169,6 +169,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
 const MAP: &str = r#"set -ex
     for d in nbd1 nbd0; do shimai map nbd://10.77.0.100/data/0 /dev/$d 2>&1 | grep 'in use for something else'; done
     shimai map nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep 'refused the export'
+    shimai map --open-timeout 10 nbd://10.77.0.100/other /dev/nbd2 2>&1 | grep -c 'refused the export' | grep -x 2
     nbd-client -d /dev/nbd1
     shimai map --writeback --io-timeout 2 --reconnect-delay 2 nbd://10.77.0.100/data /dev/nbd2 &
     reads() { dd if=/dev/nbd2 bs=4096 count=1 iflag=direct | wc -c | grep 4096; }
@@ -197,10 +198,11 @@ const DEVICE: &str = r#"set -ex
     kill -9 $!; wait $! || :; shimai check-device own && exit 1
     shimai detach-device own; [ ! -L /dev/drbd7 ]; [ -e /sys/block/nbd0/pid ]"#;
 
-fn emulated(room: &Room) -> Machine {
+/// At the switch, with two disks of this size.
+pub(super) fn emulated(room: &Room, disk_mib: u64) -> Machine {
     let (namespace, folder) = (room.network.hub.clone(), room.folder.path());
     run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));
-    ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&folder.join(name), 16 << 20));
+    ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&folder.join(name), disk_mib << 20));
     Machine::boot(
         "delta",
         &Image::build(),

@@ -19,6 +19,7 @@ mod package;
 mod page;
 mod pages;
 mod room;
+mod units;
 
 use crate::harness::tools::{kill, output, run, tool};
 use crate::site::ADDRESSES;
