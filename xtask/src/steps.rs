@@ -158,11 +158,15 @@ const ECOSYSTEM_PACKAGES: Step = Step {
 /// Pairs with a kernel's node.
 const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in an emulated machine");
 
+/// Minutes of emulation, which would starve the other stories: the step `units` has them.
+const BUT_UNITS: &str = "--skip=ecosystem::units::";
+const STORIES: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS];
+
 /// Its stories wait most of the time, so more of them are told at once than there are cores.
 const CLUSTER: Step = Step {
     name: "cluster",
     heading: "clusters of real daemons that lose nodes and links; under systemd, Pacemaker, balancers and monitors",
-    work: Work::Target { target: "cluster", environment: &[("RUST_TEST_THREADS", "6")] },
+    work: Work::Cargo { arguments: STORIES, environment: &[("RUST_TEST_THREADS", "6")] },
 };
 
 /// What `cargo xtask interop` runs.
@@ -266,19 +270,38 @@ pub(crate) const FULL: &[Step] = &[
         name: "ecosystem",
         heading: "50 failovers under Pacemaker, beside its Stateful; 20 behind HAProxy and keepalived",
         work: Work::Cargo {
-            arguments: &["test", "--locked", "--release", "--test", "cluster", "ecosystem::", "--", "--nocapture"],
+            arguments: &[
+                "test",
+                "--locked",
+                "--release",
+                "--test",
+                "cluster",
+                "ecosystem::",
+                "--",
+                BUT_UNITS,
+                "--nocapture",
+            ],
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
         },
     },
+    function(
+        "units",
+        "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
+        || run(&mut optimised(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
+    ),
     function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(optimised(&["--test", "cluster", "an_upgrade_is"])
             .env("SHIMAI_EARLIER_PACKAGE", "target/earlier/shimai.deb"))
     }),
-    function("container", "a failover between containers that have nothing but the static program", || {
-        dist::static_program()?;
-        run(optimised(&["--test", "cluster", "container::"]).env("SHIMAI_STATIC_PROGRAM", "target/dist/shimai"))
-    }),
+    function(
+        "container",
+        "the image by its recipe, and a failover between containers that have nothing but its program",
+        || {
+            run(Command::new("tests/tools/build-image").arg("target/image"))?;
+            run(optimised(&["--test", "cluster", "container::"]).env("SHIMAI_STATIC_PROGRAM", "target/image/shimai"))
+        },
+    ),
     Step {
         name: "failover",
         heading: "how long clients wait when a node is lost, here and under Pacemaker (SHIMAI_FAILOVER_RUNS)",
@@ -328,8 +351,8 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "cluster",
         heading: "clusters of real daemons, many misfortunes and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
-        work: Work::Target {
-            target: "cluster",
+        work: Work::Cargo {
+            arguments: STORIES,
             environment: &[
                 // Five clusters, one with two at a time, a pair that fences and one with a quorum disk.
                 ("SHIMAI_CLUSTER_ROUNDS", "100"),
@@ -505,6 +528,6 @@ mod tests {
 
     #[test]
     fn a_test_run_ends_with_the_test_runners_summary() {
-        assert!(matches!(TEST.last(), Some(Step { work: Work::Target { .. }, .. })));
+        assert!(matches!(TEST.last(), Some(Step { work: Work::Cargo { arguments: ["test", ..], .. }, .. })));
     }
 }

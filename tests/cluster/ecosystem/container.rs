@@ -1,7 +1,7 @@
 //! The image and the compose file, by Podman on two machines; the arbiter has the package.
 //!
 //! No registry is asked: the stage that builds is a stand-in that has the program. That is `SHIMAI_STATIC_PROGRAM`, which
-//! `cargo xtask full container` makes; or else the one under test, whose libraries are then added to the image.
+//! `cargo xtask full container` makes by the whole recipe; or else the one under test, whose libraries are then added to the image.
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, Room};
