@@ -104,6 +104,8 @@ fn checked(name: &str, setup: Setup<'_>, processors: Processors) -> Result<()> {
         println!("{}", row(&job, measure, &asked, ("no checks", &alone), goal));
         println!("{}", row(&job, measure, &asked, ("checks of a bare socket", &bare), Goal::Stated));
     }
+    let floor = format!("{job} of a bare socket");
+    println!("{}", row(&floor, MEDIAN, &bare, ("no checks", &alone), Goal::Stated));
     println!("{}", row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::Stated));
     Ok(())
 }
