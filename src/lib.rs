@@ -1,24 +1,25 @@
-//! shimai (姉妹, "sisters"): two machines with one disk.
+//! shimai replicates a block volume between machines and exports it over NBD.
 //!
-//! A replicated volume exported over NBD that speaks DRBD's own wire protocol, metadata and rules. Decisions are
-//! pure machines (`replica`, `nbd`, `activity_log`, `bitmap`, `generation`, `cluster`); `engine` is the only place where they
-//! meet the world. Imports point down only; `tests/tidy.rs` holds the table. Start reading at `ARCHITECTURE.md`.
+//! It uses DRBD's wire protocol, metadata and rules. Decisions are made by state machines without I/O (`replica`, `nbd`,
+//! `activity_log`, `bitmap`, `generation`, `cluster`); `engine` and `manager` perform the actions that they return.
+//! `model`, `io`, `cluster` and `manager` are crates of their own, so that an edit here does not recompile them.
+//! `tests/tidy` holds the table of allowed imports. Start reading at `ARCHITECTURE.md`.
 
 pub mod activity_log;
 pub mod bitmap;
 pub mod cli;
-pub mod cluster;
 pub mod config;
 pub mod control;
 pub mod daemon;
 pub mod engine;
 pub mod generation;
-#[allow(unsafe_code, reason = "the one folder that talks to the kernel about buffers and descriptors")]
-pub mod io;
-pub mod manager;
 pub mod metadata;
-pub mod model;
 pub mod nbd;
 pub mod replica;
 pub mod watch;
 pub mod wire;
+
+pub use shimai_cluster as cluster;
+pub use shimai_io as io;
+pub use shimai_manager as manager;
+pub use shimai_model as model;

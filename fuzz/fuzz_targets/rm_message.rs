@@ -1,7 +1,7 @@
 //! A member that leads and serves hears its own messages: late, twice, never or damaged; and any bytes as a frame. Nothing panics.
 #![no_main]
 
-#[path = "../../src/manager/transport"]
+#[path = "../../crates/manager/src/transport"]
 mod manager {
     #[allow(dead_code, reason = "nothing is written here")]
     mod frame;

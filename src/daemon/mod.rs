@@ -27,6 +27,7 @@ mod http;
 mod identifiers;
 mod journal;
 mod life;
+mod log_filter;
 mod lookout;
 mod member;
 mod node;

@@ -16,12 +16,12 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::{AccessFlags, access, getppid};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 use super::arguments::Arguments;
 use super::certificates::Certificates;
 use super::http::Gate;
 use super::journal::{Entries, Journal};
+use super::log_filter;
 use super::member;
 use super::node::{Ending, Node};
 use super::operate;
@@ -29,16 +29,13 @@ use super::server;
 use super::telemetry;
 use crate::io::{descriptor_limit, listeners, unix};
 
-/// What is logged if nobody says it. Raft complains about every message that is late.
-const LOG: &str = "info,openraft=off";
-
 /// Time for the answer to `shutdown` to reach its asker.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it is told to end.
 #[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
-    let filter = EnvFilter::try_from_env("SHIMAI_LOG").unwrap_or_else(|_| EnvFilter::new(LOG));
+    let filter = log_filter::from_environment();
     // Written by a thread of its own: a resource that waited for a slow log would miss its peer's time-outs.
     let journal = Journal::behind_stderr();
     let is_journal = journal.is_some();

@@ -3,8 +3,9 @@
 mod capture;
 mod commands;
 mod config;
+mod config_samples;
 mod import;
 mod metadata;
+mod metadata_text;
 mod options;
-mod tools;
 mod wire;

@@ -81,7 +81,7 @@ fn merged(known: &Catalog) -> Result<String> {
     let mut text = "msgid \"\"\nmsgstr \"\"\n".to_owned();
     text.extend(known.metadata.export_for_po().split_inclusive('\n').map(|line| quoted(line) + "\n"));
     let mut seen = std::collections::BTreeSet::new();
-    for (file, message) in of_module("src", "src/lib.rs")?.into_iter().filter(|it| seen.insert(it.1.clone())) {
+    for (file, message) in of_product()?.into_iter().filter(|it| seen.insert(it.1.clone())) {
         let old = known.find_message(None, &message, None);
         writeln!(text, "\n#: {file}")?;
         if let Some(old) = old.filter(|it| !it.flags().is_empty()) {
@@ -93,14 +93,35 @@ fn merged(known: &Catalog) -> Result<String> {
     Ok(text)
 }
 
-/// Its messages and those of the modules in it, each behind its file.
-fn of_module(folder: &str, file: &str) -> Result<Vec<(String, String)>> {
-    let found = Found::of(&fs::read_to_string(file).with_context(|| file.to_owned())?)?;
-    let mut all: Vec<_> = found.messages.into_iter().map(|it| (file.to_owned(), it)).collect();
-    for inner in found.modules.iter().map(|name| format!("{folder}/{name}")) {
-        if !LEFT_OUT.contains(&inner.trim_start_matches("src/")) {
-            let file = Some(format!("{inner}.rs")).filter(|it| Path::new(it).exists());
-            all.extend(of_module(&inner, &file.unwrap_or_else(|| format!("{inner}/mod.rs")))?);
+/// All messages with their files, by the name of the top-level module, whether that is a crate or not.
+fn of_product() -> Result<Vec<(String, String)>> {
+    let mut modules = Found::of(&fs::read_to_string("src/lib.rs")?)?.modules;
+    for entry in fs::read_dir("crates")? {
+        modules.push(entry?.file_name().to_string_lossy().into_owned());
+    }
+    modules.sort();
+    Ok(modules.iter().map(|module| of_module(module)).collect::<Result<Vec<_>>>()?.concat())
+}
+
+/// The source file of a module such as `cli/help` or `cluster/words`.
+fn file_of(module: &str) -> Result<String> {
+    let in_crate = match module.split_once('/') {
+        Some((name, inner)) => format!("crates/{name}/src/{inner}"),
+        None => format!("crates/{module}/src/lib"),
+    };
+    let stems = [format!("src/{module}"), in_crate];
+    let mut files = stems.iter().flat_map(|stem| [format!("{stem}.rs"), format!("{stem}/mod.rs")]);
+    files.find(|file| Path::new(file).exists()).with_context(|| format!("module {module} has no file"))
+}
+
+/// The messages of a module and of the modules in it, each with its file.
+fn of_module(module: &str) -> Result<Vec<(String, String)>> {
+    let file = file_of(module)?;
+    let found = Found::of(&fs::read_to_string(&file).with_context(|| file.clone())?)?;
+    let mut all: Vec<_> = found.messages.into_iter().map(|it| (file.clone(), it)).collect();
+    for inner in found.modules.iter().map(|name| format!("{module}/{name}")) {
+        if !LEFT_OUT.contains(&inner.as_str()) {
+            all.extend(of_module(&inner)?);
         }
     }
     Ok(all)
@@ -128,7 +149,7 @@ impl Found {
                     let text = attribute.stream().to_string();
                     let words: Vec<&str> = text.split([' ', '(', ')', ',']).filter(|it| !it.is_empty()).collect();
                     match words.as_slice() {
-                        ["cfg", "test"] => drop(tokens.find(ends_an_item)),
+                        ["cfg", "test"] | ["cfg", "all", "test", ..] => drop(tokens.find(ends_an_item)),
                         ["derive", traits @ ..] => is_claps |= traits.iter().any(|it| OF_CLAP.contains(it)),
                         ["doc", ..] => comment.extend(attribute.stream().into_iter().filter_map(|it| string(&it))),
                         ["command", "flatten"] | ["arg", "skip"] => comment.clear(),

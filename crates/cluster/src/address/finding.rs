@@ -1,0 +1,168 @@
+//! What a look at the host says about a service's addresses, in the codes that agents answer with.
+
+use core::net::IpAddr;
+
+use super::Link;
+use super::parameters::ParameterError;
+use super::place::{Place, PlaceError};
+use crate::status::code;
+
+/// An agent's code for everything that is wrong and has none of its own.
+const FAILED: u8 = 1;
+
+/// The answer to an operation, as an agent would give it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// 0 for done or running, 7 for not running; the others are OCF's, too.
+    pub code: u8,
+    /// What an operator should know about it; empty if there is nothing to say.
+    pub words: String,
+}
+
+impl Report {
+    /// Done, or running.
+    #[must_use]
+    pub const fn good() -> Self {
+        Self { code: code::OK, words: String::new() }
+    }
+
+    /// Not running, and cleanly so.
+    #[must_use]
+    pub fn stopped(words: impl Into<String>) -> Self {
+        Self { code: code::NOT_RUNNING, words: words.into() }
+    }
+
+    /// It did not work, or runs and does not work. Another node may do better.
+    #[must_use]
+    pub fn failed(words: impl Into<String>) -> Self {
+        Self { code: FAILED, words: words.into() }
+    }
+
+    /// Whether it is done, or runs.
+    #[must_use]
+    pub const fn is_good(&self) -> bool {
+        self.code == code::OK
+    }
+
+    /// Whether nothing of it is there.
+    #[must_use]
+    pub const fn is_stopped(&self) -> bool {
+        self.code == code::NOT_RUNNING
+    }
+}
+
+impl From<&ParameterError> for Report {
+    fn from(error: &ParameterError) -> Self {
+        Self { code: code::NOT_CONFIGURED, words: error.to_string() }
+    }
+}
+
+impl From<&PlaceError> for Report {
+    fn from(error: &PlaceError) -> Self {
+        let code = match error {
+            PlaceError::NoInterface { .. } | PlaceError::NoNetwork { .. } => code::NOT_INSTALLED,
+            PlaceError::NoHost { .. } | PlaceError::Label { .. } => code::BAD_ARGUMENTS,
+        };
+        Self { code, words: error.to_string() }
+    }
+}
+
+/// An address that the host has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Present {
+    /// Which.
+    pub address: IpAddr,
+    /// The interface's name.
+    pub interface: String,
+    /// Whether we have set it up, in this run or an earlier one.
+    pub is_ours: bool,
+}
+
+/// Whether a service runs. `places` has where each address belongs, the link there, and whether it is claimed: held, or waiting for
+/// its link to come back.
+#[must_use]
+pub fn judge(places: &[(Place, Link, bool)], present: &[Present]) -> Report {
+    let found = places.iter().map(|(place, link, is_claimed)| find(place, *link, *is_claimed, present));
+    let faults: Vec<Fault> = found.flatten().collect();
+    let words = faults.iter().map(|fault| fault.words.as_str()).collect::<Vec<_>>().join("; ");
+    if faults.is_empty() {
+        Report::good()
+    } else if faults.len() == places.len() && faults.iter().all(|fault| fault.is_absent) {
+        Report::stopped(words)
+    } else {
+        Report::failed(words)
+    }
+}
+
+struct Fault {
+    is_absent: bool,
+    words: String,
+}
+
+fn find(place: &Place, link: Link, is_claimed: bool, present: &[Present]) -> Option<Fault> {
+    let Place { address, interface, .. } = place;
+    let fault = |is_absent, words| Some(Fault { is_absent, words });
+    let own = present.iter().find(|present| present.is_ours && present.address == *address);
+    match own {
+        Some(own) if own.interface != *interface => {
+            fault(false, format!("{address} is on {} and belongs on {interface}", own.interface))
+        }
+        // With its link an IPv6 address goes, and it comes back with it: that is no clean stop.
+        None if !is_claimed || link == Link::Up => match present.iter().find(|present| present.address == *address) {
+            Some(other) => {
+                fault(true, format!("{address} is on {}, where another program has put it", other.interface))
+            }
+            None => fault(true, format!("{address} is not here")),
+        },
+        _ => match link {
+            Link::Up => None,
+            Link::NoCarrier => fault(false, format!("{address} cannot be reached: {interface} has no carrier")),
+            Link::Down => fault(false, format!("{address} cannot be reached: {interface} is down")),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn place(address: &str) -> Place {
+        Place {
+            address: address.parse().unwrap(),
+            prefix: 24,
+            interface: "eth0".into(),
+            index: 2,
+            label: None,
+            broadcast: None,
+            checks_duplicates: true,
+            is_source: true,
+            has_route: true,
+        }
+    }
+
+    #[test]
+    fn running_failed_and_cleanly_stopped_are_told_apart() {
+        let ours = |address: &str, interface: &str| Present {
+            address: address.parse().unwrap(),
+            interface: interface.into(),
+            is_ours: true,
+        };
+        let theirs = |address: &str| Present { is_ours: false, ..ours(address, "eth0") };
+        let check = |link, is_claimed, present: &[Present], code: u8, words: &str| {
+            let places = ["192.0.2.1", "192.0.2.2"].map(|address| (place(address), link, is_claimed));
+            let report = judge(&places, present);
+            assert_eq!(report.code, code, "{report:?}");
+            assert!(report.words.contains(words), "{report:?}");
+        };
+        let both = [ours("192.0.2.1", "eth0"), ours("192.0.2.2", "eth0")];
+        check(Link::Up, true, &both, 0, "");
+        check(Link::Up, false, &both, 0, "");
+        check(Link::NoCarrier, true, &both, 1, "eth0 has no carrier");
+        check(Link::Down, true, &[], 1, "eth0 is down");
+        check(Link::Down, false, &[], 7, "not here");
+        check(Link::Up, true, &[], 7, "not here");
+        check(Link::Up, true, &both[..1], 1, "192.0.2.2 is not here");
+        check(Link::Up, true, &[theirs("192.0.2.1")], 7, "another program");
+        check(Link::Up, true, &[ours("192.0.2.1", "eth1"), both[1].clone()], 1, "on eth1 and belongs on eth0");
+    }
+}

@@ -1,0 +1,336 @@
+//! The life of an address, told event by event, and thousands of lives with random events in a model of the kernel.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::frames::Claim;
+use super::holder::{Action, Event, Holder, VALID_SECONDS};
+use super::{Hardware, Lease, Link};
+use shimai_model::time::Instant;
+
+const OTHER: Hardware = Hardware([2, 0, 0, 0, 0, 9]);
+
+const fn at(milliseconds: u64) -> Instant {
+    Instant::from_nanos(1_000_000 * milliseconds)
+}
+
+const fn until(milliseconds: u64) -> Lease {
+    Lease::Until(at(milliseconds))
+}
+
+/// A holder whose kernel does as it is told at once.
+struct Story {
+    holder: Holder,
+    actions: Vec<Action>,
+}
+
+impl Story {
+    fn start(now: u64, lease: Lease, link: Link, is_there: bool) -> Self {
+        let mut actions = Vec::new();
+        let address = "192.0.2.10".parse().unwrap();
+        let holder = Holder::start(at(now), address, lease, link, (true, is_there), &mut actions);
+        let mut story = Self { holder, actions };
+        story.serve(at(now), 0);
+        story
+    }
+
+    fn serve(&mut self, now: Instant, from: usize) {
+        if self.actions[from..].iter().any(|action| matches!(action, Action::Put { .. })) {
+            let from = self.actions.len();
+            self.holder.handle(now, Event::Put(Ok(())), &mut self.actions);
+            self.serve(now, from);
+        }
+    }
+
+    fn tell(&mut self, now: u64, event: Event) -> &mut Self {
+        let from = self.actions.len();
+        self.holder.handle(at(now), event, &mut self.actions);
+        self.serve(at(now), from);
+        self
+    }
+
+    /// All that is due until then, each at its time; what was asked for, with the times.
+    fn run(&mut self, to: u64) -> Vec<(u64, String)> {
+        let mut seen = Vec::new();
+        let mut now = 0;
+        loop {
+            seen.extend(self.actions.drain(..).map(|action| (now, word(&action))));
+            match self.holder.next_deadline().filter(|due| *due <= at(to)) {
+                Some(due) => now = due.as_nanos() / 1_000_000,
+                None => return seen,
+            }
+            self.tell(now, Event::Timer);
+        }
+    }
+
+    fn words(&mut self) -> String {
+        self.actions.drain(..).map(|action| word(&action)).collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn word(action: &Action) -> String {
+    match action {
+        Action::Ask => "ask".into(),
+        Action::Put { is_new, seconds } => {
+            let how = if *is_new { "take" } else { "keep" };
+            seconds.map_or_else(|| format!("{how} for good"), |seconds| format!("{how} {seconds} s"))
+        }
+        Action::Announce => "announce".into(),
+        Action::Remove => "remove".into(),
+        Action::Started(Ok(())) => "started".into(),
+        Action::Started(Err(words)) | Action::Warn(words) => words.clone(),
+    }
+}
+
+#[test]
+fn the_segment_is_asked_three_times_and_told_with_growing_pauses() {
+    let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
+    let seen = story.run(80_000);
+    let expected = [
+        (0, "ask"),
+        (100, "ask"),
+        (200, "ask"),
+        (300, "take for good"),
+        (300, "started"),
+        (300, "announce"),
+        (400, "announce"),
+        (700, "announce"),
+        (1_700, "announce"),
+        (4_700, "announce"),
+        (14_700, "announce"),
+        (74_700, "announce"),
+    ];
+    assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
+}
+
+#[test]
+fn an_address_is_prolonged_while_the_lease_has_a_second_to_go_and_removed_with_it() {
+    let mut story = Story::start(0, until(2_000), Link::Up, true);
+    let mut seen = story.run(5_000);
+    seen.retain(|(_, what)| what != "announce");
+    let expected = [
+        (0, "keep 1 s"),
+        (0, "started"),
+        (250, "keep 1 s"),
+        (500, "keep 1 s"),
+        (750, "keep 1 s"),
+        (1_000, "keep 1 s"),
+        (2_000, "remove"),
+        (2_000, "192.0.2.10 is given up: the lease has ended"),
+    ];
+    assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
+    // A lease that comes back in time brings it back, but not unasked.
+    story.tell(2_500, Event::Extended(at(9_000)));
+    let seen = story.run(2_900);
+    assert_eq!(seen.iter().map(|(_, what)| what.as_str()).collect::<Vec<_>>()[..4], ["ask", "ask", "ask", "take 1 s"]);
+}
+
+#[test]
+fn a_lease_that_is_short_is_waited_for_and_one_that_ends_is_a_failure() {
+    let mut story = Story::start(0, until(900), Link::Up, true);
+    assert_eq!(story.words(), "");
+    story.tell(500, Event::Extended(at(1_600)));
+    assert_eq!(story.words(), "keep 1 s, started, announce");
+    let mut story = Story::start(0, until(900), Link::Up, true);
+    assert_eq!(story.run(2_000)[0].1, "192.0.2.10 cannot be taken: the lease has ended before it was here");
+}
+
+#[test]
+fn what_is_held_for_good_stays_so() {
+    let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
+    story.words();
+    assert_eq!(story.tell(10, Event::Extended(at(2_000))).words(), "");
+    assert!(story.run(90_000).iter().all(|(_, what)| what == "announce"));
+}
+
+#[test]
+fn an_address_that_somebody_has_is_refused_by_the_name_of_his_card() {
+    for (is_holder, words) in [(true, "02:00:00:00:00:09 has it"), (false, "02:00:00:00:00:09 is about to take it")] {
+        let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
+        story.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));
+        assert_eq!(story.words(), format!("ask, 192.0.2.10 cannot be taken: {words}"));
+        assert_eq!(story.run(100_000), [], "that was all");
+    }
+}
+
+#[test]
+fn who_uses_a_held_address_too_is_spoken_against_but_not_all_the_time() {
+    let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
+    story.words();
+    let claim = Event::Claimed(Claim { by: OTHER, is_holder: true });
+    story
+        .tell(10, claim.clone())
+        .tell(20, claim.clone())
+        .tell(9_000, Event::Claimed(Claim { by: OTHER, is_holder: false }));
+    let words = story.words();
+    assert!(words.starts_with("192.0.2.10 is here, and 02:00:00:00:00:09 uses it too, announce"), "{words}");
+    assert_eq!(words.matches("uses it too").count(), 1);
+    story.tell(10_010, claim);
+    assert!(story.words().contains("uses it too"));
+}
+
+#[test]
+fn a_link_that_comes_back_and_a_network_that_heals_are_told_again() {
+    for link in [Link::NoCarrier, Link::Down] {
+        let mut story = Story::start(0, Lease::Permanent, Link::Up, true);
+        story.tell(60_000, Event::Timer).tell(60_001, Event::Link(link));
+        story.words();
+        assert!(!story.tell(65_000, Event::Timer).words().contains("announce"), "nobody would hear it");
+        story.tell(70_000, Event::Link(Link::Up));
+        assert_eq!(story.words(), "keep for good, announce", "{link:?}");
+        assert_eq!(story.run(71_500).len(), 3, "with growing pauses again");
+        story.tell(72_000, Event::Healed);
+        assert_eq!(story.words(), "announce");
+    }
+    let mut story = Story::start(0, Lease::Permanent, Link::Down, false);
+    assert_eq!(story.words(), "192.0.2.10 cannot be taken: its interface is down");
+}
+
+#[test]
+fn a_process_that_was_stopped_gives_up_or_puts_back_what_the_kernel_has_removed() {
+    let mut story = Story::start(0, until(10_000), Link::Up, true);
+    story.words();
+    story.tell(4_000, Event::Timer);
+    assert!(story.words().starts_with("keep 1 s, "), "the lease still lasts");
+    // Stopped between the look at the clock and the call: the kernel has it again, and the lease is over.
+    story.holder.handle(at(4_300), Event::Timer, &mut story.actions);
+    assert_eq!(story.words(), "keep 1 s");
+    story.holder.handle(at(12_000), Event::Put(Ok(())), &mut story.actions);
+    assert!(story.words().contains("remove"));
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Pass {
+        milliseconds: u64,
+        is_punctual: bool,
+    },
+    /// The process was stopped, and the first that it hears is that its lease goes on.
+    Sleep(u64),
+    Lease(u64),
+    Link(Link),
+    Claim(bool),
+    Healed,
+    Refuse,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let link = prop_oneof![3 => Just(Link::Up), 1 => Just(Link::NoCarrier), 1 => Just(Link::Down)];
+    prop_oneof![
+        8 => (0u64..1_500, prop::bool::weighted(0.8)).prop_map(|(milliseconds, is_punctual)| Step::Pass { milliseconds, is_punctual }),
+        6 => (0u64..4_000).prop_map(Step::Lease),
+        1 => (0u64..6_000).prop_map(Step::Sleep),
+        2 => link.prop_map(Step::Link),
+        1 => any::<bool>().prop_map(Step::Claim),
+        1 => Just(Step::Healed),
+        1 => Just(Step::Refuse),
+    ]
+}
+
+/// The kernel's part, and what was promised to others about it.
+struct World {
+    holder: Holder,
+    now: Instant,
+    /// Until when the kernel keeps the address by itself.
+    kept: Option<Instant>,
+    lease: Instant,
+    questions: Vec<Instant>,
+    /// Whether another node may have had the address since it was last put here.
+    must_ask: bool,
+    is_refusing: bool,
+    has_ended: bool,
+}
+
+impl World {
+    fn tell(&mut self, event: Event) {
+        let mut actions = Vec::new();
+        self.holder.handle(self.now, event, &mut actions);
+        self.perform(actions);
+        assert!(self.holder.next_deadline().is_none_or(|due| due > self.now), "it would spin: {:?}", self.holder);
+        assert!(self.lease > self.now || self.kept.is_none(), "kept past the lease");
+    }
+
+    fn perform(&mut self, actions: Vec<Action>) {
+        assert!(!self.has_ended || actions.is_empty(), "{actions:?} after the end");
+        for action in actions {
+            match action {
+                Action::Ask => self.questions.push(self.now),
+                Action::Put { is_new, seconds } => {
+                    let end = self.now + Duration::from_secs(seconds.expect("the lease has an end").into());
+                    assert!(seconds == Some(VALID_SECONDS) && end <= self.lease, "a dead host would keep it too long");
+                    if is_new || self.must_ask {
+                        let asked = self.questions.len() >= 3
+                            && self.now.since(self.questions[2]) >= Duration::from_millis(100);
+                        assert!(asked, "taken unasked");
+                    }
+                    self.questions.clear();
+                    self.must_ask = false;
+                    let result = if self.is_refusing { Err("no room".to_owned()) } else { Ok(()) };
+                    if result.is_ok() {
+                        self.kept = Some(end);
+                    }
+                    self.tell(Event::Put(result));
+                }
+                Action::Remove => self.kept = None,
+                Action::Started(Err(_)) => self.has_ended = true,
+                Action::Started(Ok(())) => assert!(self.kept.is_some(), "started without an address"),
+                Action::Announce => assert!(self.kept.is_some(), "announced without an address"),
+                Action::Warn(_) => {}
+            }
+        }
+    }
+
+    fn pass(&mut self, to: Instant, is_punctual: bool) {
+        while let Some(due) = self.holder.next_deadline().filter(|due| is_punctual && *due <= to) {
+            self.now = due.max(self.now);
+            self.expire();
+            self.tell(Event::Timer);
+        }
+        self.now = to;
+        self.expire();
+        self.tell(Event::Timer);
+    }
+
+    fn expire(&mut self) {
+        self.kept = self.kept.filter(|end| *end > self.now);
+        self.must_ask |= self.lease <= self.now;
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_address_outlives_its_lease(first in 0u64..3_000, steps in prop::collection::vec(step(), 1..80)) {
+        let (now, lease) = (at(1_000), at(1_000 + first));
+        let mut actions = Vec::new();
+        let address = "2001:db8::10".parse().unwrap();
+        let holder = Holder::start(now, address, Lease::Until(lease), Link::Up, (true, false), &mut actions);
+        let (kept, questions) = (None, Vec::new());
+        let mut world =
+            World { holder, now, kept, lease, questions, must_ask: true, is_refusing: false, has_ended: false };
+        world.perform(actions);
+        for step in steps {
+            match step {
+                Step::Pass { milliseconds, is_punctual } => {
+                    let to = world.now + Duration::from_millis(milliseconds);
+                    world.pass(to, is_punctual);
+                }
+                Step::Sleep(milliseconds) => {
+                    world.now = world.now + Duration::from_millis(milliseconds);
+                    world.expire();
+                    world.lease = world.lease.max(world.now + Duration::from_millis(3_000));
+                    world.tell(Event::Extended(world.lease));
+                }
+                Step::Lease(milliseconds) => {
+                    // A manager's lease never gets shorter.
+                    world.lease = world.lease.max(world.now + Duration::from_millis(milliseconds));
+                    world.tell(Event::Extended(world.lease));
+                }
+                Step::Link(link) => world.tell(Event::Link(link)),
+                Step::Claim(is_holder) => world.tell(Event::Claimed(Claim { by: OTHER, is_holder })),
+                Step::Healed => world.tell(Event::Healed),
+                Step::Refuse => world.is_refusing = !world.is_refusing,
+            }
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What the agents of a cluster say about themselves, and a change of the configuration in the light of it.
+//!
+//! Only what a change brings is judged: a fault that was forced once stands in nobody's way afterwards.
+//!
+//! Not here: asking them (`manager::survey`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::{Class, Metadata, Name, Native};
+use crate::address::parameters::Parameters;
+use crate::configuration::{Configuration, Primitive, ServiceKind};
+use crate::fencing;
+use crate::fencing::device::{Device, PROVIDES, UNFENCING};
+use crate::words::{Change, draft};
+use shimai_model::names;
+
+/// By the name of the agent. One that is not in it could not be asked.
+pub type Catalogue = BTreeMap<String, Description>;
+
+/// What is known of an agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Description {
+    /// It looks after services.
+    Agent(Metadata),
+    /// It fences.
+    Device(fencing::metadata::Metadata),
+    /// Its class has no meta-data.
+    Silent,
+    /// It is not there, or says nonsense; in words.
+    Unusable(String),
+}
+
+/// Why a change is not made.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{service}: {} (--force takes it all the same)", faults.join("; "))]
+pub struct Objection {
+    service: String,
+    faults: Vec<String>,
+}
+
+/// A volume has all else from its resource's own configuration.
+const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
+
+/// The templates, and each primitive with all that it may ever be told.
+fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
+    let mut found: BTreeMap<_, _> =
+        configuration.templates.iter().map(|it| (it.id.as_str(), it.primitive.clone())).collect();
+    for service in draft::all(&configuration.services) {
+        let ServiceKind::Primitive(primitive) = &service.kind else { continue };
+        let primitive = configuration.whole(primitive);
+        let rules = configuration.parameter_rules.iter().filter(|rule| rule.service == service.id);
+        let parameters = rules.flat_map(|rule| rule.parameters.clone()).chain(primitive.parameters.clone()).collect();
+        found.insert(service.id.as_str(), Primitive { parameters, ..primitive });
+    }
+    found
+}
+
+/// The agents that have a say about a change.
+#[must_use]
+pub fn concerned(before: &Configuration, after: &Configuration) -> BTreeSet<String> {
+    let known = primitives(before);
+    primitives(after).into_iter().filter(|(id, new)| known.get(id) != Some(new)).map(|(_, new)| new.agent).collect()
+}
+
+/// Holds a change to what agents say. What is forced, or could not be judged, becomes a hint.
+///
+/// # Errors
+/// An agent is not there, or does not take its parameters.
+pub fn judge(
+    catalogue: &Catalogue,
+    before: &Configuration,
+    change: &mut Change,
+    is_forced: bool,
+) -> Result<(), Objection> {
+    provide_unfencing(catalogue, &mut change.configuration);
+    let known = primitives(before);
+    for (id, new) in primitives(&change.configuration) {
+        let old = known.get(id).filter(|old| old.agent == new.agent);
+        if old.is_some_and(|old| old.parameters == new.parameters) {
+            continue;
+        }
+        let Some(description) = catalogue.get(&new.agent) else {
+            change.hints.push(format!("{id} is not checked: no node could be asked about {}", new.agent));
+            continue;
+        };
+        let mut accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
+        // What a template lacks, those who use it may say.
+        if change.configuration.template(id).is_some() && !matches!(description, Description::Unusable(_)) {
+            accepted.extend(description.faults(id, &Primitive { parameters: BTreeMap::new(), ..new.clone() }));
+        }
+        let mut faults = description.faults(id, &new);
+        faults.retain(|fault| !accepted.contains(fault));
+        let is_meant = |forced: &String| forced == id || change.configuration.heirs(forced).contains(&id);
+        let is_taken = is_forced || change.forced.iter().any(is_meant);
+        if !faults.is_empty() && !is_taken {
+            return Err(Objection { service: id.to_owned(), faults });
+        }
+        change.hints.extend(faults.iter().map(|fault| format!("{id} is forced: {fault}")));
+    }
+    Ok(())
+}
+
+/// The leader has to know which devices let nodes in, and need not have their agents.
+fn provide_unfencing(catalogue: &Catalogue, configuration: &mut Configuration) {
+    draft::for_each_primitive(&mut configuration.services, &mut |primitive| {
+        if matches!(catalogue.get(&primitive.agent), Some(Description::Device(metadata)) if metadata.lets_in()) {
+            primitive.parameters.insert(PROVIDES.into(), UNFENCING.into());
+        }
+    });
+}
+
+impl Description {
+    /// Of an agent that is not among those that are installed.
+    #[must_use]
+    pub fn missing(agent: &str, installed: &[String]) -> Self {
+        let nearest = names::nearest(agent, installed.iter().map(String::as_str));
+        let advice = nearest.map(|name| format!("; did you mean {name}?")).unwrap_or_default();
+        Self::Unusable(format!("{agent} is not installed{advice}"))
+    }
+
+    fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
+        let Primitive { agent, parameters, .. } = primitive;
+        let unknown = |known: &[&str]| {
+            let strange = parameters.keys().filter(|name| !known.contains(&name.as_str()));
+            strange.map(|name| format!("{agent} has no parameter {name:?}")).collect()
+        };
+        match self {
+            Self::Unusable(why) => vec![why.clone()],
+            Self::Agent(metadata) => metadata.judge(parameters).iter().map(ToString::to_string).collect(),
+            Self::Device(metadata) => match Device::read(id, agent.trim_start_matches("stonith:"), parameters) {
+                Ok(device) => Device { metadata: Some(metadata.clone()), ..device }.faults(),
+                Err(error) => vec![error.to_string()],
+            },
+            Self::Silent => match agent.parse::<Name>().map(|name| name.class) {
+                Ok(Class::Native(Native::Vip)) => {
+                    Parameters::parse(parameters).err().iter().map(ToString::to_string).collect()
+                }
+                Ok(Class::Native(Native::Volume)) => unknown(&VOLUME_PARAMETERS),
+                Ok(Class::Nagios) => Vec::new(),
+                _ => unknown(&[]),
+            },
+        }
+    }
+
+    /// For people.
+    #[must_use]
+    pub fn text(&self, agent: &str) -> String {
+        match self {
+            Self::Unusable(why) => why.clone(),
+            Self::Agent(metadata) => agent_text(agent, metadata),
+            Self::Device(metadata) => {
+                let current = metadata.parameters.iter().filter(|it| !it.is_deprecated && it.name != "action");
+                let lines: String = current
+                    .map(|it| line(&it.name, &[(it.is_required, "required")], it.default.as_deref(), &it.words))
+                    .collect();
+                format!("{agent} - {}\n\nParameters:{lines}", metadata.words)
+            }
+            Self::Silent => match agent.parse::<Name>().map(|name| name.class) {
+                Ok(Class::Native(Native::Vip)) => {
+                    format!("vip - addresses that move\n\nParameters: {}", crate::address::parameters::known())
+                }
+                Ok(Class::Native(Native::Volume)) => {
+                    let resource = line(VOLUME_PARAMETERS[0], &[], Some("its own name"), "the replicated resource");
+                    let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer is DRBD's module");
+                    format!("volume - a replicated volume\n\nParameters:{resource}{kind}")
+                }
+                Ok(Class::Nagios) => format!("{agent} takes its long options as parameters"),
+                _ => format!("{agent} takes no parameters"),
+            },
+        }
+    }
+}
+
+fn agent_text(agent: &str, metadata: &Metadata) -> String {
+    let mut text = format!("{agent} - {}\n\n{}", metadata.summary, metadata.description).trim_end().to_owned();
+    text += "\n\nParameters:";
+    for it in &metadata.parameters {
+        let marks = [(it.is_required, "required"), (it.is_reloadable, "reloadable"), (it.is_deprecated, "deprecated")];
+        text += &line(&it.name, &marks, it.default.as_deref(), &it.summary);
+    }
+    if !metadata.operations.is_empty() {
+        text += "\n\nAdvised operations:";
+    }
+    for it in &metadata.operations {
+        let [interval, timeout] = [it.interval, it.timeout].map(|time| time.map(|time| format!("{time:?}")));
+        let said = [("interval", &interval), ("timeout", &timeout), ("role", &it.role), ("depth", &it.depth)];
+        text.extend(["\n  ", &it.name]);
+        text.extend(said.iter().filter_map(|(name, value)| Some(format!(" {name}={}", value.as_ref()?))));
+    }
+    text
+}
+
+fn line(name: &str, marks: &[(bool, &str)], default: Option<&str>, words: &str) -> String {
+    let marks = marks.iter().filter(|(holds, _)| *holds).map(|(_, mark)| format!(" ({mark})"));
+    let marks: String = marks.chain(default.map(|value| format!(" (default: {value})"))).collect();
+    format!("\n  {name}{marks}: {words}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::words::{self, Command};
+
+    const GATE: &str = r#"<resource-agent name="gate"><parameter name="port" required="1"><content type="integer"/></parameter>
+        <action name="start" timeout="90s"/><action name="stop" timeout="5s"/><action name="promote" timeout="70s"/>
+        <action name="monitor" timeout="30s"/><action name="monitor" depth="10" timeout="45s"/></resource-agent>"#;
+    const FABRIC: &str = r#"<resource-agent><action name="on" automatic="1"/><action name="off"/></resource-agent>"#;
+
+    /// The configuration and the hints after these commands, or the objection.
+    fn typed(lines: &str) -> String {
+        let catalogue = Catalogue::from([
+            ("ocf:heartbeat:gate".into(), Description::Agent(Metadata::parse(GATE).unwrap())),
+            ("ocf:heartbeat:gat".into(), Description::missing("ocf:heartbeat:gat", &["ocf:heartbeat:gate".into()])),
+            ("stonith:fence_x".into(), Description::Device(fencing::metadata::Metadata::parse(FABRIC).unwrap())),
+            ("vip".into(), Description::Silent),
+        ]);
+        let mut last = Change::default();
+        for line in lines.split("; ") {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let Command::Edit(mut change) = words::read_advised(&last.configuration, &catalogue, &words).unwrap()
+            else {
+                panic!("{line}")
+            };
+            if let Err(objection) = judge(&catalogue, &last.configuration, &mut change, false) {
+                return format!("refused: {objection}");
+            }
+            last = *change;
+        }
+        [words::render(&last.configuration), last.hints].concat().join("\n")
+    }
+
+    #[test]
+    fn what_is_typed_is_held_to_what_its_agent_says() {
+        for (lines, is_refused, expected) in [
+            ("resource create x gat", true, "did you mean ocf:heartbeat:gate?"),
+            ("resource create x gate", true, "needs the parameter"),
+            ("resource create x gate port=1; resource update x prot=2", true, "no parameter \"prot\""),
+            ("resource create x gate port=1 odd=1 --force", false, "x is forced"),
+            ("resource create x gate port=1 odd=1 --force; resource update x port=2", false, "port=2"),
+            ("resource create x vip adress=192.0.2.1", true, "`adress`"),
+            ("resource template create t gat", true, "did you mean ocf:heartbeat:gate?"),
+            ("resource template create t gate prot=1", true, "no parameter \"prot\""),
+            ("resource template create t gate; resource create x @t", true, "needs the parameter"),
+            ("resource template create t gate port=1; resource create x @t", false, "x @t"),
+            (
+                "resource template create t gate port=1; resource create x @t; resource template update t port=",
+                true,
+                "x: ",
+            ),
+            (
+                "resource template create t gate port=1; resource create x @t; resource template update t odd=1 --force",
+                false,
+                "x is forced",
+            ),
+            ("stonith create x fence_x", false, "provides=unfencing"),
+            ("resource create x shimai:mount", false, "no node could be asked about mount"),
+            ("resource create x exec:/opt/shop", false, "stop=/opt/shop stop"),
+        ] {
+            let found = typed(lines).replace('\'', "");
+            assert!(found.contains(expected) && found.starts_with("refused") == is_refused, "{lines}: {found}");
+        }
+    }
+
+    #[test]
+    fn operations_get_the_time_that_their_agent_advises_unless_somebody_says_another() {
+        let check = |lines: &str, expected: &[&str]| {
+            let found = typed(lines);
+            assert_eq!(
+                found.split_whitespace().filter_map(|word| word.strip_prefix("timeout=")).collect::<Vec<_>>(),
+                expected,
+                "{found}"
+            );
+        };
+        check("resource create x gate port=1", &["30s", "90s"]);
+        check("resource create x gate port=1 promotable", &["30s", "30s", "90s", "70s"]);
+        check("resource create x gate port=1 op monitor depth=10 start timeout=7s", &["45s", "7s"]);
+        check("resource create x gate port=1 --no-default-ops; resource op add x start", &["90s"]);
+        check("resource template create t gate port=1; resource create x @t", &["30s", "90s"]);
+        check("resource template create t gate port=1; resource create x @t promotable", &["30s", "90s", "30s", "70s"]);
+        check("resource op defaults timeout=9s; resource create x gate port=1", &["9s"]);
+    }
+}

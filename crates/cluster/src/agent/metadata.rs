@@ -1,0 +1,418 @@
+//! What an agent says about itself: its parameters, and how long its operations take.
+//!
+//! Agents are asked for it with `meta-data`. Parameters of a service are judged by it when they are typed, so that a typing error is
+//! found then and not when the service has to start at night.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quick_xml::Reader;
+use quick_xml::XmlVersion;
+use quick_xml::events::{BytesStart, Event};
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::cib::values::duration;
+
+/// What an agent says about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Metadata {
+    /// Its name.
+    pub name: String,
+    /// What it looks after, in a few words.
+    pub summary: String,
+    /// The same at length.
+    pub description: String,
+    /// What it can be told.
+    pub parameters: Vec<Parameter>,
+    /// Its operations, with advice for them.
+    pub operations: Vec<Advice>,
+}
+
+/// Something that an agent can be told.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parameter {
+    /// Its name.
+    pub name: String,
+    /// What it means, in a few words.
+    pub summary: String,
+    /// The same at length.
+    pub description: String,
+    /// What it can be.
+    pub kind: Kind,
+    /// What the agent takes if it is not told.
+    pub default: Option<String>,
+    /// Whether it must be told.
+    pub is_required: bool,
+    /// Two services of this agent must not have the same values for all parameters of one group.
+    pub unique_group: Option<String>,
+    /// Whether a change reaches the agent without a restart.
+    pub is_reloadable: bool,
+    /// Whether there is a better one.
+    pub is_deprecated: bool,
+}
+
+/// What a value can be.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Kind {
+    /// Any text.
+    #[default]
+    Text,
+    /// A whole number.
+    Integer,
+    /// Yes or no.
+    Boolean,
+    /// A time.
+    Time,
+    /// One of these.
+    Select(Vec<String>),
+}
+
+/// Advice for an operation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Advice {
+    /// Which.
+    pub name: String,
+    /// How long it may take.
+    pub timeout: Option<Duration>,
+    /// How often it should be repeated.
+    pub interval: Option<Duration>,
+    /// How long to wait before the first time.
+    pub start_delay: Option<Duration>,
+    /// In which role.
+    pub role: Option<String>,
+    /// How closely it looks: `OCF_CHECK_LEVEL`.
+    pub depth: Option<String>,
+}
+
+/// Why meta-data cannot be read.
+#[derive(Debug, Error)]
+pub enum MetadataError {
+    /// It is no XML.
+    #[error("the agent's meta-data is no XML: {0}")]
+    Xml(#[from] Box<quick_xml::Error>),
+    /// It is about something else.
+    #[error("the agent's meta-data has no element `resource-agent`")]
+    Other,
+}
+
+/// What is wrong with a parameter.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Fault {
+    /// It must be told.
+    #[error("{agent} needs the parameter {parameter:?} ({summary})")]
+    Missing {
+        /// Who needs it.
+        agent: String,
+        /// Which.
+        parameter: String,
+        /// What it means.
+        summary: String,
+    },
+    /// The agent does not know it.
+    #[error("{agent} has no parameter {parameter:?}; it has {known}")]
+    Unknown {
+        /// Who does not.
+        agent: String,
+        /// Which.
+        parameter: String,
+        /// Those that it knows.
+        known: String,
+    },
+    /// It cannot have this value.
+    #[error("{parameter}={value:?}: {expected} is expected")]
+    Value {
+        /// Which.
+        parameter: String,
+        /// What was said.
+        value: String,
+        /// What could be.
+        expected: String,
+    },
+}
+
+/// What the shell library of the agents understands besides.
+const ALWAYS_KNOWN: &[&str] = &["trace_ra", "trace_dir", "trace_file"];
+
+impl Metadata {
+    /// Reads what an agent has printed.
+    ///
+    /// # Errors
+    /// If it is not XML, or about something else.
+    pub fn parse(text: &str) -> Result<Self, MetadataError> {
+        let mut reader = Reader::from_str(text);
+        let (mut metadata, mut open, mut is_agent) = (Self::default(), Vec::new(), false);
+        loop {
+            match reader.read_event().map_err(Box::new)? {
+                Event::Start(tag) => {
+                    is_agent |= metadata.begin(&tag)?;
+                    open.push(tag.name().as_ref().to_owned());
+                }
+                Event::Empty(tag) => {
+                    is_agent |= metadata.begin(&tag)?;
+                }
+                Event::End(_) => {
+                    open.pop();
+                }
+                Event::Text(words) => metadata.say(&open, &words.xml10_content()),
+                Event::CData(words) => metadata.say(&open, &words.xml10_content()),
+                Event::GeneralRef(reference) => {
+                    let named = quick_xml::escape::resolve_xml_entity(&reference).map(str::to_owned);
+                    let numbered = || reference.resolve_char_ref().ok().flatten().map(String::from);
+                    metadata.say(&open, &named.or_else(numbered).unwrap_or_default());
+                }
+                Event::Eof => break,
+                _ => {}
+            }
+        }
+        let texts = metadata.parameters.iter_mut().flat_map(|it| [&mut it.summary, &mut it.description]);
+        texts.chain([&mut metadata.summary, &mut metadata.description]).for_each(tidy);
+        if is_agent { Ok(metadata) } else { Err(MetadataError::Other) }
+    }
+
+    /// Takes what a tag says; whether it is the root.
+    fn begin(&mut self, tag: &BytesStart<'_>) -> Result<bool, MetadataError> {
+        let mut said = BTreeMap::new();
+        for attribute in tag.attributes() {
+            let attribute = attribute.map_err(|error| Box::new(error.into()))?;
+            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(Box::new)?;
+            said.insert(attribute.key.as_ref().to_owned(), value.into_owned());
+        }
+        let mut take = |name: &str| said.remove(name).filter(|value| !value.is_empty());
+        let is_yes = |value: Option<String>| value.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
+        match tag.name().as_ref() {
+            "resource-agent" => {
+                self.name = take("name").unwrap_or_default();
+                return Ok(true);
+            }
+            "parameter" => {
+                let name = take("name").unwrap_or_default();
+                let alone = is_yes(take("unique")).then(|| name.clone());
+                self.parameters.push(Parameter {
+                    unique_group: take("unique-group").or(alone),
+                    is_required: is_yes(take("required")),
+                    is_reloadable: is_yes(take("reloadable")),
+                    is_deprecated: is_yes(take("deprecated")),
+                    name,
+                    ..Parameter::default()
+                });
+            }
+            "content" => {
+                if let Some(parameter) = self.parameters.last_mut() {
+                    parameter.default = take("default");
+                    parameter.kind = match take("type").as_deref() {
+                        Some("integer") => Kind::Integer,
+                        Some("boolean") => Kind::Boolean,
+                        Some("time" | "second") => Kind::Time,
+                        Some("select") => Kind::Select(Vec::new()),
+                        _ => Kind::Text,
+                    };
+                }
+            }
+            "option" => {
+                if let Some(Parameter { kind: Kind::Select(values), .. }) = self.parameters.last_mut() {
+                    values.extend(take("value"));
+                }
+            }
+            "action" => {
+                let mut time = |name| take(name).and_then(|text| duration(&text));
+                let (timeout, interval, start_delay) = (time("timeout"), time("interval"), time("start-delay"));
+                let interval = interval.filter(|interval| !interval.is_zero());
+                let name = take("name").unwrap_or_default();
+                let (role, depth) = (take("role"), take("depth").filter(|depth| depth != "0"));
+                self.operations.push(Advice { name, timeout, interval, start_delay, role, depth });
+            }
+            "deprecated" => {
+                if let Some(parameter) = self.parameters.last_mut() {
+                    parameter.is_deprecated = true;
+                }
+            }
+            _ => {}
+        }
+        Ok(false)
+    }
+
+    /// Takes words that stand between tags.
+    fn say(&mut self, open: &[String], words: &str) {
+        let is_in = |name: &str| open.iter().any(|tag| tag == name);
+        let parameter = self.parameters.last_mut().filter(|_| is_in("parameter"));
+        let target = match (open.last().map(String::as_str), parameter) {
+            (Some("shortdesc"), Some(parameter)) => &mut parameter.summary,
+            (Some("longdesc"), Some(parameter)) => &mut parameter.description,
+            (Some("shortdesc"), None) => &mut self.summary,
+            (Some("longdesc"), None) => &mut self.description,
+            _ => return,
+        };
+        target.push_str(words);
+    }
+
+    /// What is wrong with the parameters of a service.
+    #[must_use]
+    pub fn judge(&self, parameters: &BTreeMap<String, String>) -> Vec<Fault> {
+        let mut faults = Vec::new();
+        for (name, value) in parameters {
+            let Some(parameter) = self.parameters.iter().find(|known| known.name == *name) else {
+                if !ALWAYS_KNOWN.contains(&name.as_str()) {
+                    let known = self.parameters.iter().filter(|known| !known.is_deprecated);
+                    let known: Vec<&str> = known.map(|known| known.name.as_str()).collect();
+                    let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+                    faults.push(Fault::Unknown { agent: self.name.clone(), parameter: name.clone(), known });
+                }
+                continue;
+            };
+            if let Some(expected) = parameter.refuses(value) {
+                faults.push(Fault::Value { parameter: name.clone(), value: value.clone(), expected });
+            }
+        }
+        let is_told = |name: &str| parameters.get(name).is_some_and(|value| !value.is_empty());
+        for missing in self.parameters.iter().filter(|known| known.is_required && !is_told(&known.name)) {
+            let (parameter, summary) = (missing.name.clone(), missing.summary.clone());
+            faults.push(Fault::Missing { agent: self.name.clone(), parameter, summary });
+        }
+        faults
+    }
+
+    /// The parameters, its own and those it is `told`, that cannot change while a service runs; `None` if none can.
+    #[must_use]
+    pub fn fixed(&self, told: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
+        let reloads = self.operations.iter().any(|advice| advice.name == "reload-agent");
+        let is_fixed =
+            |name: &&String| !self.parameters.iter().any(|known| known.name == **name && known.is_reloadable);
+        reloads.then(|| {
+            self.parameters.iter().map(|known| &known.name).chain(told.keys()).filter(is_fixed).cloned().collect()
+        })
+    }
+
+    /// What no other service of this agent may have, by group: name and value of each parameter. A group of which nothing is told
+    /// is left out.
+    #[must_use]
+    pub fn identity<'a>(
+        &'a self,
+        parameters: &'a BTreeMap<String, String>,
+    ) -> BTreeMap<&'a str, Vec<(&'a str, &'a str)>> {
+        let mut groups: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
+        for parameter in &self.parameters {
+            if let (Some(group), Some(value)) = (&parameter.unique_group, parameters.get(&parameter.name)) {
+                groups.entry(group).or_default().push((&parameter.name, value));
+            }
+        }
+        groups
+    }
+}
+
+impl Parameter {
+    /// What would be expected instead; `None` if the value is fine. An agent whose own default does not fit its kind has been
+    /// careless with the kind, and takes anything.
+    fn refuses(&self, value: &str) -> Option<String> {
+        let is_careless = self.default.as_deref().is_some_and(|default| !self.kind.fits(default));
+        (!is_careless && !self.kind.fits(value)).then(|| self.kind.words())
+    }
+}
+
+impl Kind {
+    fn fits(&self, value: &str) -> bool {
+        match self {
+            Self::Text => true,
+            Self::Integer => value.parse::<i64>().is_ok(),
+            Self::Boolean => {
+                let words = ["true", "false", "yes", "no", "on", "off", "1", "0", "y", "n"];
+                words.contains(&value.to_ascii_lowercase().as_str())
+            }
+            Self::Time => duration(value).is_some(),
+            Self::Select(values) => values.iter().any(|known| known == value),
+        }
+    }
+
+    fn words(&self) -> String {
+        match self {
+            Self::Text => "a text".into(),
+            Self::Integer => "a whole number".into(),
+            Self::Boolean => "true or false".into(),
+            Self::Time => "a time like 30s".into(),
+            Self::Select(values) => format!("one of {}", values.join(", ")),
+        }
+    }
+}
+
+/// Lines are broken where somebody's editor was full; paragraphs are meant.
+fn tidy(text: &mut String) {
+    let paragraphs = text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
+    *text = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect::<Vec<_>>().join("\n\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = r#"<?xml version="1.0"?>
+<!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
+<resource-agent name="gate" version="1.0">
+  <version>1.1</version>
+  <longdesc lang="en">
+    Opens a gate
+    &amp; closes it.
+
+    Nothing more.
+  </longdesc>
+  <shortdesc lang="en">Gates</shortdesc>
+  <parameters>
+    <parameter name="port" unique="1" required="1"><shortdesc>Where it is</shortdesc><content type="integer"/></parameter>
+    <parameter name="host" unique-group="place"><content type="string" default=""/></parameter>
+    <parameter name="hinge" unique-group="place"><content type="string" default="left"/></parameter>
+    <parameter name="wait" reloadable="1"><content type="integer" default="5s"/></parameter>
+    <parameter name="loud"><content type="boolean" default="false"/></parameter>
+    <parameter name="side"><content type="select" default="a"><option value="a"/><option value="b"/></content></parameter>
+    <parameter name="old" deprecated="1"><content type="string"/></parameter>
+  </parameters>
+  <actions>
+    <action name="start" timeout="20s"/>
+    <action name="monitor" depth="10" timeout="20" interval="1min" role="Promoted"/>
+    <action name="meta-data" timeout="5"/>
+  </actions>
+</resource-agent>"#;
+
+    fn judged(parameters: &[(&str, &str)]) -> Vec<String> {
+        let parameters = parameters.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        Metadata::parse(TEXT).unwrap().judge(&parameters).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn an_agent_describes_itself() {
+        let metadata = Metadata::parse(TEXT).unwrap();
+        assert_eq!((metadata.name.as_str(), metadata.summary.as_str()), ("gate", "Gates"));
+        assert_eq!(metadata.description, "Opens a gate & closes it.\n\nNothing more.");
+        assert!(metadata.parameters[0].is_required && metadata.parameters[3].is_reloadable);
+        let monitor = &metadata.operations[1];
+        assert_eq!((monitor.interval, monitor.timeout), (Some(Duration::from_secs(60)), Some(Duration::from_secs(20))));
+        assert_eq!((monitor.role.as_deref(), monitor.depth.as_deref()), (Some("Promoted"), Some("10")));
+        let told =
+            BTreeMap::from([("port".into(), "1".into()), ("host".into(), "h".into()), ("hinge".into(), "r".into())]);
+        let groups = [("place", vec![("host", "h"), ("hinge", "r")]), ("port", vec![("port", "1")])];
+        assert_eq!(metadata.identity(&told), BTreeMap::from(groups));
+    }
+
+    #[test]
+    fn a_fault_names_the_parameter_and_what_would_be_right() {
+        assert_eq!(judged(&[("port", "80"), ("loud", "yes"), ("wait", "3 days"), ("trace_ra", "1")]), [""; 0]);
+        assert_eq!(judged(&[]), ["gate needs the parameter \"port\" (Where it is)"]);
+        assert_eq!(
+            judged(&[("port", "http"), ("side", "c"), ("loud", "2")]),
+            [
+                "loud=\"2\": true or false is expected",
+                "port=\"http\": a whole number is expected",
+                "side=\"c\": one of a, b is expected"
+            ]
+        );
+        assert_eq!(
+            judged(&[("port", "80"), ("prot", "1")]),
+            ["gate has no parameter \"prot\"; it has port, host, hinge, wait, loud, side"]
+        );
+    }
+
+    #[test]
+    fn what_is_no_metadata_is_refused() {
+        for text in ["", "usage: gate start|stop", "<a/>", "<resource-agent", "<resource-agent name='a'></b>"] {
+            assert!(Metadata::parse(text).is_err(), "{text}");
+        }
+    }
+}

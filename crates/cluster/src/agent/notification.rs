@@ -1,0 +1,188 @@
+//! What instances of a clone are told about what happens to the others.
+//!
+//! The lists say what was so *before* the plan, and what the plan does; an agent puts the two together. They are the same in
+//! every notification of a plan, and in the starts and stops of such a clone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::configuration::Role;
+use crate::plan::{Plan, Task};
+
+/// Before an action, or after it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// It begins when all have answered.
+    Pre,
+    /// It is done.
+    Post,
+}
+
+/// An instance: its name and its node. What runs nowhere has none.
+type Instance = (String, String);
+
+/// What a plan does to the instances of a clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lists {
+    /// Whose instances they are about.
+    services: BTreeSet<String>,
+    /// By what is done: `start`, `stop`, `promote`, `demote`.
+    done: BTreeMap<&'static str, Vec<Instance>>,
+    /// By how it was before: `active`, `inactive`, `promoted`, `unpromoted`.
+    before: BTreeMap<&'static str, Vec<Instance>>,
+    /// All nodes.
+    nodes: Vec<String>,
+    /// Those that are there.
+    available: Vec<String>,
+}
+
+/// Names of lists and their old names, which agents still read.
+const OLD_NAMES: &[(&str, &str)] = &[("promoted", "master"), ("unpromoted", "slave")];
+
+impl Lists {
+    /// What `plan` does to the instances of these services, which are in one clone.
+    #[must_use]
+    pub fn of(plan: &Plan, services: &BTreeSet<&str>) -> Self {
+        let names = services.iter().map(|service| (*service).to_owned());
+        let mut lists = Self { services: names.collect(), ..Self::default() };
+        for action in plan.actions.iter().filter(|action| services.contains(action.service.as_str())) {
+            if let Some(name) = verb(action.task) {
+                lists.done.entry(name).or_default().push((action.service.clone(), action.node.clone()));
+            }
+        }
+        for fate in plan.fates.iter().filter(|fate| services.contains(fate.service.as_str())) {
+            let mut note = |list, node: &str| {
+                lists.before.entry(list).or_default().push((fate.service.clone(), node.to_owned()));
+            };
+            for node in &fate.before.nodes {
+                note("active", node);
+                note(if fate.before.role == Role::Promoted { "promoted" } else { "unpromoted" }, node);
+            }
+            if fate.before.nodes.is_empty() {
+                note("inactive", "");
+            }
+        }
+        let is_there = |state: &str| !state.contains("offline") && state != "pending";
+        lists.nodes = plan.nodes.iter().map(|(name, _)| name.clone()).collect();
+        lists.available =
+            plan.nodes.iter().filter(|(_, state)| is_there(state)).map(|(name, _)| name.clone()).collect();
+        lists
+    }
+
+    /// Whether a service is in the clone.
+    #[must_use]
+    pub fn has(&self, service: &str) -> bool {
+        self.services.contains(service)
+    }
+
+    /// Service and node of each instance that runs before the plan.
+    pub fn active(&self) -> impl Iterator<Item = &(String, String)> {
+        self.before.get("active").into_iter().flatten()
+    }
+
+    /// As an agent reads them, without what stands before every name.
+    #[must_use]
+    pub fn variables(&self) -> BTreeMap<String, String> {
+        let mut all = BTreeMap::new();
+        let lists = ["start", "stop", "promote", "demote"].map(|name| (name, self.done.get(name)));
+        let states = ["active", "inactive", "promoted", "unpromoted"].map(|name| (name, self.before.get(name)));
+        for (name, instances) in lists.into_iter().chain(states) {
+            let instances = instances.map_or(&[][..], Vec::as_slice);
+            let old_name = OLD_NAMES.iter().find(|(new, _)| *new == name).map(|(_, old)| *old);
+            for name in [Some(name), old_name].into_iter().flatten() {
+                all.insert(format!("notify_{name}_resource"), joined(instances.iter().map(|(service, _)| service)));
+                all.insert(format!("notify_{name}_uname"), joined(instances.iter().map(|(_, node)| node)));
+            }
+        }
+        all.insert("notify_all_uname".into(), joined(self.nodes.iter()));
+        all.insert("notify_available_uname".into(), joined(self.available.iter()));
+        all
+    }
+
+    /// The same in a notification.
+    #[must_use]
+    pub fn notification(&self, phase: Phase, task: Task) -> BTreeMap<String, String> {
+        let mut all = self.variables();
+        let (phase_name, operation) =
+            (if phase == Phase::Pre { "pre" } else { "post" }, verb(task).unwrap_or_default());
+        // What the key says of an action that is done is what has become of the service.
+        let key = match (phase, operation) {
+            (Phase::Post, "start") => "running",
+            (Phase::Post, "stop") => "stopped",
+            (Phase::Post, "promote") => "promoted",
+            (Phase::Post, "demote") => "demoted",
+            _ => operation,
+        };
+        let said = [
+            ("notify_type", phase_name),
+            ("notify_operation", operation),
+            ("notify_key_type", phase_name),
+            ("notify_key_operation", key),
+        ];
+        all.extend(said.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        all
+    }
+}
+
+/// What is told of, as agents know it.
+#[must_use]
+pub fn verb(task: Task) -> Option<&'static str> {
+    match task {
+        Task::Start => Some("start"),
+        Task::Stop => Some("stop"),
+        Task::Promote => Some("promote"),
+        Task::Demote => Some("demote"),
+        _ => None,
+    }
+}
+
+/// An empty list is one blank, so that it is set and says nothing.
+fn joined<'a>(words: impl Iterator<Item = &'a String>) -> String {
+    let words: Vec<&str> = words.map(String::as_str).collect();
+    if words.iter().all(|word| word.is_empty()) { " ".into() } else { words.join(" ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::{Action, Fate, Place};
+
+    #[test]
+    fn a_move_of_the_promoted_instance_is_told_in_full() {
+        let fate = |node: &str, before, after| Fate {
+            service: "db".into(),
+            before: Place { nodes: vec![node.into()], role: before },
+            after: Place { nodes: vec![node.into()], role: after },
+            reason: None,
+        };
+        let action = |task, node: &str| Action { service: "db".into(), task, node: node.into() };
+        let plan = Plan {
+            nodes: vec![("a".into(), "online"), ("b".into(), "online"), ("c".into(), "offline")],
+            fates: vec![fate("a", Role::Promoted, Role::Unpromoted), fate("b", Role::Unpromoted, Role::Promoted)],
+            actions: vec![action(Task::Demote, "a"), action(Task::Promote, "b")],
+            order: vec![(0, 1)],
+            ..Plan::default()
+        };
+        let said = Lists::of(&plan, &BTreeSet::from(["db"])).notification(Phase::Post, Task::Promote);
+        let expected = [
+            ("notify_active_uname", "a b"),
+            ("notify_all_uname", "a b c"),
+            ("notify_available_uname", "a b"),
+            ("notify_demote_resource", "db"),
+            ("notify_demote_uname", "a"),
+            ("notify_inactive_uname", " "),
+            ("notify_key_operation", "promoted"),
+            ("notify_key_type", "post"),
+            ("notify_master_uname", "a"),
+            ("notify_operation", "promote"),
+            ("notify_promote_uname", "b"),
+            ("notify_promoted_uname", "a"),
+            ("notify_slave_uname", "b"),
+            ("notify_start_resource", " "),
+            ("notify_type", "post"),
+            ("notify_unpromoted_uname", "b"),
+        ];
+        for (name, value) in expected {
+            assert_eq!(said.get(name).map(String::as_str), Some(value), "{name}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! The time as an alert likes to read it: a format as `date` takes it.
+
+use crate::date::Date;
+use crate::status::Moment;
+
+const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
+const MONTHS: [&str; 12] = [
+    "January",
+    "February",
+    "March",
+    "April",
+    "May",
+    "June",
+    "July",
+    "August",
+    "September",
+    "October",
+    "November",
+    "December",
+];
+
+/// A time of day, where somebody lives.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Time {
+    /// Since 1970 (UTC).
+    pub seconds: u64,
+    /// Of the second that has begun.
+    pub microseconds: u32,
+    /// How many seconds the clocks there are ahead of UTC.
+    pub ahead: i32,
+}
+
+impl Time {
+    /// The time in this format. What no `date` knows stays as it is.
+    #[must_use]
+    pub fn format(self, format: &str) -> String {
+        let date = Date::from(Moment(self.seconds.saturating_add_signed(self.ahead.into())));
+        let (mut said, mut rest) = (String::new(), format);
+        while let Some((before, after)) = rest.split_once('%') {
+            said += before;
+            let digits = after.len() - after.trim_start_matches(|c: char| c.is_ascii_digit()).len();
+            let (width, after) = after.split_at(digits);
+            let mut letters = after.chars();
+            let letter = letters.next();
+            match letter.and_then(|letter| self.field(date, letter, width)) {
+                Some(field) => said += &field,
+                None => said.extend(['%'].into_iter().chain(width.chars()).chain(letter)),
+            }
+            rest = letters.as_str();
+        }
+        said + rest
+    }
+
+    fn field(self, date: Date, letter: char, width: &str) -> Option<String> {
+        let Date { year, month, day, hour, minute, second } = date;
+        let name = |names: &[&'static str], number: i64| names[usize::try_from(number - 1).unwrap_or(0)];
+        let (weekday, month_name) = (name(&DAYS, date.weekday()), name(&MONTHS, month));
+        let (on_a_dial, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+        Some(match letter {
+            // The first digits of the nanoseconds: `%06N` are microseconds.
+            'N' => {
+                let nanoseconds = format!("{:06}000", self.microseconds);
+                let count = width.parse().ok().filter(|count| (1..=9).contains(count)).unwrap_or(9);
+                nanoseconds[..count].to_owned()
+            }
+            _ if !width.is_empty() => return None,
+            'Y' => year.to_string(),
+            'y' => format!("{:02}", year % 100),
+            'm' => format!("{month:02}"),
+            'd' => format!("{day:02}"),
+            'e' => format!("{day:2}"),
+            'j' => format!("{:03}", date.day_of_year()),
+            'H' => format!("{hour:02}"),
+            'I' => format!("{on_a_dial:02}"),
+            'M' => format!("{minute:02}"),
+            'S' => format!("{second:02}"),
+            'p' => half.to_owned(),
+            'a' => weekday[..3].to_owned(),
+            'A' => weekday.to_owned(),
+            'b' | 'h' => month_name[..3].to_owned(),
+            'B' => month_name.to_owned(),
+            'u' => date.weekday().to_string(),
+            'V' => format!("{:02}", date.week().1),
+            'G' => date.week().0.to_string(),
+            's' => self.seconds.to_string(),
+            'F' => self.format("%Y-%m-%d"),
+            'T' => self.format("%H:%M:%S"),
+            'R' => self.format("%H:%M"),
+            'D' => self.format("%m/%d/%y"),
+            'c' => self.format("%a %b %e %H:%M:%S %Y"),
+            'z' => {
+                let (sign, minutes) = (if self.ahead < 0 { '-' } else { '+' }, self.ahead.unsigned_abs() / 60);
+                format!("{sign}{:02}{:02}", minutes / 60, minutes % 60)
+            }
+            'n' => "\n".to_owned(),
+            't' => "\t".to_owned(),
+            '%' => "%".to_owned(),
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_written_as_date_would_write_it() {
+        // 2026-12-22 20:15:30 UTC, and nine hours later in Tokyo.
+        let time = Time { seconds: 1_797_970_530, microseconds: 1234, ahead: 9 * 3600 };
+        let cases = [
+            ("%H:%M:%S.%06N", "05:15:30.001234"),
+            ("%Y-%m-%d,%H:%M:%S.%01N", "2026-12-23,05:15:30.0"),
+            ("%F %T %z", "2026-12-23 05:15:30 +0900"),
+            ("%a %A %b %B %u %j %V %G", "Wed Wednesday Dec December 3 357 52 2026"),
+            ("%I:%M %p, %D, %R", "05:15 AM, 12/23/26, 05:15"),
+            ("%s.%3N %N", "1797970530.001 001234000"),
+            ("100%% %Q %5d %", "100% %Q %5d %"),
+            ("", ""),
+            ("%é", "%é"),
+        ];
+        for (format, expected) in cases {
+            assert_eq!(time.format(format), expected, "{format}");
+        }
+        let west = Time { ahead: -(3 * 3600 + 1800), ..time };
+        assert_eq!(west.format("%H:%M %z"), "16:45 -0330");
+        assert_eq!(Time::default().format("%c|%I|%e"), "Thu Jan  1 00:00:00 1970|12| 1");
+    }
+}

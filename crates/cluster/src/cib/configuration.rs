@@ -1,0 +1,531 @@
+//! The configuration of a CIB.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::templates::Templates;
+use super::values::{boolean, duration, multiple_active, on_fail, requirement, role};
+use super::{CibError, Element, constraints, rules};
+use crate::configuration::{
+    Balance, Configuration, Meta, MetaRule, NoQuorum, Node, Operation, OperationDefaults, Options, ParameterRule,
+    Primitive, Role, Service, ServiceKind,
+};
+use crate::fencing::topology::{Level, LevelError};
+use crate::rule::Rule;
+use crate::score::Score;
+
+/// How long an operation may take where nobody says it.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
+
+/// Parts of a configuration that have no say in what is decided.
+const WITHOUT_A_SAY: &[&str] = &["acls", "alerts", "tags"];
+
+/// Options that say when and how fast, or whose value is a fact that the cluster notes down.
+const OPTIONS_OF_TIME: &[&str] = &[
+    "batch-limit",
+    "cluster-delay",
+    "cluster-infrastructure",
+    "cluster-ipc-limit",
+    "cluster-name",
+    "cluster-recheck-interval",
+    "dc-deadtime",
+    "dc-version",
+    "election-timeout",
+    "enable-acl",
+    "fence-reaction",
+    "join-finalization-timeout",
+    "join-integration-timeout",
+    "last-lrm-refresh",
+    "load-threshold",
+    "migration-limit",
+    "node-action-limit",
+    "pe-error-series-max",
+    "pe-input-series-max",
+    "pe-warn-series-max",
+    "shutdown-escalation",
+    "stonith-max-attempts",
+    "stonith-timeout",
+    "transition-delay",
+];
+
+/// How the names of all options of a cluster begin that have a say in Pacemaker's plans, or had one before version 2.
+const OPTIONS_WITH_A_SAY: &str = "concurrent-fencing default- enable-startup-probes have-watchdog is-managed-default maintenance-mode \
+    no-quorum-policy node-health- node-pending-timeout placement-strategy priority-fencing-delay remove-after-stop shutdown-lock \
+    start-failure-is-fatal startup-fencing stonith- stop- symmetric-cluster";
+
+/// The same of `meta_attributes`.
+const METAS_WITH_A_SAY: &str = "allow- clone- collocated container critical failure-timeout globally-unique interleave is-managed \
+    isolation maintenance master- migration-threshold multiple-active notify ordered priority promot provides remote- requires \
+    resource- restart-type target-role";
+
+/// Whether a scheduler may look at this option of the cluster: it has to be understood or refused.
+pub(super) fn is_known_option(name: &str) -> bool {
+    OPTIONS_WITH_A_SAY.split(' ').any(|known| name.replace('_', "-").starts_with(known))
+}
+
+/// The same of an option of a service.
+pub(super) fn is_known_meta(name: &str) -> bool {
+    METAS_WITH_A_SAY.split(' ').any(|known| name.starts_with(known))
+}
+
+/// The options of a set, and when they count.
+type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
+
+/// One option of a set.
+struct Pair<'a> {
+    set: &'a Element,
+    line: usize,
+    name: &'a str,
+    value: &'a str,
+}
+
+impl Pair<'_> {
+    fn refused(&self) -> CibError {
+        let set = self.set.name.clone();
+        CibError::Option { line: self.line, set, name: self.name.into(), value: self.value.into() }
+    }
+
+    fn take<T>(&self, read: Option<T>) -> Result<Option<T>, CibError> {
+        read.map(Some).ok_or_else(|| self.refused())
+    }
+}
+
+/// The options of a set that always counts.
+fn pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
+    match set.child("rule") {
+        Some(rule) => Err(rule.refused()),
+        None => all_pairs(set),
+    }
+}
+
+/// The options of a set, whenever it counts.
+fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
+    set.has_only(&["id", "score"])?;
+    let read = |child| read_pair(set, child);
+    // An option without a value says nothing.
+    let is_empty =
+        |child: &Element| child.name == "nvpair" && child.attribute("value").is_none_or(|value| value == "#default");
+    set.children.iter().filter(|child| child.name != "rule" && !is_empty(child)).map(read).collect()
+}
+
+/// The sets of an element, those that count more first; each with its rule, if it has one.
+fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> {
+    let mut found: Vec<(Score, &Element)> = Vec::new();
+    for set in element.children.iter().filter(|child| child.name == name) {
+        let score = set.attribute("score").unwrap_or("0").parse().map_err(|_| set.refuses_attribute("score"))?;
+        found.push((score, set));
+    }
+    found.sort_by_key(|(score, _)| std::cmp::Reverse(*score));
+    let mut sets = Vec::new();
+    // What a set says that always counts, no later one can change.
+    let mut settled = BTreeSet::new();
+    for (_, set) in found {
+        let rule = set.child("rule").map(rules::read).transpose()?;
+        let mut pairs = all_pairs(set)?;
+        pairs.retain(|pair| !settled.contains(pair.name));
+        settled.extend(pairs.iter().filter(|_| rule.is_none()).map(|pair| pair.name));
+        sets.push((pairs, rule));
+    }
+    Ok(sets)
+}
+
+/// What is read besides the services.
+struct Reader<'a> {
+    templates: Templates<'a>,
+    metas: Vec<MetaRule>,
+    parameters: Vec<ParameterRule>,
+}
+
+fn read_pair<'a>(set: &'a Element, child: &'a Element) -> Result<Pair<'a>, CibError> {
+    if child.name != "nvpair" {
+        return Err(child.refused());
+    }
+    child.has_only(&["id", "name", "value"])?;
+    Ok(Pair { set, line: child.line, name: child.required("name")?, value: child.required("value")? })
+}
+
+/// Name and value of all options of a set, whatever they mean.
+pub(super) fn attributes(set: &Element) -> Result<BTreeMap<String, String>, CibError> {
+    pairs(set).map(named_values)
+}
+
+/// Of two options with one name the first one counts.
+fn named_values(pairs: Vec<Pair<'_>>) -> BTreeMap<String, String> {
+    pairs.into_iter().rev().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect()
+}
+
+/// Reads `<configuration>`.
+pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
+    let mut configuration = Configuration::default();
+    let templates = Templates::of(element.child("resources"));
+    let mut reader = Reader { templates, metas: Vec::new(), parameters: Vec::new() };
+    for section in &element.children {
+        match section.name.as_str() {
+            "crm_config" => read_options(section, &mut configuration.options)?,
+            "nodes" => configuration.nodes = section.children.iter().map(read_node).collect::<Result<_, _>>()?,
+            "resources" => {
+                let services = section.children.iter().filter(|child| child.name != "template");
+                configuration.services =
+                    services.map(|service| read_service(service, &mut reader)).collect::<Result<_, _>>()?;
+            }
+            "rsc_defaults" => configuration.defaults = read_defaults(section, &mut reader.metas)?,
+            "op_defaults" => configuration.operation_defaults = read_operation_defaults(section)?,
+            "fencing-topology" => {
+                configuration.levels = section.children.iter().map(read_level).collect::<Result<_, _>>()?
+            }
+            "constraints" => {}
+            name if WITHOUT_A_SAY.contains(&name) => {}
+            _ => return Err(section.refused()),
+        }
+    }
+    let timeout = configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT);
+    configuration.services.iter_mut().for_each(|service| limit_operations(service, timeout));
+    (configuration.meta_rules, configuration.parameter_rules) = (reader.metas, reader.parameters);
+    let known = names(element, &configuration.services)?;
+    if configuration.options.fences && !element.descendants("primitive").iter().any(|primitive| is_device(primitive)) {
+        return Err(CibError::NoDevice);
+    }
+    for constraint in element.child("constraints").into_iter().flat_map(|section| &section.children) {
+        constraints::read(constraint, &known, &mut configuration)?;
+    }
+    Ok(configuration)
+}
+
+/// A level of fencing, as people type it.
+fn read_level(element: &Element) -> Result<Level, CibError> {
+    element.has_only(&["id", "index", "target", "target-pattern", "target-attribute", "target-value", "devices"])?;
+    let target = match (element.attribute("target-pattern"), element.attribute("target-attribute")) {
+        (Some(pattern), _) => format!("regexp%{pattern}"),
+        (_, Some(name)) => format!("attrib%{name}={}", element.required("target-value")?),
+        _ => element.required("target")?.to_owned(),
+    };
+    let devices = [element.required("devices")?.to_owned()];
+    Level::read(element.required("index")?, &target, &devices).map_err(|error| match error {
+        LevelError::Index { .. } => element.refuses_attribute("index"),
+        LevelError::Empty => element.refuses_attribute("devices"),
+        LevelError::Target { .. } => element.refuses_attribute("target"),
+        LevelError::Pattern { .. } => element.refuses_attribute("target-pattern"),
+    })
+}
+
+/// Gives operations that have no time limit the default one.
+fn limit_operations(service: &mut Service, timeout: Duration) {
+    match &mut service.kind {
+        ServiceKind::Primitive(primitive) => {
+            let open = primitive.operations.iter_mut().filter(|operation| operation.timeout.is_zero());
+            open.for_each(|operation| operation.timeout = timeout);
+        }
+        ServiceKind::Group(members) => members.iter_mut().for_each(|member| limit_operations(member, timeout)),
+        ServiceKind::Clone(inner) => limit_operations(inner, timeout),
+    }
+}
+
+fn is_device(primitive: &Element) -> bool {
+    primitive.attribute("class") == Some("stonith")
+}
+
+/// The names of all services.
+fn names(element: &Element, services: &[Service]) -> Result<BTreeSet<String>, CibError> {
+    let mut known = BTreeSet::new();
+    let mut left: Vec<&Service> = services.iter().collect();
+    while let Some(service) = left.pop() {
+        if !known.insert(service.id.clone()) {
+            return Err(CibError::Twice { line: element.line, name: service.id.clone() });
+        }
+        match &service.kind {
+            ServiceKind::Primitive(_) => {}
+            ServiceKind::Group(members) => left.extend(members),
+            ServiceKind::Clone(inner) => left.push(inner),
+        }
+    }
+    Ok(known)
+}
+
+fn read_options(section: &Element, options: &mut Options) -> Result<(), CibError> {
+    for set in &section.children {
+        if set.name != "cluster_property_set" {
+            return Err(set.refused());
+        }
+        for pair in pairs(set)? {
+            read_option(&pair, options)?;
+        }
+    }
+    Ok(())
+}
+
+fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
+    let flag = || boolean(pair.value).ok_or_else(|| pair.refused());
+    match pair.name {
+        "no-quorum-policy" => {
+            options.no_quorum = match pair.value {
+                "stop" => NoQuorum::Stop,
+                "freeze" => NoQuorum::Freeze,
+                "ignore" => NoQuorum::Ignore,
+                "demote" => NoQuorum::Demote,
+                "suicide" => NoQuorum::Suicide,
+                _ => return Err(pair.refused()),
+            }
+        }
+        "symmetric-cluster" => options.is_symmetric = flag()?,
+        "maintenance-mode" => options.is_maintained = flag()?,
+        "stop-all-resources" => options.stops_all = flag()?,
+        "enable-startup-probes" => options.probes = flag()?,
+        "stonith-enabled" => options.fences = flag()?,
+        "stonith-action" if matches!(pair.value, "reboot" | "off") => options.fencing_action = pair.value.into(),
+        "stop-orphan-resources" => options.stops_leftovers = flag()?,
+        "startup-fencing" => options.fences_unseen = flag()?,
+        "placement-strategy" => {
+            options.balance = match pair.value {
+                "default" => Balance::Number,
+                "utilization" => Balance::Room,
+                "balanced" => Balance::Free,
+                "minimal" => Balance::Few,
+                _ => return Err(pair.refused()),
+            }
+        }
+        "priority-fencing-delay" => {
+            options.priority_fencing_delay = duration(pair.value).ok_or_else(|| pair.refused())?;
+        }
+        "start-failure-is-fatal" => options.is_start_failure_fatal = flag()?,
+        "concurrent-fencing" => options.fences_at_once = flag()?,
+        // What holds anyway.
+        "have-watchdog" | "remove-after-stop" | "shutdown-lock" if !flag()? => {}
+        "stop-orphan-actions" if flag()? => {}
+        "node-health-strategy" if pair.value == "none" => {}
+        "stonith-watchdog-timeout" if duration(pair.value) == Some(Duration::ZERO) => {}
+        name if OPTIONS_OF_TIME.contains(&name) => {}
+        _ => return Err(pair.refused()),
+    }
+    Ok(())
+}
+
+fn read_node(element: &Element) -> Result<Node, CibError> {
+    if element.name != "node" {
+        return Err(element.refused());
+    }
+    element.has_only(&["id", "uname", "type", "description"])?;
+    if element.attribute("type").is_some_and(|kind| !matches!(kind, "member" | "normal")) {
+        return Err(element.refuses_attribute("type"));
+    }
+    let (mut attributes, mut capacity) = (BTreeMap::new(), BTreeMap::new());
+    for set in &element.children {
+        match set.name.as_str() {
+            "instance_attributes" => attributes.extend(self::attributes(set)?),
+            "utilization" => capacity.extend(amounts(set)?),
+            _ => return Err(set.refused()),
+        }
+    }
+    Ok(Node { name: element.required("uname")?.into(), id: element.required("id")?.into(), attributes, capacity })
+}
+
+/// How much there is of something, or how much is needed.
+fn amounts(set: &Element) -> Result<BTreeMap<String, i64>, CibError> {
+    let read = |pair: &Pair<'_>| Ok((pair.name.to_owned(), pair.value.parse().map_err(|_| pair.refused())?));
+    pairs(set)?.iter().map(read).collect()
+}
+
+fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, CibError> {
+    let id = element.required("id")?.to_owned();
+    let mut whole = reader.templates.complete(element)?;
+    hand_down(&mut whole);
+    let element = &whole;
+    let mut meta = read_metas(element, Some(&id), &mut reader.metas)?;
+    if element.name == "master" {
+        meta.is_promotable = Some(true);
+    }
+    let inner = || {
+        element
+            .children
+            .iter()
+            .filter(|child| !matches!(child.name.as_str(), "meta_attributes" | "instance_attributes"))
+    };
+    let kind = match element.name.as_str() {
+        "primitive" => ServiceKind::Primitive(read_primitive(element, &id, &mut reader.parameters)?),
+        "group" => {
+            element.has_only(&["id", "description"])?;
+            let members: Vec<&Element> = inner().collect();
+            if let Some(strange) = members.iter().find(|member| member.name != "primitive") {
+                return Err(strange.refused());
+            }
+            ServiceKind::Group(
+                members.into_iter().map(|member| read_service(member, reader)).collect::<Result<_, _>>()?,
+            )
+        }
+        "clone" | "master" => {
+            element.has_only(&["id", "description"])?;
+            match inner().collect::<Vec<_>>().as_slice() {
+                [one] if matches!(one.name.as_str(), "primitive" | "group") => {
+                    ServiceKind::Clone(Box::new(read_service(one, reader)?))
+                }
+                [first, ..] => return Err(first.refused()),
+                [] => return Err(element.refused()),
+            }
+        }
+        _ => return Err(element.refused()),
+    };
+    Ok(Service { id, meta, kind })
+}
+
+/// Parameters of a group or clone are those of everything in it that does not say otherwise.
+fn hand_down(service: &mut Element) {
+    let sets: Vec<Element> =
+        service.children.iter().filter(|child| child.name == "instance_attributes").cloned().collect();
+    for inner in service.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
+        inner.children.extend(sets.iter().cloned());
+    }
+}
+
+fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
+    let flag = || pair.take(boolean(pair.value));
+    let score = || pair.take(pair.value.parse::<Score>().ok());
+    let count = || pair.take(pair.value.parse::<usize>().ok());
+    match pair.name {
+        "priority" => meta.priority = score()?,
+        "target-role" => meta.target_role = pair.take(role(pair.value))?,
+        "is-managed" => meta.is_managed = flag()?,
+        "maintenance" => meta.is_maintained = flag()?,
+        "resource-stickiness" => meta.stickiness = score()?,
+        "migration-threshold" => meta.migration_threshold = score()?,
+        "failure-timeout" => meta.failure_timeout = pair.take(duration(pair.value))?,
+        "clone-max" => meta.clone_max = count()?,
+        "interleave" => meta.interleaves = flag()?,
+        "promotable" => meta.is_promotable = flag()?,
+        "promoted-max" | "master-max" => meta.promoted_max = count()?,
+        "promoted-node-max" | "master-node-max" => meta.promoted_node_max = count()?,
+        "notify" => meta.notifies = flag()?,
+        "clone-min" => meta.clone_min = count()?,
+        "ordered" => meta.is_ordered = flag()?,
+        "multiple-active" => meta.multiple_active = pair.take(multiple_active(pair.value))?,
+        "requires" => meta.requires = pair.take(requirement(pair.value))?,
+        "critical" => meta.is_critical = flag()?,
+        "allow-migrate" => meta.migrates = flag()?,
+        "clone-node-max" => meta.clone_node_max = count()?,
+        "globally-unique" => meta.is_unique = flag()?,
+        "description" => {}
+        "collocated" => meta.is_together = flag()?,
+        _ => return Err(pair.refused()),
+    }
+    Ok(())
+}
+
+fn read_defaults(section: &Element, rules: &mut Vec<MetaRule>) -> Result<Meta, CibError> {
+    match section.children.iter().find(|set| set.name != "meta_attributes") {
+        Some(strange) => Err(strange.refused()),
+        None => read_metas(section, None, rules),
+    }
+}
+
+/// Everything that the sets of an element say; what is said twice counts as it was said first.
+fn read_metas(element: &Element, service: Option<&str>, rules: &mut Vec<MetaRule>) -> Result<Meta, CibError> {
+    let mut all = Meta::default();
+    for (pairs, rule) in sets(element, "meta_attributes")? {
+        let mut meta = Meta::default();
+        for pair in pairs.iter().rev() {
+            read_meta(pair, &mut meta)?;
+        }
+        match rule {
+            Some(rule) => rules.push(MetaRule { service: service.map(ToOwned::to_owned), rule, meta }),
+            None => all = all.or(&meta),
+        }
+    }
+    Ok(all)
+}
+
+fn read_operation_defaults(section: &Element) -> Result<OperationDefaults, CibError> {
+    let mut defaults = OperationDefaults::default();
+    for set in &section.children {
+        if set.name != "meta_attributes" {
+            return Err(set.refused());
+        }
+        for pair in pairs(set)? {
+            match pair.name {
+                "timeout" => defaults.timeout = pair.take(duration(pair.value))?,
+                "record-pending" => {}
+                "on-fail" => defaults.on_fail = pair.take(on_fail(pair.value))?,
+                _ => return Err(pair.refused()),
+            }
+        }
+    }
+    Ok(defaults)
+}
+
+fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -> Result<Primitive, CibError> {
+    element.has_only(&["id", "class", "provider", "type", "description"])?;
+    let class = element.required("class")?;
+    let parts = [Some(class), element.attribute("provider"), Some(element.required("type")?)];
+    let agent = parts.into_iter().flatten().collect::<Vec<_>>().join(":");
+    let mut primitive = Primitive { agent, ..Primitive::default() };
+    for (pairs, rule) in sets(element, "instance_attributes")? {
+        let parameters = named_values(pairs);
+        match rule {
+            Some(rule) => rules.push(ParameterRule { service: id.to_owned(), rule, parameters }),
+            None => primitive.parameters.extend(parameters),
+        }
+    }
+    for child in &element.children {
+        match child.name.as_str() {
+            "meta_attributes" => {}
+            "instance_attributes" => {}
+            // The first set that says something counts, which is the primitive's own and not its template's.
+            "utilization" => primitive.needs = amounts(child)?.into_iter().chain(primitive.needs).collect(),
+            "operations" => {
+                for operation in &child.children {
+                    primitive.operations.push(read_operation(operation)?);
+                }
+            }
+            _ => return Err(child.refused()),
+        }
+    }
+    Ok(primitive)
+}
+
+fn read_operation(element: &Element) -> Result<Operation, CibError> {
+    element.has_only(&[
+        "id",
+        "name",
+        "interval",
+        "timeout",
+        "on-fail",
+        "role",
+        "enabled",
+        "description",
+        "start-delay",
+        "interval-origin",
+        "record-pending",
+    ])?;
+    let mut own = BTreeMap::new();
+    for set in &element.children {
+        match set.name.as_str() {
+            "instance_attributes" => own.extend(attributes(set)?),
+            _ => return Err(set.refused()),
+        }
+    }
+    let refused = |name: &str| element.refuses_attribute(name);
+    let time = |name: &str, default| match element.attribute(name) {
+        Some(text) => duration(text).ok_or_else(|| refused(name)),
+        None => Ok(default),
+    };
+    let mut operation = Operation {
+        name: element.required("name")?.into(),
+        interval: time("interval", Duration::ZERO)?,
+        timeout: time("timeout", Duration::ZERO)?,
+        role: None,
+        on_fail: None,
+        is_enabled: true,
+        attributes: own,
+    };
+    if let Some(text) = element.attribute("role") {
+        operation.role = match role(text) {
+            None => return Err(refused("role")),
+            Some(Role::Started) => None,
+            role => role,
+        };
+    }
+    if let Some(text) = element.attribute("on-fail") {
+        operation.on_fail = Some(on_fail(text).ok_or_else(|| refused("on-fail"))?);
+    }
+    if let Some(text) = element.attribute("enabled") {
+        operation.is_enabled = boolean(text).ok_or_else(|| refused("enabled"))?;
+    }
+    Ok(operation)
+}

@@ -1,0 +1,106 @@
+//! Names that stand for several services in a constraint (tags, templates, `rsc-pattern`) are written out as sets.
+
+use std::collections::BTreeMap;
+
+use super::{CibError, Element};
+use crate::fencing::pattern::Pattern;
+
+/// Names in all sets that are written out, so that a small file cannot fill the memory.
+const NAMES_MAX: usize = 200_000;
+
+/// An attribute that names a service, the one that says something about it, and what a set calls the latter.
+type Side = (&'static str, &'static str, &'static str);
+
+/// The same `<configuration>` without such names. A constraint on nothing is left out.
+pub(super) fn write_out(mut configuration: Element) -> Result<Element, CibError> {
+    let mut names = Names::of(&configuration);
+    for section in configuration.children.iter_mut().filter(|section| section.name == "constraints") {
+        section.children.iter_mut().try_for_each(|constraint| names.write_out(constraint))?;
+        let is_empty = |child: &Element| child.name == "resource_set" && child.children.is_empty();
+        section.children.retain_mut(|constraint| {
+            let had_sets = constraint.child("resource_set").is_some();
+            constraint.children.retain(|child| !is_empty(child));
+            !had_sets || constraint.child("resource_set").is_some()
+        });
+    }
+    Ok(configuration)
+}
+
+struct Names {
+    /// By tag or template.
+    members: BTreeMap<String, Vec<String>>,
+    /// Services that stand in no other, which is what patterns are about.
+    outermost: Vec<String>,
+    count: usize,
+}
+
+impl Names {
+    fn of(configuration: &Element) -> Self {
+        let id = |element: &Element| element.attribute("id").unwrap_or_default().to_owned();
+        let tags = configuration.descendants("tag").into_iter();
+        let mut members: BTreeMap<_, Vec<_>> =
+            tags.map(|tag| (id(tag), tag.children.iter().map(id).collect())).collect();
+        members.extend(configuration.descendants("template").into_iter().map(|template| (id(template), Vec::new())));
+        for primitive in configuration.descendants("primitive") {
+            if let Some(users) = primitive.attribute("template").and_then(|template| members.get_mut(template)) {
+                users.push(id(primitive));
+            }
+        }
+        let services = configuration.child("resources").into_iter().flat_map(|section| &section.children);
+        Self { members, outermost: services.filter(|it| it.name != "template").map(id).collect(), count: 0 }
+    }
+
+    fn write_out(&mut self, constraint: &mut Element) -> Result<(), CibError> {
+        let sides: &[Side] = match constraint.name.as_str() {
+            "rsc_order" => &[("first", "first-action", "action"), ("then", "then-action", "action")],
+            "rsc_colocation" => &[("rsc", "rsc-role", "role"), ("with-rsc", "with-rsc-role", "role")],
+            _ => &[("rsc", "", "")],
+        };
+        if sides.iter().filter_map(|side| constraint.attribute(side.0)).any(|name| self.members.contains_key(name)) {
+            sides.iter().try_for_each(|side| make_set(constraint, *side))?;
+        }
+        if let Some(text) = constraint.attribute("rsc-pattern") {
+            let (expression, is_inverted) = text.strip_prefix('!').map_or((text, false), |rest| (rest, true));
+            let pattern = Pattern::parse(expression).ok().filter(|_| !uses_matches(constraint));
+            let pattern = pattern.ok_or_else(|| constraint.refuses_attribute("rsc-pattern"))?;
+            let matching = self.outermost.iter().filter(|name| pattern.matches(name) != is_inverted);
+            constraint.children.push(set_of(matching, constraint.line));
+            constraint.attributes.remove("rsc-pattern");
+        }
+        for set in constraint.children.iter_mut().filter(|child| child.name == "resource_set") {
+            for member in std::mem::take(&mut set.children) {
+                let meant = member.attribute("id").and_then(|id| self.members.get(id));
+                let all = meant.map(|names| set_of(names, member.line).children).unwrap_or_else(|| vec![member]);
+                self.count += all.len();
+                if self.count > NAMES_MAX {
+                    return Err(CibError::Depth { line: set.line });
+                }
+                set.children.extend(all);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a rule has `%1` and its like, which stand for parts of what the pattern has matched.
+fn uses_matches(element: &Element) -> bool {
+    element.attributes.values().any(|value| value.contains('%')) || element.children.iter().any(uses_matches)
+}
+
+fn make_set(constraint: &mut Element, (service, detail, detail_in_set): Side) -> Result<(), CibError> {
+    let mut set = set_of([&constraint.required(service)?.to_owned()], constraint.line);
+    constraint.attributes.remove(service);
+    set.attributes.extend(constraint.attributes.remove(detail).map(|value| (detail_in_set.to_owned(), value)));
+    constraint.children.push(set);
+    Ok(())
+}
+
+/// Its services have nothing to do with each other.
+fn set_of<'a>(services: impl IntoIterator<Item = &'a String>, line: usize) -> Element {
+    let element = |name: &str, (attribute, value): (&str, &str), children| {
+        let attributes = BTreeMap::from([(attribute.to_owned(), value.to_owned())]);
+        Element { name: name.to_owned(), line, attributes, children }
+    };
+    let members = services.into_iter().map(|service| element("resource_ref", ("id", service), Vec::new()));
+    element("resource_set", ("sequential", "false"), members.collect())
+}

@@ -1,0 +1,103 @@
+//! Spellings of values.
+
+use std::time::Duration;
+
+use crate::configuration::{MultipleActive, OnFail, OrderedAction, Requirement, Role};
+
+/// Yes or no.
+pub(crate) fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "on" | "yes" | "y" | "1" => Some(true),
+        "false" | "off" | "no" | "n" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// A time in seconds, or with a unit.
+pub(crate) fn duration(text: &str) -> Option<Duration> {
+    let text = text.trim();
+    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+    let number: u64 = text[..end].parse().ok()?;
+    match text[end..].trim() {
+        "" | "s" | "sec" => Some(Duration::from_secs(number)),
+        "ms" | "msec" => Some(Duration::from_millis(number)),
+        "us" | "usec" => Some(Duration::from_micros(number)),
+        "m" | "min" => number.checked_mul(60).map(Duration::from_secs),
+        "h" | "hr" => number.checked_mul(3600).map(Duration::from_secs),
+        _ => None,
+    }
+}
+
+/// A role, also under its old name.
+pub(crate) fn role(text: &str) -> Option<Role> {
+    match text.to_ascii_lowercase().as_str() {
+        "stopped" => Some(Role::Stopped),
+        "started" => Some(Role::Started),
+        "unpromoted" | "slave" => Some(Role::Unpromoted),
+        "promoted" | "master" => Some(Role::Promoted),
+        _ => None,
+    }
+}
+
+/// What follows from a failure.
+pub(crate) fn on_fail(text: &str) -> Option<OnFail> {
+    match text {
+        "ignore" => Some(OnFail::Ignore),
+        "demote" => Some(OnFail::Demote),
+        "restart" => Some(OnFail::Restart),
+        "migrate" => Some(OnFail::Migrate),
+        "block" => Some(OnFail::Block),
+        "stop" => Some(OnFail::Stop),
+        "standby" => Some(OnFail::Standby),
+        "fence" => Some(OnFail::Fence),
+        _ => None,
+    }
+}
+
+/// What happens to a service that is found on several nodes.
+pub(crate) fn multiple_active(text: &str) -> Option<MultipleActive> {
+    match text {
+        "stop_start" => Some(MultipleActive::Restart),
+        "stop_only" => Some(MultipleActive::Stop),
+        "block" => Some(MultipleActive::Block),
+        "stop_unexpected" => Some(MultipleActive::StopUnexpected),
+        _ => None,
+    }
+}
+
+/// What must be sure before a service may start.
+pub(crate) fn requirement(text: &str) -> Option<Requirement> {
+    match text {
+        "nothing" => Some(Requirement::Nothing),
+        "quorum" => Some(Requirement::Quorum),
+        "fencing" => Some(Requirement::Fencing),
+        _ => None,
+    }
+}
+
+/// An action of an order.
+pub(crate) fn action(text: &str) -> Option<OrderedAction> {
+    match text {
+        "start" => Some(OrderedAction::Start),
+        "stop" => Some(OrderedAction::Stop),
+        "promote" => Some(OrderedAction::Promote),
+        "demote" => Some(OrderedAction::Demote),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_units() {
+        let cases = [("10", 10_000), ("10s", 10_000), ("5 min", 300_000), ("20ms", 20), ("1h", 3_600_000)];
+        for (text, milliseconds) in cases {
+            assert_eq!(duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
+        }
+        for text in ["", "s", "10 fortnights", "-1", "P1D", "99999999999999999999"] {
+            assert_eq!(duration(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,540 @@
+//! What only the leader does: it says who is there, makes plans and has them carried out, and lends time to holders.
+//!
+//! ```text
+//! elected ─▶ what is under way? ─▶ plan ─▶ round ─▶ (something has changed) ─▶ plan …
+//! ```
+//!
+//! What is remembered here is worth nothing in another reign. Everything that lasts is in the log.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::policy::Consultation;
+use super::{Action, Contact, Controller, Level, Reign};
+use crate::configuration::Configuration;
+use crate::execution::inquiry::InFlight;
+use crate::execution::round::{self, End, Limits};
+use crate::execution::{Demand, Inquiry, Round, Wish, node};
+use crate::fencing::unfencing;
+use crate::grants::{Leader, LeaderAction, LeaderEvent};
+use crate::history::Report;
+use crate::overview::Work;
+use crate::plan::{Plan, Task};
+use crate::schedule;
+use crate::state::{ClusterState, Entry, MemberKind, Revision};
+use crate::status::Status;
+use crate::words::Change;
+use crate::{domain, doubt, effective};
+use shimai_model::time::Instant;
+
+/// How often plans are made although nothing has happened: failures are forgotten after a while.
+pub(super) const REVIEW: Duration = Duration::from_secs(10);
+
+/// Lines about a round that people are shown.
+const LINES_MAX: usize = 40;
+
+/// How long a grant is waited for: a lease that somebody else may have, and a few elections.
+const GRANT_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long plans wait for a node that lets itself in. Afterwards they take it for one in standby, and move away what runs there.
+const UNFENCING_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A time as leader.
+pub(super) struct Lead {
+    reign: Reign,
+    grants: Leader,
+    /// Nodes that may still do what a former leader wanted.
+    inquiry: Inquiry,
+    rounds: u64,
+    round: Option<Round>,
+    /// Something has changed since the last plan.
+    is_stale: bool,
+    /// The last plan fences somebody, and this node must not.
+    is_vetoed: bool,
+    /// When a lost node must have stopped something that waits for it.
+    doubt_ends: Option<Instant>,
+    /// When the next node is lost, unless it is heard before.
+    patience_ends: Option<Instant>,
+    /// Since when it has listened without a break, and with a majority behind it; and when it did last.
+    listening: Range<Instant>,
+    /// The word of that may come a moment after the election.
+    has_had_quorum: bool,
+    reviewed: Instant,
+    /// When a node may have joined last.
+    joined: Instant,
+    /// Promotions that wait for their grant.
+    turns: Vec<Turn>,
+    /// Nodes about which something has been proposed.
+    judging: BTreeSet<String>,
+    pub(super) policy: Consultation,
+}
+
+/// A promotion that waits for its grant. The grant is wanted that long and no longer: a wish that outlived its plan would be fulfilled for the
+/// next start of that daemon, which may have lost what the other copy has.
+struct Turn {
+    service: String,
+    resource: String,
+    node: String,
+    /// What the node is told then.
+    demand: Demand,
+    /// When the plan is given up that wants it.
+    until: Instant,
+}
+
+impl Lead {
+    pub(super) fn check(&self) {
+        self.round.iter().for_each(Round::check);
+    }
+
+    /// When a member may have been heard last: another leader may have heard it until this one was elected.
+    fn heard(&self, contact: Option<&Contact>) -> Instant {
+        contact.map_or(self.reign.since, |contact| contact.heard.max(self.reign.since))
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.round.is_none() && !self.is_stale
+    }
+
+    pub(super) fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
+        let round = self.round.as_ref().and_then(Round::next_deadline);
+        let deadlines = [
+            self.grants.next_deadline(state),
+            self.inquiry.next_deadline(),
+            round,
+            self.doubt_ends,
+            self.patience_ends,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+impl Controller {
+    pub(super) fn begin_lead(&mut self, reign: Reign) {
+        if self.lead.as_ref().is_some_and(|lead| lead.reign.number == reign.number) {
+            return;
+        }
+        self.tell_executor(node::Event::Leader(reign.id));
+        self.log(Level::Info, format!("this node leads the cluster, in term {}", reign.id.term));
+        let now = self.now;
+        let nodes = self.state.status.nodes.iter().filter(|(_, node)| node.is_member).map(|(name, _)| name.clone());
+        let seed = self.incarnation.random ^ reign.number ^ reign.id.term.rotate_left(32);
+        self.lead = Some(Lead {
+            reign,
+            grants: Leader::new(self.timing, seed),
+            inquiry: Inquiry::new(now, nodes),
+            // Nodes listen to the latest round, and a leader that has started again may lead on in the same term.
+            rounds: self.incarnation.counter << 40 | reign.number << 20,
+            round: None,
+            is_stale: true,
+            is_vetoed: false,
+            doubt_ends: None,
+            patience_ends: None,
+            listening: reign.since..now,
+            has_had_quorum: false,
+            reviewed: now,
+            joined: now,
+            turns: Vec::new(),
+            judging: BTreeSet::new(),
+            policy: Consultation::default(),
+        });
+        self.tell_grants(LeaderEvent::Elected { leader: reign.id, since: reign.since });
+    }
+
+    pub(super) fn end_lead(&mut self) {
+        if self.lead.take().is_some() {
+            self.log(Level::Info, "this node does not lead any more");
+            self.actions.push(Action::WithdrawFencing);
+        }
+    }
+
+    /// What is done now, and what waits for what; or why nothing is done.
+    #[must_use]
+    pub fn work(&self) -> Work {
+        let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
+        let Some(lead) = &self.lead else { return idle(format!("{} does not lead", self.node)) };
+        let busy: Vec<&str> = lead.inquiry.status().map(|(node, _)| node).collect();
+        let judged: Vec<&str> = lead.judging.iter().map(String::as_str).collect();
+        match &lead.round {
+            Some(round) => {
+                let mut doing: Vec<String> = round.status(self.now).to_string().lines().map(str::to_owned).collect();
+                let left = doing.len().saturating_sub(LINES_MAX);
+                doing.truncate(LINES_MAX);
+                doing.extend((left > 0).then(|| format!("  and {left} more")));
+                let turns = lead.turns.iter();
+                doing.extend(turns.map(|turn| format!("  {} is about to be granted to {}", turn.resource, turn.node)));
+                Work { doing, idle: None }
+            }
+            None if !self.sight.has_quorum => idle("a majority does not confirm that this node leads".into()),
+            None if !busy.is_empty() => idle(format!("it is not known yet what {} has under way", busy.join(", "))),
+            None if !judged.is_empty() => idle(format!("{} comes or goes, and not all know it yet", judged.join(", "))),
+            None if lead.is_vetoed => idle(format!(
+                "a node is to be fenced, and {} must not: `shimai quorum status` there says why",
+                self.node
+            )),
+            None => lead.policy.failure.clone().map_or_else(Work::default, idle),
+        }
+    }
+
+    /// What the plan was made from has changed.
+    pub(super) fn on_change(&mut self, what: &str) {
+        self.tell_round(round::Event::Changed(what));
+        if let Some(lead) = &mut self.lead {
+            lead.is_stale = true;
+        }
+    }
+
+    /// Who may write changes while a plan is carried out, and because of it: it is looked at again afterwards.
+    pub(super) fn on_record_changed(&mut self) {
+        if let Some(lead) = &mut self.lead {
+            lead.is_stale = true;
+        }
+    }
+
+    pub(super) fn on_report(&mut self, report: &Report) {
+        if let (Some(lead), Report::Lost { node, .. } | Report::Left { node, .. } | Report::Fenced { node, .. }) =
+            (&mut self.lead, report)
+        {
+            lead.inquiry.on_lost(node);
+        }
+        if let (Some(lead), Report::Joined { .. }) = (&mut self.lead, report) {
+            lead.joined = self.now;
+        }
+        // What was stopped until a node comes or goes may start.
+        let is_change = matches!(report, Report::Joined { .. } | Report::Lost { .. } | Report::Left { .. });
+        if self.lead.is_some() && is_change {
+            self.configure_after(report);
+        }
+        self.tell_round(round::Event::Report(report));
+        if let Some(lead) = self.lead.as_mut().filter(|lead| lead.round.is_none()) {
+            lead.is_stale = true;
+        }
+    }
+
+    /// What rgmanager's words say about nodes that come and go, and about a cluster that begins anew.
+    fn configure_after(&mut self, report: &Report) {
+        let written = effective::written(&self.state);
+        let takes_part = |name: &String| self.state.status.nodes.get(name).is_some_and(|node| node.is_member);
+        let is_first = matches!(report, Report::Joined { node, .. } if !self.state.members.keys().any(|it| it != node && takes_part(it)));
+        let anew = is_first.then(|| domain::on_new_quorum(&written)).flatten();
+        let begun = anew.as_ref().map_or(&written, |change| &change.configuration);
+        if let Some(change) = domain::on_node_change(begun).or(anew) {
+            self.configure(change);
+        }
+    }
+
+    /// Changes the configuration as it follows from what has happened. If somebody else changes it at the same time, it follows again.
+    pub(super) fn configure(&mut self, Change { configuration, sentence, .. }: Change) {
+        let revision = Revision { number: 0, at: self.date, by: self.node.clone(), sentence, configuration };
+        self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));
+    }
+
+    pub(super) fn settle_lead(&mut self) {
+        if self.lead.is_none() {
+            return;
+        }
+        self.tell_grants(LeaderEvent::Tick);
+        self.judge_members();
+        self.ask_what_is_under_way();
+        self.take_turns();
+        self.tell_round(round::Event::Tick);
+        self.end_round();
+        self.make_plan();
+    }
+
+    /// Who is heard takes part; who is not is lost.
+    fn judge_members(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        let (now, at) = (self.now, Some(self.date));
+        // Several heartbeats may be late on a busy machine.
+        let patience = self.timing.lease() * 2 / 3;
+        // To a leader that was cut off, or stood still, everybody is silent; and what it finds would be written by its successor.
+        lead.has_had_quorum |= self.sight.has_quorum;
+        let was_deaf = (lead.has_had_quorum && !self.sight.has_quorum) || now.since(lead.listening.end) > patience / 2;
+        lead.listening = if was_deaf { now } else { lead.listening.start }..now;
+        lead.patience_ends = None;
+        if !self.sight.has_quorum {
+            return;
+        }
+        let mut reports = Vec::new();
+        for (name, member) in &self.state.members {
+            if member.kind != MemberKind::Node || lead.judging.contains(name) {
+                continue;
+            }
+            let status = self.state.status.nodes.get(name);
+            let (incarnation, contact) = (member.incarnation, self.sight.contacts.get(name));
+            let is_heard = now.since(lead.heard(contact)) < patience;
+            let heard = lead.heard(contact).max(lead.listening.start);
+            let is_silent = now.since(heard) >= patience;
+            lead.patience_ends = lead.patience_ends.into_iter().chain((!is_silent).then_some(heard + patience)).min();
+            let takes_part = status.is_some_and(|node| node.is_member);
+            let is_known = status.is_some_and(|node| node.daemon == incarnation);
+            // Who has started anew takes part when the log knows that; as the start before it would be lost at once.
+            let is_latest =
+                incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
+            let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
+            let node = name.clone();
+            reports.push(match (takes_part, is_heard) {
+                (true, _) if is_silent || !is_known => Report::Lost { node, at },
+                (false, true) if contact.is_some() && is_latest && !has_ended => {
+                    Report::Joined { node, daemon: incarnation, at }
+                }
+                _ => continue,
+            });
+            lead.judging.insert(name.clone());
+        }
+        for report in reports {
+            if let Report::Lost { node, .. } = &report {
+                self.log(Level::Warn, format!("{node} is taken for lost: it is silent, or has started anew"));
+            }
+            self.report(report);
+        }
+    }
+
+    pub(super) fn on_judged(&mut self, node: &str) {
+        if let Some(lead) = &mut self.lead {
+            lead.judging.remove(node);
+        }
+    }
+
+    fn ask_what_is_under_way(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        self.actions.extend(lead.inquiry.ask(self.now).into_iter().map(Action::Inquire));
+    }
+
+    pub(super) fn on_in_flight(&mut self, node: &str, in_flight: Vec<InFlight>) {
+        if let Some(lead) = &mut self.lead {
+            lead.inquiry.on_answer(node, in_flight);
+        }
+    }
+
+    fn end_round(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        let Some(end) = lead.round.as_ref().and_then(Round::end) else { return };
+        lead.round = None;
+        lead.is_stale |= end == End::Again;
+        for Turn { resource, .. } in std::mem::take(&mut lead.turns) {
+            self.tell_grants(LeaderEvent::Want { resource, node: None });
+        }
+    }
+
+    fn make_plan(&mut self) {
+        let (now, is_vetoed) = (self.now, self.sight.is_vetoed);
+        let Some(lead) = &mut self.lead else { return };
+        lead.is_stale |= lead.is_vetoed && !is_vetoed;
+        lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
+        lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
+        let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
+        let is_joining = now.since(lead.joined) < UNFENCING_PATIENCE && unfencing::is_under_way(&self.state.status);
+        let is_busy = is_busy || is_joining || lead.policy.is_awaited(now, self.state.revision());
+        if is_busy || !lead.is_stale || !self.sight.has_quorum {
+            return;
+        }
+        (lead.is_stale, lead.reviewed) = (false, now);
+        let configuration = effective::configuration(&self.state);
+        let mut status = effective::status(&self.state, true);
+        let date = self.date;
+        let heard =
+            self.state.members.keys().map(|name| (name.clone(), lead.heard(self.sight.contacts.get(name)))).collect();
+        lead.doubt_ends = doubt::note(&configuration, &mut status, &heard, (now, date), self.timing);
+        let plan = schedule(&configuration, &status, date);
+        lead.is_vetoed = is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
+        if lead.is_vetoed {
+            return;
+        }
+        if self.consult(&status, &plan) {
+            return self.on_change("what policy-exec wants");
+        }
+        // Who has moved as an operator wanted is free again.
+        let settled = domain::settle(&effective::written(&self.state), &status, date, &plan);
+        settled.into_iter().for_each(|change| self.configure(change));
+        if !plan.actions.is_empty() {
+            self.begin_round(&plan, configuration, status);
+        }
+    }
+
+    fn begin_round(&mut self, plan: &Plan, configuration: Configuration, status: Status) {
+        let Some(lead) = &mut self.lead else { return };
+        let limit = |count: usize| (count > 0).then_some(count);
+        let limits =
+            Limits { cluster: limit(configuration.pace.actions_max), node: limit(configuration.pace.node_actions_max) };
+        lead.rounds += 1;
+        self.actions.push(Action::Log(Level::Info, format!("plan {}: {}", lead.rounds & 0xf_ffff, in_words(plan))));
+        let mut planned = (*self.state).clone();
+        if let Some(revision) = planned.revisions.last_mut() {
+            Arc::make_mut(revision).configuration = configuration;
+        }
+        planned.status = status;
+        lead.round = Some(Round::new(lead.reign.id, lead.rounds, plan, &planned, self.date, limits));
+        self.tell_round(round::Event::Tick);
+    }
+
+    pub(super) fn tell_round(&mut self, event: round::Event<'_>) {
+        let mut actions = Vec::new();
+        if let Some(round) = self.lead.as_mut().and_then(|lead| lead.round.as_mut()) {
+            round.handle(self.now, event, &mut actions);
+        }
+        for action in actions {
+            match action {
+                round::Action::Demand { node, demand } => self.demand(node, demand),
+                round::Action::Turn { node, demand } => self.begin_turn(node, demand),
+                round::Action::Fence { node, how, delay, ticket } => {
+                    self.actions.push(Action::Fence { node, how, delay, ticket })
+                }
+                round::Action::Propose(report) => self.report(report),
+                round::Action::Release { node } => {
+                    self.report(Report::Left { node, at: Some(self.date) });
+                }
+            }
+        }
+    }
+
+    /// A node that does not hear it is asked again by the round, or is lost.
+    fn demand(&mut self, node: String, demand: Demand) {
+        self.actions.push(Action::Demand { node, demand });
+    }
+
+    /// Who may write changes first; then the node is told.
+    fn begin_turn(&mut self, node: String, demand: Demand) {
+        let Wish::Call { call, .. } = &demand.wish else { return self.demand(node, demand) };
+        if !effective::has_grants(&call.parameters) {
+            return self.demand(node, demand);
+        }
+        let resource = effective::resource_of(&call.service, &call.parameters);
+        if call.operation != "promote" {
+            self.tell_grants(LeaderEvent::Want { resource, node: None });
+            return self.demand(node, demand);
+        }
+        self.tell_grants(LeaderEvent::Want { resource: resource.clone(), node: Some(node.clone()) });
+        if let Some(lead) = &mut self.lead {
+            let asked = lead.turns.iter().position(|turn| turn.demand.ticket == demand.ticket);
+            let until = match asked.map(|asked| lead.turns.remove(asked)) {
+                Some(earlier) => earlier.until,
+                None => self.now + GRANT_PATIENCE,
+            };
+            lead.turns.push(Turn { service: call.service.clone(), resource, node, demand, until });
+        }
+    }
+
+    /// Grants that were waited for may stand.
+    fn take_turns(&mut self) {
+        let Some(lead) = &mut self.lead else { return };
+        let holds = |resource: &str, node: &str| {
+            let record = self.state.grants.record(resource).zip(self.state.start_of(node));
+            record.is_some_and(|(record, start)| record.is_held_by(node, start))
+        };
+        let now = self.now;
+        let (due, left): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut lead.turns).into_iter().partition(|turn| holds(&turn.resource, &turn.node));
+        let (late, left): (Vec<_>, _) = left.into_iter().partition(|turn| turn.until <= now);
+        lead.turns = left;
+        for Turn { resource, node, demand, .. } in due {
+            self.tell_grants(LeaderEvent::Want { resource, node: None });
+            self.demand(node, demand);
+        }
+        late.into_iter().for_each(|turn| self.give_up_turn(turn));
+    }
+
+    fn give_up_turn(&mut self, Turn { service, resource, node, demand, .. }: Turn) {
+        let reason = format!("{resource} was not granted to {node}");
+        self.log(Level::Warn, format!("{reason}; another plan is made"));
+        // Who was granted it for a plan that has ended early serves, and no plan would demote it. A probe tells them.
+        let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
+        let is_there = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
+        if let Some(holder) = holder.map(|it| it.node.clone()).filter(is_there) {
+            self.report(Report::Cleanup { service: Some(service), node: Some(holder) });
+        }
+        self.tell_grants(LeaderEvent::Want { resource, node: None });
+        self.tell_round(round::Event::Declined { ticket: demand.ticket, reason });
+    }
+
+    pub(super) fn tell_grants(&mut self, event: LeaderEvent) {
+        let mut actions = Vec::new();
+        if let Some(lead) = &mut self.lead {
+            lead.grants.handle(self.now, &self.state, event, &mut actions);
+        }
+        for action in actions {
+            match action {
+                LeaderAction::Confirm { round } => self.actions.push(Action::Confirm(round)),
+                LeaderAction::Answer { node, answer } => self.actions.push(Action::Answer { node, answer }),
+                LeaderAction::Propose { resource, entry } => self.actions.push(Action::Grant { resource, entry }),
+                LeaderAction::Refuse { resource } => {
+                    self.log(
+                        Level::Warn,
+                        format!(
+                            "{resource}: nothing is forced: the holder lives, and has to release the resource first"
+                        ),
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_confirmed(&mut self, round: u64, is_confirmed: bool) {
+        self.tell_grants(match is_confirmed {
+            true => LeaderEvent::Confirmed { round },
+            false => LeaderEvent::Unconfirmed { round },
+        });
+    }
+}
+
+fn in_words(plan: &Plan) -> String {
+    let mut words: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
+    let left = words.len().saturating_sub(8);
+    words.truncate(8);
+    let more = if left > 0 { format!(", and {left} more") } else { String::new() };
+    format!("{}{more}", words.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::controller::{Event, Sight};
+    use crate::grants::Timing;
+    use crate::state::{LeaderId, Member};
+    use crate::status::Moment;
+    use shimai_model::member::Incarnation;
+
+    /// At which of these looks, in ms and with a majority or without, a leader finds a node lost that it has never heard.
+    fn lost_at(looks: impl IntoIterator<Item = (u64, bool)>) -> Option<u64> {
+        let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
+        let (addresses, fingerprint) = Default::default();
+        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: None };
+        for entry in [
+            Entry::Admit { node: "bravo".into(), member },
+            Entry::Start { node: "bravo".into(), incarnation },
+            Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(incarnation), at: None }),
+        ] {
+            state.apply(LeaderId::default(), &entry).expect("it is followed");
+        }
+        let (state, mut controller) =
+            (Arc::new(state), Controller::new("alpha".into(), incarnation, Timing::ORDINARY, true));
+        let mut finds = |milliseconds: u64, event: Event<'_>| {
+            let (now, mut actions) = (Instant::default() + Duration::from_millis(milliseconds), Vec::new());
+            controller.handle((now, Moment(0)), &state, event, &mut actions);
+            actions
+                .iter()
+                .any(|it| matches!(it, Action::Insist(entry) if matches!(**entry, Entry::Report(Report::Lost { .. }))))
+        };
+        finds(0, Event::Reign(Some(Reign { number: 1, id: LeaderId::default(), since: Instant::default() })));
+        let mut looks = looks.into_iter();
+        looks
+            .find(|&(at, has_quorum)| finds(at, Event::Look(Sight { has_quorum, ..Sight::default() })))
+            .map(|look| look.0)
+    }
+
+    #[test]
+    fn only_a_leader_that_could_have_heard_a_node_takes_it_for_lost() {
+        let times = || (0..50).map(|look| look * 100);
+        assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
+        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "it was cut off");
+        assert_eq!(
+            lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
+            Some(3000),
+            "it stood still"
+        );
+    }
+}

@@ -1,0 +1,323 @@
+//! What one member does: the machine that joins leases, plans and agents to each other.
+//!
+//! ```text
+//!   every node                                          who leads (`lead`)
+//!   Executor ─▶ calls of agents                         who is heard ─▶ schedule ─▶ Round ─▶ demands
+//!      └─▶ of the volume's (`seat`) ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
+//!                 └─▶ orders to replicas, and their words (`volumes`)
+//!   without a majority (`alone`): a plan of its own stops what runs here
+//! ```
+//!
+//! The same code runs under `manager` and under the simulator, there with the real replicas at the other end of its orders.
+//!
+//! Not here: the log and the ways between members, running agents and fence devices, two voters without a third (`grants::Pair`).
+
+mod alone;
+mod event;
+mod lead;
+mod orders;
+mod policy;
+mod seat;
+pub mod volumes;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use alone::Rest;
+pub use event::{Action, Contact, Declined, Event, Force, Level, Reign, Sight};
+pub use seat::FORCE_PATIENCE;
+
+use super::agent::{Answer, Call, Class, Native};
+use super::doubt;
+use super::execution::inquiry::InFlight;
+use super::execution::{Executor, cares, node, round};
+use super::grants::{Holder, HolderEvent, HolderSettings, LeaderEvent, Timing};
+use super::history::Report;
+use super::state::{ClusterState, Entry, Incarnation};
+use super::status::Moment;
+use lead::Lead;
+use shimai_model::time::Instant;
+
+/// How often is looked at what tells nobody that it has changed: who is heard, what has expired. While all is calm, only as often
+/// as leases are renewed.
+pub const LOOK: Duration = Duration::from_millis(100);
+
+/// The machine.
+pub struct Controller {
+    node: String,
+    incarnation: Incarnation,
+    timing: Timing,
+    now: Instant,
+    date: Moment,
+    state: Arc<ClusterState>,
+    sight: Sight,
+    /// The configuration that agents go by.
+    revision: Option<u64>,
+    /// Its services that follow a volume.
+    under_leases: BTreeSet<String>,
+    executor: Executor,
+    /// Calls of agents that have not ended, and do more than look.
+    changing: BTreeSet<i64>,
+    /// Calls that were answered here. Whoever has asked hears that when it has said all else.
+    ended: VecDeque<(i64, Answer)>,
+    /// No agent was called since the machine has started: nothing runs here, whatever the log remembers.
+    is_untouched: bool,
+    /// The last call of each service that alerts were told of: results are reported again to a new leader.
+    told: BTreeMap<String, i64>,
+    /// Results of this node that are not in the log yet, and may never be if it is cut off.
+    unlogged: Vec<Report>,
+    /// Attributes of this node that are on their way to the log.
+    announcing: BTreeSet<String>,
+    holder: Holder,
+    facts: BTreeMap<String, volumes::Facts>,
+    seats: BTreeMap<String, seat::Seat>,
+    orders: orders::Orders,
+    lead: Option<Lead>,
+    alone: alone::Alone,
+    /// Where actions go while an event is handled.
+    actions: Vec<Action>,
+}
+
+impl Controller {
+    /// Of a daemon that has just started; `is_untouched` unless an earlier one was asked for [`Action::Touch`] since the machine has.
+    #[must_use]
+    pub fn new(node: String, incarnation: Incarnation, timing: Timing, is_untouched: bool) -> Self {
+        Self {
+            executor: Executor::new(node.clone(), incarnation),
+            holder: Holder::new(node.clone(), incarnation, HolderSettings { timing, ..HolderSettings::default() }),
+            node,
+            incarnation,
+            timing,
+            now: Instant::default(),
+            date: Moment(0),
+            state: Arc::default(),
+            sight: Sight::default(),
+            revision: None,
+            under_leases: BTreeSet::new(),
+            changing: BTreeSet::new(),
+            ended: VecDeque::new(),
+            is_untouched,
+            told: BTreeMap::new(),
+            unlogged: Vec::new(),
+            announcing: BTreeSet::new(),
+            facts: BTreeMap::new(),
+            seats: BTreeMap::new(),
+            orders: orders::Orders::default(),
+            lead: None,
+            alone: alone::Alone::default(),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Follows an event. `state` is what this member has applied; that and `now` were read after whatever the event tells of. The
+    /// `date` is for people and for rules about the calendar.
+    pub fn handle(
+        &mut self,
+        (now, date): (Instant, Moment),
+        state: &Arc<ClusterState>,
+        event: Event<'_>,
+        actions: &mut Vec<Action>,
+    ) {
+        (self.now, self.date, self.state) = (now, date, Arc::clone(state));
+        self.follow_configuration();
+        self.dispatch(event);
+        actions.append(&mut self.actions);
+    }
+
+    /// When to come back with [`Event::Look`] at the latest.
+    #[must_use]
+    pub fn next_deadline(&self) -> Instant {
+        let is_calm = self.sight.has_quorum && self.changing.is_empty() && self.lead.as_ref().is_none_or(Lead::is_idle);
+        let look = self.now + if is_calm { self.timing.renewal() } else { LOOK };
+        let lead = self.lead.as_ref().and_then(|lead| lead.next_deadline(&self.state));
+        let own = [self.executor.next_deadline(), self.holder.next_deadline(), self.next_retry(), lead];
+        own.into_iter().flatten().fold(look, Instant::min)
+    }
+
+    /// Whether this member leads.
+    #[must_use]
+    pub fn is_leading(&self) -> bool {
+        self.lead.is_some()
+    }
+
+    /// What this node has under way: the answer to a leader's [`Action::Inquire`].
+    #[must_use]
+    pub fn in_flight(&self, now: Instant) -> Vec<InFlight> {
+        self.executor.in_flight(now)
+    }
+
+    /// Until when the addresses of a service may stay on a node that has `heard` a majority then. Those that follow a volume never
+    /// outlast its lease, for which alone a successor waits.
+    #[must_use]
+    pub fn addresses_until(&self, service: &str, now: Instant, heard: Instant) -> Instant {
+        let answered = self.holder.answered().filter(|_| self.under_leases.contains(service));
+        self.timing.lent_until(now, answered.map_or(heard, |answered| answered.min(heard)))
+    }
+
+    /// Whether a watchdog may be fed: not while something is served here that should have stopped long ago.
+    #[must_use]
+    pub fn may_feed_watchdog(&self, now: Instant) -> bool {
+        self.holder.may_feed_watchdog(now)
+    }
+
+    /// Asserts every law.
+    pub fn check(&self) {
+        self.holder.check();
+        self.lead.iter().for_each(Lead::check);
+    }
+
+    fn dispatch(&mut self, event: Event<'_>) {
+        match event {
+            Event::Look(sight) => self.on_look(sight),
+            Event::Followed { entry, is_news } => self.on_entry(entry, is_news),
+            Event::Written(entry) => self.on_written(entry),
+            Event::Reign(Some(reign)) => self.begin_lead(reign),
+            Event::Reign(None) => self.end_lead(),
+            Event::Confirmed { round, is_confirmed } => self.on_confirmed(round, is_confirmed),
+            Event::Decided(resource) => self.tell_grants(LeaderEvent::Decided { resource }),
+            Event::Renewal(renewal) => self.tell_grants(LeaderEvent::Renewal(renewal)),
+            Event::Renewed(answer) => self.tell_holder(HolderEvent::Answer(answer)),
+            Event::Demand(demand) => self.tell_executor(node::Event::Demand(demand)),
+            Event::Declined(Declined { ticket, reason }) => self.tell_round(round::Event::Declined { ticket, reason }),
+            Event::InFlight { node, in_flight } => self.on_in_flight(&node, in_flight),
+            Event::Force(Force { resource, node, lost, found }) => {
+                self.tell_grants(LeaderEvent::Force { resource, node, lost, found });
+            }
+            Event::Ended { number, answer } => self.on_ended(number, answer),
+            Event::Done { ticket, result } => self.on_done(ticket, result),
+            Event::Policy(answer) => self.on_policy(answer),
+            Event::Word(word) => self.on_word(word),
+            Event::Attribute { name, value } => self.announce(name, value),
+        }
+    }
+
+    fn on_look(&mut self, sight: Sight) {
+        self.holder.set_freezes(sight.freezes);
+        let is_back = sight.has_quorum && !self.sight.has_quorum;
+        self.sight = sight;
+        if is_back {
+            self.tell_holder(HolderEvent::Reachable);
+        }
+        loop {
+            self.tell_holder(HolderEvent::Tick);
+            self.tell_executor(node::Event::Tick);
+            self.settle_orders();
+            self.tell_resources();
+            self.settle_seats();
+            self.settle_alone();
+            self.settle_lead();
+            let Some((number, answer)) = self.ended.pop_front() else { return };
+            self.on_ended(number, answer);
+        }
+    }
+
+    /// By the state and not by entries: a member that was long away hears of none.
+    fn follow_configuration(&mut self) {
+        if self.revision.replace(self.state.revision()) == self.revision {
+            return;
+        }
+        if let Some(configuration) = self.state.configuration() {
+            self.under_leases = doubt::under_leases(configuration);
+            let cares = cares(configuration, &self.state.status, &self.node);
+            self.tell_executor(node::Event::Cares { revision: self.state.revision(), cares });
+        }
+        self.on_change("the configuration");
+    }
+
+    fn on_entry(&mut self, entry: &Entry, is_news: bool) {
+        if let Entry::Report(report) = entry {
+            self.tell_executor(node::Event::Recorded(report));
+        }
+        match entry {
+            _ if !is_news => {}
+            Entry::Report(report) => {
+                if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
+                    self.on_missed(node);
+                    self.part_from(node);
+                }
+                self.on_report(report);
+            }
+            Entry::Admit { .. } | Entry::Dismiss { .. } => self.on_change("the members"),
+            Entry::Grant { .. } => self.on_record_changed(),
+            _ => {}
+        }
+    }
+
+    fn on_written(&mut self, entry: &Entry) {
+        let Entry::Report(report) = entry else { return };
+        match report {
+            Report::Lost { node, .. } | Report::Joined { node, .. } => self.on_judged(node),
+            Report::Attribute { node, name, .. } if *node == self.node => _ = self.announcing.remove(name),
+            _ => self.unlogged.retain(|other| other != report),
+        }
+    }
+
+    fn tell_executor(&mut self, event: node::Event<'_>) {
+        let mut actions = Vec::new();
+        self.executor.handle(self.now, self.date, event, &mut actions);
+        for action in actions {
+            match action {
+                node::Action::Run { number, call } => self.call_agent(number, call),
+                node::Action::Report(report) => self.report_result(report),
+                node::Action::Decline { ticket, reason } => {
+                    self.actions.push(Action::Decline(Declined { ticket, reason }))
+                }
+            }
+        }
+    }
+
+    fn report_result(&mut self, report: Report) {
+        if let Report::Operation { service, record, .. } = &report
+            && self.told.get(service).is_none_or(|last| *last < record.call)
+        {
+            self.told.insert(service.clone(), record.call);
+            self.actions.push(Action::Result(report.clone()));
+        }
+        self.unlogged.push(report.clone());
+        self.report(report);
+    }
+
+    fn call_agent(&mut self, number: i64, call: Call) {
+        if std::mem::take(&mut self.is_untouched) {
+            self.actions.push(Action::Touch);
+        }
+        self.changing.extend((call.operation != "monitor").then_some(number));
+        if call.name().is_ok_and(|name| name.class == Class::Native(Native::Volume)) {
+            return self.run_volume(number, call);
+        }
+        let tenure = self.tenure_for(&call);
+        self.actions.push(Action::Run { number, call, tenure });
+    }
+
+    fn end_call(&mut self, number: i64, answer: Answer) {
+        self.ended.push_back((number, answer));
+    }
+
+    fn on_ended(&mut self, number: i64, answer: Answer) {
+        self.changing.remove(&number);
+        if number >= alone::CALLS {
+            return self.tell_alone(node::Event::Ended { number: number - alone::CALLS, answer });
+        }
+        self.tell_executor(node::Event::Ended { number, answer });
+    }
+
+    fn takes_part(&self) -> bool {
+        self.state.joins_of(&self.node, self.incarnation).is_some()
+    }
+
+    fn announce(&mut self, name: &str, value: Option<String>) {
+        let is_known = self.state.attribute(&self.node, name) == value.as_deref();
+        if !is_known && self.takes_part() && self.announcing.insert(name.to_owned()) {
+            self.report(Report::Attribute { node: self.node.clone(), name: name.to_owned(), value });
+        }
+    }
+
+    fn report(&mut self, report: Report) {
+        self.actions.push(Action::Insist(Box::new(Entry::Report(report))));
+    }
+
+    fn log(&mut self, level: Level, sentence: impl Into<String>) {
+        self.actions.push(Action::Log(level, sentence.into()));
+    }
+}

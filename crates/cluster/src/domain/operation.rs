@@ -1,0 +1,308 @@
+//! What `clusvcadm` does, and what it leaves to be done later: each is a change of the configuration.
+//!
+//! Wishes for a node are temporary locations. They have done their work when a plan made with them changes nothing about the
+//! service: it is there, or it cannot go there. Then [`settle`] takes them away, and a service that nobody else could start goes
+//! home. So a relocation ends as rgmanager's does, and leaves nothing behind.
+
+use std::fmt;
+
+use thiserror::Error;
+
+use super::state::{State, primitives, state};
+use super::{Policy, plan};
+use crate::configuration::{Configuration, Location, Role, Service};
+use crate::history::Report;
+use crate::plan::{Plan, Task};
+use crate::score::Score;
+use crate::status::{Join, Moment, Status};
+use crate::words::draft::{find, unused_name};
+use crate::words::{self, Change, WordError};
+
+/// What can be done with a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// It may run.
+    Enable,
+    /// It stops, and stays so.
+    Disable,
+    /// It stops until something changes.
+    Stop,
+    /// It runs elsewhere.
+    Relocate,
+    /// Nobody touches it.
+    Freeze,
+    /// That ends.
+    Unfreeze,
+}
+
+impl Operation {
+    /// Whether it can name a node.
+    #[must_use]
+    pub const fn has_target(self) -> bool {
+        matches!(self, Self::Enable | Self::Relocate)
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Enable => "enable",
+            Self::Disable => "disable",
+            Self::Stop => "stop",
+            Self::Relocate => "relocate",
+            Self::Freeze => "freeze",
+            Self::Unfreeze => "unfreeze",
+        })
+    }
+}
+
+/// Why nothing is done.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Refusal {
+    /// There is no such service, or it is in another one.
+    #[error("there is no service {0:?}")]
+    Unknown(String),
+    /// The state does not allow it.
+    #[error("{service} is {state}, and {operation} is not possible then")]
+    State {
+        /// Which service.
+        service: String,
+        /// Its state.
+        state: State,
+        /// What was wanted.
+        operation: Operation,
+    },
+    /// Whoever has a frozen service may still run it.
+    #[error(
+        "{service} was frozen while it ran on {node}, which is not here: it may still run there; --force if you know better"
+    )]
+    OwnerIsAway {
+        /// Which service.
+        service: String,
+        /// Its owner.
+        node: String,
+    },
+    /// It runs elsewhere, or nowhere.
+    #[error("{service} does not run on {node}")]
+    NotThere {
+        /// Which service.
+        service: String,
+        /// Where it was thought to be.
+        node: String,
+    },
+    /// It cannot leave what it is not on.
+    #[error("{0} runs nowhere")]
+    RunsNowhere(String),
+    /// The configuration does not allow it.
+    #[error(transparent)]
+    Word(#[from] WordError),
+}
+
+/// Does something with a service, if its state allows it.
+///
+/// # Errors
+/// If it does not, or there is no such service.
+pub fn operate(
+    configuration: &Configuration,
+    status: &Status,
+    now: Moment,
+    (id, operation, node, is_forced): (&str, Operation, Option<&str>, bool),
+) -> Result<Change, Refusal> {
+    let known = configuration.services.iter().find(|service| service.id == id);
+    let service = known.ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
+    let state = state(configuration, status, now, service);
+    if !state.allows(operation) {
+        return Err(Refusal::State { service: id.to_owned(), state, operation });
+    }
+    let mut change = match operation {
+        Operation::Enable => enable(configuration, service)?,
+        Operation::Disable => words::edit(configuration, &words_of(&["resource", "disable", id]))?,
+        _ => Change { configuration: configuration.clone(), ..Change::default() },
+    };
+    match operation {
+        Operation::Enable | Operation::Disable => {
+            with_policy(&mut change, id, |policy| policy.is_paused = false);
+            change.reports = forgotten(status, service);
+        }
+        Operation::Stop => with_policy(&mut change, id, |policy| policy.is_paused = true),
+        Operation::Relocate => owners(configuration, status, now, service, false)
+            .iter()
+            .for_each(|owner| wish(&mut change.configuration, id, owner, Score::NEVER)),
+        Operation::Freeze => {
+            let owners = owners(configuration, status, now, service, false);
+            with_policy(&mut change, id, |policy| policy.frozen_on = Some(owners));
+            change
+                .hints
+                .push(format!("{id} does not recover until `shimai service unfreeze {id}`, even if its node is lost"));
+        }
+        Operation::Unfreeze => {
+            let frozen_on =
+                configuration.policies.get(id).and_then(|policy| policy.frozen_on.clone()).unwrap_or_default();
+            let is_here = |node: &&String| status.nodes.get(*node).is_some_and(|node| node.join == Join::Member);
+            if let Some(node) = frozen_on.iter().find(|node| !is_here(node)).filter(|_| !is_forced) {
+                return Err(Refusal::OwnerIsAway { service: id.to_owned(), node: node.clone() });
+            }
+            with_policy(&mut change, id, |policy| policy.frozen_on = None);
+        }
+    }
+    if let Some(node) = node {
+        wish(&mut change.configuration, id, node, Score::ALWAYS);
+    }
+    change.sentence = format!("{operation} {id}");
+    Ok(change)
+}
+
+fn words_of(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn enable(configuration: &Configuration, service: &Service) -> Result<Change, WordError> {
+    let mut change = words::edit(configuration, &words_of(&["resource", "enable", &service.id]))?;
+    let does_not_begin = configuration.policies.get(&service.id).and_then(|it| it.starts_itself) == Some(false);
+    let services = &mut change.configuration.services;
+    if let Some(service) = services.iter_mut().find(|it| it.id == service.id && does_not_begin) {
+        service.meta.target_role = Some(Role::Started);
+    }
+    Ok(change)
+}
+
+fn with_policy(change: &mut Change, id: &str, say: impl FnOnce(&mut Policy)) {
+    let mut policy = change.configuration.policies.remove(id).unwrap_or_default();
+    say(&mut policy);
+    if policy != Policy::default() {
+        change.configuration.policies.insert(id.to_owned(), policy);
+    }
+}
+
+/// Failures that would keep a service from what is wanted now. Whoever types it has looked.
+fn forgotten(status: &Status, service: &Service) -> Vec<Report> {
+    let mut reports = Vec::new();
+    for name in primitives(service) {
+        let on = status.nodes.iter().filter(|(_, node)| node.failures.iter().any(|failure| failure.service == name));
+        reports.extend(on.map(|(node, _)| Report::Cleanup { service: Some(name.into()), node: Some(node.clone()) }));
+    }
+    reports
+}
+
+fn wish(configuration: &mut Configuration, service: &str, node: &str, score: Score) {
+    let kind = if score == Score::NEVER { "ban" } else { "prefer" };
+    let id = unused_name(configuration, &format!("cli-{kind}-{service}-on-{node}"));
+    configuration.locations.push(Location { is_temporary: true, ..Location::new(id, service, node, score) });
+}
+
+/// Where it runs now.
+fn owners(
+    configuration: &Configuration,
+    status: &Status,
+    now: Moment,
+    service: &Service,
+    is_promoted: bool,
+) -> Vec<String> {
+    let names = primitives(service);
+    let plan = plan(configuration, status, now);
+    let is_meant = |fate: &&crate::plan::Fate| {
+        names.contains(fate.service.as_str()) && (!is_promoted || fate.before.role == Role::Promoted)
+    };
+    let mut nodes: Vec<String> =
+        plan.fates.iter().filter(is_meant).flat_map(|fate| fate.before.nodes.clone()).collect();
+    nodes.sort();
+    nodes.dedup();
+    nodes
+}
+
+/// Sends a service away from where it runs: `resource move` and `resource ban` without a node.
+///
+/// # Errors
+/// If it runs nowhere.
+pub fn leave(
+    configuration: &Configuration,
+    status: &Status,
+    now: Moment,
+    (id, is_lasting, is_for_promoted): (&str, bool, bool),
+) -> Result<Change, Refusal> {
+    let service = find(&configuration.services, id).ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
+    let owners = owners(configuration, status, now, service, is_for_promoted);
+    if owners.is_empty() {
+        return Err(Refusal::RunsNowhere(id.to_owned()));
+    }
+    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    for owner in &owners {
+        let mut words = words_of(&["resource", "ban", id, owner]);
+        words.extend(is_for_promoted.then(|| "--promoted".to_owned()));
+        let next = words::edit(&change.configuration, &words)?;
+        change.hints.extend(next.hints);
+        change.configuration = next.configuration;
+    }
+    if !is_lasting {
+        let name = |owner: &String| format!("cli-ban-{id}-on-{owner}");
+        let names: Vec<String> = owners.iter().map(name).collect();
+        change.hints.clear();
+        for location in change.configuration.locations.iter_mut().filter(|it| names.contains(&it.id)) {
+            location.is_temporary = true;
+        }
+    }
+    change.sentence = format!("{id} leaves {}", owners.join(" and "));
+    Ok(change)
+}
+
+/// Takes away wishes that have done their work. To be asked after each plan; `plan` is the latest one.
+#[must_use]
+pub fn settle(configuration: &Configuration, status: &Status, now: Moment, latest: &Plan) -> Option<Change> {
+    // Without quorum nothing moves, which says nothing about where it could go.
+    if !status.has_quorum || configuration.locations.iter().all(|location| !location.is_temporary) {
+        return None;
+    }
+    let is_done = |location: &Location| {
+        location.is_temporary
+            && find(&configuration.services, &location.service).is_none_or(|service| is_at_rest(latest, service))
+    };
+    let done: Vec<&Location> = configuration.locations.iter().filter(|location| is_done(location)).collect();
+    let first = done.first()?;
+    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    change.configuration.locations.retain(|location| !is_done(location));
+    change.sentence = format!("{} has moved, and is free again", first.service);
+    let next = plan(&change.configuration, status, now);
+    for location in done {
+        let service = find(&configuration.services, &location.service);
+        let hint = format!("{} goes on to where its rules like it more", location.service);
+        if service.is_some_and(|service| !is_at_rest(&next, service)) && !change.hints.contains(&hint) {
+            change.hints.push(hint);
+        }
+    }
+    Some(change)
+}
+
+/// Whether a plan leaves it as it is.
+fn is_at_rest(plan: &Plan, service: &Service) -> bool {
+    let names = primitives(service);
+    let is_change = |task: Task| matches!(task, Task::Start | Task::Stop | Task::Promote | Task::Demote | Task::Probe);
+    !plan.actions.iter().any(|action| is_change(action.task) && names.contains(action.service.as_str()))
+}
+
+/// A node has come or gone: what was stopped until then may start.
+#[must_use]
+pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
+    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    for id in configuration.policies.iter().filter(|(_, policy)| policy.is_paused).map(|(id, _)| id) {
+        with_policy(&mut change, id, |policy| policy.is_paused = false);
+    }
+    change.sentence = "a node has come or gone: services that were stopped may start".into();
+    (change.configuration != *configuration).then_some(change)
+}
+
+/// There is quorum anew: services start or do not start as `autostart` says, whatever was enabled or disabled before.
+#[must_use]
+pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
+    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    for service in &mut change.configuration.services {
+        let Some(starts) = configuration.policies.get(&service.id).and_then(|policy| policy.starts_itself) else {
+            continue;
+        };
+        let own = service.meta.target_role.take().filter(|role| *role == Role::Unpromoted);
+        // What its template says would count instead of `autostart`.
+        let inherited = configuration.meta_of(service).target_role.filter(|role| *role != Role::Unpromoted);
+        service.meta.target_role = own.or(inherited.map(|_| if starts { Role::Started } else { Role::Stopped }));
+    }
+    change.sentence = "there is quorum again: services start as their autostart says".into();
+    (change.configuration != *configuration).then_some(change)
+}

@@ -1,0 +1,89 @@
+//! What the configuration says while a service is restarted, so that it comes back where it was.
+//!
+//! What is stopped has no stickiness. So it starts under temporary locations, which `settle` takes away as after a move. A clone is
+//! kept from the other nodes rather than drawn to its own, which says nothing about whom to promote.
+
+use std::collections::BTreeSet;
+
+use super::Refusal;
+use super::state::primitives;
+use crate::configuration::{Configuration, Location, Role, ServiceKind};
+use crate::plan::Plan;
+use crate::score::Score;
+use crate::words::draft::{find, find_mut, root, unused_name};
+
+/// The two changes of a restart.
+#[derive(Clone, Debug)]
+pub struct Restart {
+    service: String,
+    means: Means,
+    /// What keeps it where it is.
+    ties: Vec<Location>,
+}
+
+/// How it is brought to stop.
+#[derive(Clone, Debug)]
+enum Means {
+    /// All of it is disabled; what its target role was.
+    Disable(Option<Role>),
+    /// One instance of a clone.
+    Ban(Location),
+}
+
+impl Restart {
+    /// Of a service, everywhere or on one node; `plan` says where it runs.
+    ///
+    /// # Errors
+    /// There is no such service, or not on that node.
+    pub fn new(configuration: &Configuration, plan: &Plan, id: &str, node: Option<&str>) -> Result<Self, Refusal> {
+        let found = find(&configuration.services, id).zip(root(&configuration.services, id));
+        let (service, root) = found.ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
+        let names = primitives(root);
+        let fates = plan.fates.iter().filter(|fate| names.contains(fate.service.as_str()));
+        let homes: BTreeSet<&str> = fates.flat_map(|fate| &fate.before.nodes).map(String::as_str).collect();
+        if let Some(node) = node.filter(|node| !homes.contains(node)) {
+            return Err(Refusal::NotThere { service: id.to_owned(), node: node.to_owned() });
+        }
+        if homes.is_empty() {
+            return Err(Refusal::RunsNowhere(id.to_owned()));
+        }
+        let location = |kind: &str, node: &str, score| {
+            let name = unused_name(configuration, &format!("cli-{kind}-{}-on-{node}-for-restart", root.id));
+            Location::new(name, &root.id, node, score)
+        };
+        let is_clone = matches!(root.kind, ServiceKind::Clone(_));
+        let tie = |node: &str| match (is_clone, homes.contains(node)) {
+            (true, false) => Some(location("ban", node, Score::NEVER)),
+            (false, true) => Some(location("prefer", node, Score::ALWAYS)),
+            _ => None,
+        };
+        let means = match node {
+            Some(node) if is_clone => Means::Ban(location("ban", node, Score::NEVER)),
+            _ => Means::Disable(service.meta.target_role),
+        };
+        Ok(Self {
+            service: id.to_owned(),
+            means,
+            ties: configuration.nodes.iter().filter_map(|node| tie(&node.name)).collect(),
+        })
+    }
+
+    /// It stops, and starts nowhere else instead.
+    pub fn stop(&self, configuration: &mut Configuration) {
+        let Some(service) = find_mut(&mut configuration.services, &self.service) else { return };
+        match &self.means {
+            Means::Disable(_) => service.meta.target_role = Some(Role::Stopped),
+            Means::Ban(ban) => configuration.locations.extend(self.ties.iter().chain([ban]).cloned()),
+        }
+    }
+
+    /// It starts where it was.
+    pub fn start(&self, configuration: &mut Configuration) {
+        let Some(service) = find_mut(&mut configuration.services, &self.service) else { return };
+        match &self.means {
+            Means::Disable(before) => service.meta.target_role = *before,
+            Means::Ban(ban) => configuration.locations.retain(|it| it != ban && !self.ties.contains(it)),
+        }
+        configuration.locations.extend(self.ties.iter().map(|tie| Location { is_temporary: true, ..tie.clone() }));
+    }
+}

@@ -1,0 +1,142 @@
+//! What state a service is in, and what may be done with it then: `clustat` and the rules of `clusvcadm`.
+//!
+//! ```text
+//!            enable  disable  stop  relocate  freeze        unfreeze
+//! disabled     x                               x
+//! stopped      x       x                       x
+//! started              x       x      x        x            (starting and stopping are part of it)
+//! recovering           x
+//! failed               x
+//! frozen                                                      x
+//! ```
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::{Operation, Policy, Recovery, plan};
+use crate::configuration::{Configuration, Role, Service, ServiceKind};
+use crate::plan::{Fate, Plan, Task};
+use crate::status::{Moment, Record, Status};
+use crate::words::draft::all;
+
+/// What a service is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Nobody starts it until an operator enables it.
+    Disabled,
+    /// It does not run, and may start when something changes.
+    Stopped,
+    /// It is on its way up.
+    Starting,
+    /// It runs.
+    Started,
+    /// It is on its way down.
+    Stopping,
+    /// It has failed, and is started anew, there or elsewhere.
+    Recovering,
+    /// It could not be stopped: an operator has to look what is still in use.
+    Failed,
+    /// Nobody touches it, whatever it does.
+    Frozen,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Disabled => "disabled",
+            Self::Stopped => "stopped",
+            Self::Starting => "starting",
+            Self::Started => "started",
+            Self::Stopping => "stopping",
+            Self::Recovering => "recovering",
+            Self::Failed => "failed",
+            Self::Frozen => "frozen",
+        })
+    }
+}
+
+impl State {
+    /// Whether this may be done with a service in this state.
+    #[must_use]
+    pub const fn allows(self, operation: Operation) -> bool {
+        use Operation::{Disable, Enable, Freeze, Relocate, Stop, Unfreeze};
+        match self {
+            Self::Disabled => matches!(operation, Enable | Freeze),
+            Self::Stopped => matches!(operation, Enable | Disable | Freeze),
+            Self::Started | Self::Starting | Self::Stopping => {
+                matches!(operation, Disable | Stop | Relocate | Freeze)
+            }
+            Self::Recovering | Self::Failed => matches!(operation, Disable),
+            Self::Frozen => matches!(operation, Unfreeze),
+        }
+    }
+}
+
+/// The state of a service, which stands in nothing else.
+#[must_use]
+pub fn state(configuration: &Configuration, status: &Status, now: Moment, service: &Service) -> State {
+    let policy = configuration.policies.get(&service.id).cloned().unwrap_or_default();
+    let names = primitives(service);
+    let is_up = |node: &String| status.nodes.get(node).is_some_and(|node| node.is_member);
+    if policy.frozen_on.is_some() {
+        return State::Frozen;
+    }
+    if records(status, &names).any(|(node, record)| record.operation == "stop" && has_failed(record) && is_up(node)) {
+        return State::Failed;
+    }
+    let plan = plan(configuration, status, now);
+    let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| names.contains(fate.service.as_str())).collect();
+    let is_running = fates.iter().any(|fate| !fate.before.nodes.is_empty());
+    let (stops, starts) = (is_planned(&plan, &names, Task::Stop), is_planned(&plan, &names, Task::Start));
+    let is_hurt = records(status, &names).any(|(_, record)| has_failed(record));
+    let ends = fates.iter().all(|fate| fate.after.nodes.is_empty());
+    if is_disabled(configuration, service, &policy) || (ends && is_hurt && is_given_up(&policy)) {
+        return match is_running {
+            true => State::Stopping,
+            false if policy.is_paused => State::Stopped,
+            false => State::Disabled,
+        };
+    }
+    match (stops, starts) {
+        (true, true) if is_hurt => State::Recovering,
+        (true, false) => State::Stopping,
+        (_, true) => State::Starting,
+        (false, false) if is_running => State::Started,
+        (false, false) => State::Stopped,
+    }
+}
+
+/// Names of all primitives in it.
+pub(super) fn primitives(service: &Service) -> BTreeSet<&str> {
+    let all = all(std::slice::from_ref(service)).into_iter();
+    all.filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.as_str()).collect()
+}
+
+fn records<'a>(status: &'a Status, names: &'a BTreeSet<&str>) -> impl Iterator<Item = (&'a String, &'a Record)> {
+    status.nodes.iter().flat_map(move |(node, known)| {
+        let own = known.history.iter().filter(|(service, _)| names.contains(service.as_str()));
+        own.flat_map(move |(_, records)| records.iter().map(move |record| (node, record)))
+    })
+}
+
+/// What a first look finds is no failure.
+fn has_failed(record: &Record) -> bool {
+    let is_probe = record.operation == "monitor" && record.interval.is_zero();
+    !is_probe && (!record.is_answered || record.code != record.expected)
+}
+
+fn is_planned(plan: &Plan, names: &BTreeSet<&str>, task: Task) -> bool {
+    plan.actions.iter().any(|action| action.task == task && names.contains(action.service.as_str()))
+}
+
+/// Whether a failure ends everything.
+const fn is_given_up(policy: &Policy) -> bool {
+    matches!(policy.recovery, Some(Recovery::Disable | Recovery::RestartDisable))
+}
+
+fn is_disabled(configuration: &Configuration, service: &Service, policy: &Policy) -> bool {
+    let said = configuration.meta_of(service).target_role;
+    let role = said.or(configuration.defaults.target_role);
+    let does_not_begin = policy.starts_itself == Some(false) && said.is_none();
+    role == Some(Role::Stopped) || policy.is_paused || does_not_begin
+}

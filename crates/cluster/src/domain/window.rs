@@ -1,0 +1,46 @@
+//! `max-restarts=3 per=5min`: each failure counts for that time, and no longer.
+//!
+//! The scheduler knows only a count and a threshold, and forgets all failures together. So when a service with such a limit fails,
+//! its count is set to what lies in the window that ends then. Members of a group have one window; a branch that recovers by itself
+//! has its own.
+
+use super::state::primitives;
+use super::{Bond, Policy, Recovery, Restarts};
+use crate::configuration::Configuration;
+use crate::history::is_failure;
+use crate::score::Score;
+use crate::status::{NodeStatus, Record};
+use crate::words::draft::root;
+
+/// Follows a result that has been counted, and is not in the node's history yet.
+pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, service: &str, record: &Record) {
+    let Some(now) = record.at.filter(|_| is_failure(record) && !record.interval.is_zero()) else { return };
+    let Some(root) = root(&configuration.services, service) else { return };
+    let Some(policy) = configuration.policies.get(&root.id) else { return };
+    let Some(Recovery::Restart(Some(Restarts { per, .. }))) = policy.recovery else { return };
+    let mut members = primitives(root);
+    members.retain(|member| branch(policy, member) == branch(policy, service));
+    // What several monitors see at once is cured by one restart.
+    if !members.iter().filter_map(|member| node.history.get(*member)).any(|records| awaits_recovery(records)) {
+        node.restarts.entry(service.to_owned()).or_default().push(now);
+    }
+    let mut count = Score::ZERO;
+    for (_, moments) in node.restarts.iter_mut().filter(|(name, _)| members.contains(name.as_str())) {
+        moments.retain(|at| now.0.saturating_sub(at.0) < per.as_secs());
+        count = moments.iter().fold(count, |count, _| count + Score::LEAST);
+    }
+    node.failures.retain(|it| it.service != service || it.interval.is_zero() || it.interval == record.interval);
+    for failure in node.failures.iter_mut().filter(|it| it.service == service && it.interval == record.interval) {
+        failure.count = count.max(Score::LEAST);
+    }
+}
+
+fn awaits_recovery(records: &[Record]) -> bool {
+    records.iter().rev().take_while(|record| !record.interval.is_zero()).any(is_failure)
+}
+
+/// Where the branch begins that recovers by itself and has this member; `None` is the trunk.
+fn branch<'a>(policy: &'a Policy, member: &'a str) -> Option<&'a str> {
+    let mut upwards = std::iter::successors(Some(member), |member| policy.branches.get(*member)?.parent.as_deref());
+    upwards.find(|member| policy.branches.get(*member).is_some_and(|branch| branch.bond != Bond::Whole))
+}

@@ -1,0 +1,202 @@
+//! What a lost node may still run, where nobody can make sure of it.
+//!
+//! A node that hears no majority stops what it runs by itself, and has [`SELF_STOP`] for it. As long as that may take, nothing of it is
+//! started a second time. That does not hold for instances of clones, for what may run twice (`requires=quorum`), nor for what runs with a
+//! replicated volume: that waits for the grant.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::agent::{Class, Name, Native};
+use super::configuration::{Configuration, Requirement, Role, Service, ServiceKind};
+use super::effective;
+use super::grants::{SELF_STOP, Timing};
+use super::score::Score;
+use super::status::{Moment, Record, Status, code};
+use super::words::draft;
+use shimai_model::time::Instant;
+
+/// How long the kernel keeps an address that nobody refreshes, beyond the end of the lease.
+const ADDRESS_LINGER: Duration = Duration::from_millis(300);
+
+/// Notes in the status what lost nodes may still run; `heard`: when each node was heard last. Says when a doubt ends next.
+pub fn note(
+    configuration: &Configuration,
+    status: &mut Status,
+    heard: &BTreeMap<String, Instant>,
+    (now, date): (Instant, Moment),
+    timing: Timing,
+) -> Option<Instant> {
+    // Fencing makes sure.
+    if configuration.options.fences {
+        return None;
+    }
+    let services: Vec<(&Service, Duration)> = configuration
+        .services
+        .iter()
+        .filter(|service| runs_once(configuration, service, date) && !follows_volume(configuration, &service.id))
+        .map(|service| (service, timing.unheard() + timing.wait() + time_to_stop(service)))
+        .collect();
+    let mut next: Option<Instant> = None;
+    for (name, node) in status.nodes.iter_mut().filter(|(_, node)| !node.is_member) {
+        let Some(heard) = heard.get(name) else { continue };
+        let runs = |service: &Service| {
+            let inner = draft::all(std::slice::from_ref(service));
+            inner.iter().any(|inner| node.history.get(&inner.id).is_some_and(|records| is_active(records)))
+        };
+        for (service, patience) in services.iter().filter(|(service, _)| runs(service)) {
+            let end = *heard + *patience;
+            if end > now {
+                node.doubtful.insert(service.id.clone());
+                next = Some(next.map_or(end, |next| next.min(end)));
+            }
+        }
+    }
+    next
+}
+
+/// The services that nobody doubts since they wait for a volume's grant, with all that is in them.
+#[must_use]
+pub fn under_leases(configuration: &Configuration) -> BTreeSet<String> {
+    let following = configuration.services.iter().filter(|service| follows_volume(configuration, &service.id));
+    following.flat_map(|service| effective::primitives(configuration, &service.id)).collect()
+}
+
+/// Whether it is one that must not run twice.
+fn runs_once(configuration: &Configuration, service: &Service, date: Moment) -> bool {
+    let meta = configuration.metas(Some(&service.id), &service.meta, date);
+    let requires = meta.requires.or(configuration.metas(None, &configuration.defaults, date).requires);
+    let may_run_twice = matches!(requires, Some(Requirement::Quorum | Requirement::Nothing));
+    !may_run_twice && !matches!(service.kind, ServiceKind::Clone(_))
+}
+
+/// The kernel takes addresses away by itself; everything else has to be stopped.
+fn time_to_stop(service: &Service) -> Duration {
+    let is_address = |service: &&Service| match &service.kind {
+        ServiceKind::Primitive(primitive) => {
+            primitive.agent.parse::<Name>().is_ok_and(|name| name.class == Class::Native(Native::Vip))
+        }
+        ServiceKind::Group(_) | ServiceKind::Clone(_) => true,
+    };
+    if draft::all(std::slice::from_ref(service)).iter().all(is_address) { ADDRESS_LINGER } else { SELF_STOP }
+}
+
+/// Whether it must be where a volume is promoted, itself or with others.
+fn follows_volume(configuration: &Configuration, service: &str) -> bool {
+    let volumes: BTreeSet<String> = effective::granted_volumes(configuration).into_keys().collect();
+    let has_volume = |id: &str| effective::primitives(configuration, id).iter().any(|inner| volumes.contains(inner));
+    let (mut known, mut left) = (BTreeSet::new(), vec![service.to_owned()]);
+    while let Some(id) = left.pop() {
+        if !known.insert(id.clone()) {
+            continue;
+        }
+        let ties = configuration.colocations.iter().filter(|tie| tie.score == Score::ALWAYS && tie.dependent == id);
+        let ties = ties.map(|tie| (&tie.primary, tie.primary_role));
+        let sets = configuration.colocation_sets.iter().filter(|tie| tie.score == Score::ALWAYS);
+        let sets = sets.filter(|tie| tie.sets.iter().any(|(set, _)| set.services.contains(&id)));
+        let others = sets.flat_map(|tie| &tie.sets).flat_map(|(set, role)| set.services.iter().map(|it| (it, *role)));
+        for (primary, role) in ties.chain(others) {
+            if role == Some(Role::Promoted) && has_volume(primary) {
+                return true;
+            }
+            left.push(primary.clone());
+        }
+    }
+    false
+}
+
+/// Whether the last that is known of a service is that it runs, or may.
+fn is_active(records: &[Record]) -> bool {
+    let last = records.iter().rev().find(|record| record.interval.is_zero());
+    last.is_some_and(|record| {
+        let has_left = matches!(record.operation.as_str(), "stop" | "migrate_to") && record.code == code::OK;
+        record.code != code::NOT_RUNNING && !has_left
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::configuration::Node;
+    use crate::status::{Join, NodeStatus};
+    use crate::{schedule, words};
+
+    const LOST: Instant = Instant::from_nanos(0);
+
+    fn started() -> Vec<Record> {
+        let (operation, interval) = ("start".to_owned(), Duration::ZERO);
+        let (code, expected) = (code::OK, code::OK);
+        vec![Record {
+            call: 1,
+            operation,
+            interval,
+            is_answered: true,
+            code,
+            expected,
+            at: None,
+            told: None,
+            peer: None,
+        }]
+    }
+
+    /// `a` ran everything, and is lost; `b` is there.
+    fn lost(text: &str) -> (Configuration, Status) {
+        let nodes = ["a", "b"].map(|name| Node { name: name.into(), id: name.into(), ..Node::default() });
+        let bare = Configuration { nodes: nodes.into(), ..Configuration::default() };
+        let text = format!("property set stonith-enabled=false\n{text}");
+        let configuration = words::load(&bare, &text).expect("it can be read").configuration;
+        let ran = draft::all(&configuration.services).iter().map(|service| (service.id.clone(), started())).collect();
+        let lost = NodeStatus { history: ran, is_expected: true, ..NodeStatus::default() };
+        let (is_member, has_manager, join) = (true, true, Join::Member);
+        let here = NodeStatus { is_member, has_manager, join, is_expected: true, ..NodeStatus::default() };
+        let nodes = BTreeMap::from([("a".to_owned(), lost), ("b".to_owned(), here)]);
+        (configuration, Status { has_quorum: true, had_quorum: true, nodes })
+    }
+
+    /// What is planned so many seconds after `a` was heard last.
+    fn planned(text: &str, after_s: f64) -> (Vec<String>, Option<Duration>) {
+        let (configuration, mut status) = lost(text);
+        let (now, heard) = (LOST + Duration::from_secs_f64(after_s), BTreeMap::from([("a".to_owned(), LOST)]));
+        let next = note(&configuration, &mut status, &heard, (now, Moment(0)), Timing::ORDINARY);
+        let plan = schedule(&configuration, &status, Moment(0));
+        let starts = plan.actions.iter().map(ToString::to_string).filter(|action| action.starts_with("start "));
+        (starts.collect(), next.map(|next| next.since(LOST)))
+    }
+
+    #[test]
+    fn nothing_starts_twice_before_its_node_must_have_stopped_it() {
+        let web = "resource create web systemd:nginx\n";
+        assert_eq!(planned(web, 2.0), (vec![], Some(Duration::from_millis(22_625))));
+        assert_eq!(planned(web, 22.7), (vec!["start web on b".to_owned()], None));
+    }
+
+    /// Another leader begins to count anew, long after its predecessor has done so.
+    #[test]
+    fn what_runs_elsewhere_by_now_goes_on() {
+        let (configuration, mut status) = lost("resource create web systemd:nginx\n");
+        status.nodes.get_mut("b").expect("it is there").history = BTreeMap::from([("web".to_owned(), started())]);
+        let heard = BTreeMap::from([("a".to_owned(), LOST)]);
+        note(&configuration, &mut status, &heard, (LOST, Moment(0)), Timing::ORDINARY);
+        assert!(status.nodes["a"].doubtful.contains("web"));
+        let plan = schedule(&configuration, &status, Moment(0));
+        assert!(!plan.actions.iter().any(|action| action.to_string().starts_with("stop")), "{:?}", plan.actions);
+    }
+
+    #[test]
+    fn an_address_goes_by_itself() {
+        let address = "resource create address vip address=192.0.2.1\n";
+        assert_eq!(planned(address, 2.0), (vec![], Some(Duration::from_millis(2925))));
+        assert_eq!(planned(address, 3.0).0, ["start address on b"]);
+    }
+
+    #[test]
+    fn what_may_run_twice_and_what_follows_a_volume_start_at_once() {
+        let volume = "resource create data volume promotable\n\
+                      resource create web systemd:nginx --group site --with data\n";
+        let both = format!("{volume}resource create address vip address=192.0.2.1\n");
+        let configuration = words::load(&Configuration::default(), &both).expect("it can be read").configuration;
+        assert_eq!(Vec::from_iter(under_leases(&configuration)), ["web"]);
+        assert_eq!(planned("resource create web systemd:nginx meta requires=quorum\n", 2.0).0, ["start web on b"]);
+        assert_eq!(planned("resource create web systemd:nginx clone\n", 2.0).0, ["start web on b"]);
+    }
+}

@@ -1,0 +1,370 @@
+//! What the scheduler sees: the configuration and the status, with what the log knows besides.
+//!
+//! Nodes are those that are members. Which instance of a replicated volume may be promoted stands in its record, and nowhere else: it
+//! is said here in the form in which agents say it, as a promotion score.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::agent::{Call, Class, Name, Native};
+use super::configuration::{Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind};
+use super::domain;
+use super::fencing::unfencing::NOT_UNFENCED;
+use super::score::Score;
+use super::state::{ClusterState, MemberKind};
+use super::status::Status;
+use super::words::draft;
+
+/// How long an agent may take that is called by hand, if nothing is said about the operation.
+const BY_HAND: Duration = Duration::from_secs(20);
+
+/// What an instance whose copy counts says of itself.
+const COUNTED: &str = "1000";
+
+/// What the instance that serves says of itself: it stays where it is, if nobody has another wish.
+pub const SERVING: &str = "1010";
+
+/// What one says whose daemon has started again since it was counted: what nobody had flushed may be missing there.
+const RESTARTED: &str = "10";
+
+/// What the others say beside such a one: no wish for its node counts as much, short of an operator's INFINITY.
+const STEADY: &str = "999000";
+
+/// The attribute by which a node says why it takes no volume over (`quorum-ping`, `quorum-exec`).
+pub const VETO: &str = "#veto";
+
+/// What an instance says of itself that lacks data: no wish for its node outweighs that.
+pub(super) const LACKING: &str = "-INFINITY";
+
+/// The attribute by which a node says that its copy of a resource counts, and cannot be served.
+#[must_use]
+pub fn diskless(resource: &str) -> String {
+    format!("#diskless-{resource}")
+}
+
+/// The configuration that plans are made from.
+#[must_use]
+pub fn configuration(state: &ClusterState) -> Configuration {
+    let mut configuration = domain::compile(&written(state));
+    configuration.services.iter_mut().for_each(keep_copies);
+    // A device that does not work keeps nobody else's from its work.
+    configuration.options.fences_at_once = true;
+    configuration
+}
+
+/// A copy that is not promoted any more is promoted again: stopping it would take the other one its peer.
+fn keep_copies(service: &mut Service) {
+    match &mut service.kind {
+        ServiceKind::Primitive(primitive) if is_volume(primitive) => {
+            let watches = |said: &&mut Operation| !said.interval.is_zero() && said.role == Some(Role::Promoted);
+            let silent = primitive.operations.iter_mut().filter(watches).filter(|said| said.on_fail.is_none());
+            silent.for_each(|said| said.on_fail = Some(OnFail::Demote));
+        }
+        ServiceKind::Primitive(_) => {}
+        ServiceKind::Group(members) => members.iter_mut().for_each(keep_copies),
+        ServiceKind::Clone(inner) => keep_copies(inner),
+    }
+}
+
+/// The configuration as people know it, with all nodes that are members.
+#[must_use]
+pub fn written(state: &ClusterState) -> Configuration {
+    let mut configuration = state.configuration().cloned().unwrap_or_default();
+    let known = std::mem::take(&mut configuration.nodes);
+    let members = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node);
+    configuration.nodes = members
+        .map(|(name, member)| {
+            let known = known.iter().find(|node| node.name == *name).cloned().unwrap_or_default();
+            Node { name: name.clone(), id: member.number.to_string(), ..known }
+        })
+        .collect();
+    configuration
+}
+
+/// The status that plans are made from.
+#[must_use]
+pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
+    let mut status = state.status.clone();
+    status.has_quorum = has_quorum;
+    // Who was only just taken in, and has never started, has nothing that would have to be ended.
+    for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
+        status.nodes.entry(name.clone()).or_default();
+    }
+    for node in status.nodes.values_mut().filter(|node| node.attributes.contains_key(NOT_UNFENCED)) {
+        node.attributes.insert("standby".into(), "on".into());
+    }
+    for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
+        let Some(record) = state.grants.record(&resource) else { continue };
+        let has_restarted = record.counted.iter().any(|(name, counted)| Some(*counted) != state.start_of(name));
+        for (name, node) in &mut status.nodes {
+            let latest = state.start_of(name);
+            let score = match record.counted.get(name) {
+                None => LACKING,
+                Some(_) if node.attributes.contains_key(&diskless(&resource)) => LACKING,
+                Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => LACKING,
+                Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => SERVING,
+                Some(_) if node.attributes.contains_key(VETO) => LACKING,
+                Some(counted) if Some(*counted) == latest => COUNTED,
+                Some(_) => RESTARTED,
+            };
+            let score = if has_restarted && [SERVING, COUNTED].contains(&score) { STEADY } else { score };
+            node.attributes.insert(format!("master-{service}"), score.into());
+        }
+    }
+    status
+}
+
+/// The resource that a primitive of the kind `volume` is about: its own name, if it does not say another one. Agents for Pacemaker call
+/// the parameter `drbd_resource`.
+#[must_use]
+pub fn resource_of(service: &str, parameters: &BTreeMap<String, String>) -> String {
+    let said = parameters.get("resource").or_else(|| parameters.get("drbd_resource"));
+    said.cloned().unwrap_or_else(|| service.to_owned())
+}
+
+/// What an agent is told if it is called by hand; `None` if no agent looks after the service.
+#[must_use]
+pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &str, node: &str) -> Option<Call> {
+    let mut left: Vec<&Service> = configuration.services.iter().collect();
+    while let Some(found) = left.pop() {
+        match &found.kind {
+            ServiceKind::Primitive(primitive) if found.id == service => {
+                let primitive = configuration.whole(primitive);
+                let said = primitive.operations.iter().find(|said| said.name == operation);
+                return Some(Call {
+                    service: service.into(),
+                    agent: primitive.agent.clone(),
+                    operation: operation.into(),
+                    interval: Duration::ZERO,
+                    timeout: said.map_or(BY_HAND, |said| said.timeout),
+                    parameters: primitive.parameters,
+                    meta: BTreeMap::from([("on_node".into(), node.into())]),
+                    check_level: None,
+                });
+            }
+            ServiceKind::Primitive(_) => {}
+            ServiceKind::Group(members) => left.extend(members),
+            ServiceKind::Clone(inner) => left.push(inner),
+        }
+    }
+    None
+}
+
+/// The primitives that a name stands for: itself, or what is in a group or a clone. None if nothing is called so.
+#[must_use]
+pub fn primitives(configuration: &Configuration, service: &str) -> Vec<String> {
+    let found = draft::find(&configuration.services, service).map(std::slice::from_ref).unwrap_or_default();
+    let primitives = draft::all(found).into_iter().filter(|inner| matches!(inner.kind, ServiceKind::Primitive(_)));
+    primitives.map(|inner| inner.id.clone()).collect()
+}
+
+/// What keeps a service stopped because somebody has disabled it: itself, or what it is in.
+#[must_use]
+pub fn disabled(configuration: &Configuration, service: &str) -> Option<String> {
+    let mut outer = Some(service.to_owned());
+    while let Some(id) = outer {
+        if target_role(configuration, &id) == Some(Role::Stopped) {
+            return Some(id);
+        }
+        outer = draft::parent(&configuration.services, &id).map(|parent| parent.id.clone());
+    }
+    (configuration.defaults.target_role == Some(Role::Stopped)).then(|| service.to_owned())
+}
+
+/// What is said about how far up a service may go; not what is said about what it is in.
+#[must_use]
+pub fn target_role(configuration: &Configuration, service: &str) -> Option<Role> {
+    configuration.meta_of(draft::find(&configuration.services, service)?).target_role
+}
+
+/// The services that are replicated volumes, each with its resource.
+#[must_use]
+pub fn volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, |_| true)
+}
+
+/// Those of them that the cluster grants.
+#[must_use]
+pub fn granted_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, has_grants)
+}
+
+/// Those that people promote.
+#[must_use]
+pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
+    volumes_with(configuration, |parameters| !has_grants(parameters))
+}
+
+/// For each volume's resource, the primitives that mandatory colocations tie to it, at once or through others. Sets are not looked at.
+#[must_use]
+pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>> {
+    let mut followers = BTreeMap::<String, Vec<String>>::new();
+    for tie in configuration.colocations.iter().filter(|it| it.score == Score::ALWAYS) {
+        for leader in primitives(configuration, &tie.primary) {
+            followers.entry(leader).or_default().extend(primitives(configuration, &tie.dependent));
+        }
+    }
+    let all_behind = |(volume, resource)| {
+        let (mut found, mut left) = (BTreeSet::new(), vec![&volume]);
+        while let Some(leader) = left.pop() {
+            left.extend(followers.get(leader).into_iter().flatten().filter(|it| found.insert((*it).clone())));
+        }
+        (resource, found.into_iter().collect())
+    };
+    volumes(configuration).into_iter().map(all_behind).collect()
+}
+
+/// Whether a volume with these parameters is granted. A kernel's DRBD knows no grants, and can be promoted by hand at any time: beside it
+/// the manager only watches.
+#[must_use]
+pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
+    parameters.get("peer-kind").is_none_or(|kind| kind != "kernel")
+}
+
+fn volumes_with(
+    configuration: &Configuration,
+    is_meant: fn(&BTreeMap<String, String>) -> bool,
+) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let mut left: Vec<&Service> = configuration.services.iter().collect();
+    while let Some(service) = left.pop() {
+        match &service.kind {
+            ServiceKind::Primitive(primitive) if is_volume(primitive) => {
+                let parameters = &configuration.whole(primitive).parameters;
+                if is_meant(parameters) {
+                    found.insert(service.id.clone(), resource_of(&service.id, parameters));
+                }
+            }
+            ServiceKind::Primitive(_) => {}
+            ServiceKind::Group(members) => left.extend(members),
+            ServiceKind::Clone(inner) => left.push(inner),
+        }
+    }
+    found
+}
+
+pub(super) fn is_volume(primitive: &Primitive) -> bool {
+    primitive.agent.parse::<Name>().is_ok_and(|name| name.class == Class::Native(Native::Volume))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::history::Report;
+    use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
+    use crate::status::Moment;
+    use crate::{grants, schedule, words};
+
+    /// Two members that take part, and a configuration.
+    pub(crate) fn state(text: &str) -> ClusterState {
+        let mut state = ClusterState::default();
+        for (number, node) in [(1, "a"), (2, "b")] {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let member = Member { number, kind, addresses, fingerprint, incarnation: None };
+            state.apply(LeaderId::default(), &Entry::Admit { node: node.into(), member }).unwrap();
+            let report = Report::Joined { node: node.into(), daemon: None, at: None };
+            state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
+        }
+        let configuration = words::load(&written(&state), text).unwrap().configuration;
+        let (at, by, sentence) = (Moment(0), String::new(), String::new());
+        let revision = Revision { number: 0, at, by, sentence, configuration };
+        state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
+        state
+    }
+
+    #[test]
+    fn what_follows_a_follower_depends_on_the_volume_too() {
+        let state = state(
+            "resource create data volume promotable\nresource create db Dummy --group site --with data\n\
+             resource create web Dummy --with site\nresource create mail Dummy\n",
+        );
+        assert_eq!(dependents(&configuration(&state))["data"], ["db", "web"]);
+    }
+
+    #[test]
+    fn who_is_in_something_disabled_is_disabled() {
+        let state = state(
+            "resource create web systemd:nginx --group site\nresource create db systemd:db\nresource disable site\n\
+             resource meta db target-role=Started\n",
+        );
+        let configuration = written(&state);
+        let found = ["web", "site", "db"].map(|service| disabled(&configuration, service));
+        assert_eq!(found, [Some("site".to_owned()), Some("site".to_owned()), None]);
+        assert_eq!(primitives(&configuration, "site"), ["web"]);
+        assert_eq!(target_role(&configuration, "db"), Some(Role::Started));
+    }
+
+    fn planned(state: &ClusterState) -> Vec<String> {
+        let plan = schedule(&configuration(state), &status(state, true), Moment(0));
+        plan.actions.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn a_volume_is_looked_for_and_started_before_anybody_counts() {
+        let state = state("property set stonith-enabled=false\nresource create data volume promotable\n");
+        let planned = planned(&state);
+        for wanted in ["probe data on a", "probe data on b", "start data on a", "start data on b"] {
+            assert!(planned.iter().any(|action| action == wanted), "{wanted} is missing: {planned:#?}");
+        }
+        assert!(!planned.iter().any(|action| action.starts_with("promote")), "{planned:#?}");
+    }
+
+    #[test]
+    fn a_copy_that_is_not_promoted_any_more_is_not_stopped_for_that() {
+        let promoted = |text: &str| {
+            let configuration = configuration(&state(text));
+            let found = draft::find(&configuration.services, "data").expect("it is there").clone();
+            let ServiceKind::Primitive(primitive) = found.kind else { panic!("{found:?}") };
+            primitive.operations.iter().find(|said| said.role == Some(Role::Promoted)).expect("it is watched").on_fail
+        };
+        assert_eq!(promoted("resource create data volume promotable\n"), Some(OnFail::Demote));
+        let said = "resource create data volume op monitor interval=9s role=Promoted on-fail=fence promotable\n";
+        assert_eq!(promoted(said), Some(OnFail::Fence));
+    }
+
+    /// Otherwise the one that serves would step down for one that is never granted.
+    #[test]
+    fn a_wish_for_a_node_does_not_promote_a_copy_that_lacks_data() {
+        let text = "property set stonith-enabled=false
+resource create data volume promotable
+constraint location add likes-b data-clone b INFINITY role=Promoted
+";
+        let mut state = state(text);
+        let (leader, start) = (LeaderId::default(), Incarnation { counter: 1, random: 1 });
+        for node in ["a", "b"] {
+            state.apply(leader, &Entry::Start { node: node.into(), incarnation: start }).unwrap();
+        }
+        let force = grants::Entry::Force {
+            grantee: grants::Grantee { node: "a".into(), incarnation: start },
+            lost: Default::default(),
+            version: 0,
+            found: BTreeMap::from([(0, 2)]),
+            generations: BTreeMap::from([(0, 4)]),
+            judged: None,
+        };
+        state.apply(leader, &Entry::Grant { resource: "data".into(), entry: force }).unwrap();
+        let ranks = |state: &ClusterState| {
+            let of = |node: &str| status(state, true).nodes[node].attributes["master-data"].clone();
+            (of("a"), of("b"))
+        };
+        assert_eq!(ranks(&state), (SERVING.into(), LACKING.into()));
+        let planned = planned(&state);
+        assert!(!planned.iter().any(|action| action == "promote data on b"), "{planned:#?}");
+
+        // Both count, and the daemon of the one that served is back at once.
+        let claim = grants::Claim { epoch: 1, incarnation: start, version: 1 };
+        let count = grants::Entry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
+        state.apply(leader, &Entry::Grant { resource: "data".into(), entry: count }).unwrap();
+        state
+            .apply(leader, &Entry::Start { node: "a".into(), incarnation: Incarnation { counter: 2, ..start } })
+            .unwrap();
+        assert_eq!(ranks(&state), (RESTARTED.into(), STEADY.into()));
+        let wish = "constraint remove likes-b\nconstraint location add likes-a data-clone a 900000 role=Promoted";
+        let wishing = words::load(&written(&state), wish).unwrap().configuration;
+        let plan = schedule(&wishing, &status(&state, true), Moment(0));
+        assert!(plan.actions.iter().any(|action| action.to_string() == "promote data on b"), "{plan:#?}");
+        let veto = Report::Attribute { node: "b".into(), name: VETO.into(), value: Some("no router".into()) };
+        state.apply(leader, &Entry::Report(veto)).unwrap();
+        assert_eq!(ranks(&state), (RESTARTED.into(), LACKING.into()));
+    }
+}

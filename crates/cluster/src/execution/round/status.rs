@@ -1,0 +1,57 @@
+//! A round in words.
+
+use std::fmt;
+use std::time::Duration;
+
+use super::{Doing, Halt};
+use crate::agent::answer;
+
+/// A round, for people.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RoundStatus<'a> {
+    /// Its number.
+    pub number: u64,
+    /// How many steps are over.
+    pub over: usize,
+    /// What runs, and for how long.
+    pub running: Vec<(&'a Doing, Duration)>,
+    /// What waits, and for what; for nothing: there is no room for it yet, or the round is halted.
+    pub waiting: Vec<(&'a Doing, Vec<&'a Doing>)>,
+    /// Why nothing begins any more.
+    pub halt: Option<&'a Halt>,
+}
+
+impl fmt::Display for Halt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unexpected { operation, record } if record.is_answered => {
+                write!(f, "{operation}: {} instead of {}", answer::words(record.code), answer::words(record.expected))
+            }
+            Self::Unexpected { operation, .. } => write!(f, "{operation}: no answer"),
+            Self::Declined { doing, reason } => write!(f, "{doing}: {reason}"),
+            Self::Node(node) => write!(f, "{node} has changed"),
+            Self::Changed(what) => f.write_str(what),
+        }
+    }
+}
+
+impl fmt::Display for RoundStatus<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps = self.over + self.running.len() + self.waiting.len();
+        write!(f, "round {}: {} of {steps} steps are over", self.number, self.over)?;
+        if let Some(halt) = self.halt {
+            write!(f, "; nothing more begins: {halt}")?;
+        }
+        for (doing, age) in &self.running {
+            write!(f, "\n  {doing}: for {} s", age.as_secs())?;
+        }
+        for (doing, needs) in &self.waiting {
+            let needs: Vec<String> = needs.iter().map(ToString::to_string).collect();
+            match needs.as_slice() {
+                [] => write!(f, "\n  {doing}: waits for its turn")?,
+                needs => write!(f, "\n  {doing}: waits for {}", needs.join(", "))?,
+            }
+        }
+        Ok(())
+    }
+}

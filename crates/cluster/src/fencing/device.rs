@@ -1,0 +1,499 @@
+//! A fence device: an agent, what it is told, whom it can fence, and how it wants to be treated.
+//!
+//! Parameters that begin with `pcmk_` are for the manager, as in Pacemaker; all others are for the agent, whose old names (`ipaddr`,
+//! `login`, `passwd`, `port`) and new ones (`ip`, `username`, `password`, `plug`) are turned into those that it knows.
+//!
+//! Not here: which device is asked when (`machine`), running an agent (`manager::fencing`).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::built_in;
+use super::hosts::{HostCheck, Hosts, Listing};
+use super::metadata::Metadata;
+use super::parameters::{Parameters, normal, shown};
+use super::power;
+use crate::cib::values::{boolean, duration};
+use crate::configuration::{Configuration, Role, Service, ServiceKind};
+use crate::score::Score;
+
+/// The option that says [`UNFENCING`].
+pub const PROVIDES: &str = "provides";
+
+/// That each node has to be let in by a device first.
+pub const UNFENCING: &str = "unfencing";
+
+/// How often an action is tried within its time.
+const TRIES: u32 = 2;
+
+/// Names that agents had before, and those that they have now.
+const RENAMED: &[(&str, &str)] = &[
+    ("ipaddr", "ip"),
+    ("login", "username"),
+    ("passwd", "password"),
+    ("passwd_script", "password_script"),
+    ("port", "plug"),
+    ("secure", "ssh"),
+    ("cmd_prompt", "command_prompt"),
+];
+
+/// What a device is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Verb {
+    /// Off and on again.
+    Reboot,
+    /// Off.
+    Off,
+    /// On.
+    On,
+    /// Whom it can fence.
+    List,
+    /// Whether a node is on.
+    Status,
+    /// Whether it answers.
+    Monitor,
+}
+
+impl Verb {
+    const ALL: [Self; 6] = [Self::Reboot, Self::Off, Self::On, Self::List, Self::Status, Self::Monitor];
+
+    /// As agents call it.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Reboot => "reboot",
+            Self::Off => "off",
+            Self::On => "on",
+            Self::List => "list",
+            Self::Status => "status",
+            Self::Monitor => "monitor",
+        }
+    }
+}
+
+impl fmt::Display for Verb {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.word())
+    }
+}
+
+/// Why a device is not taken.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum DeviceError {
+    /// The manager has no such option.
+    #[error("device {device}: there is no option {name}")]
+    Unknown {
+        /// Which device.
+        device: String,
+        /// What was said.
+        name: String,
+    },
+    /// An option has a value that it cannot have.
+    #[error("device {device}: {name}={value:?} must be {allowed}")]
+    Value {
+        /// Which device.
+        device: String,
+        /// Of which option.
+        name: String,
+        /// What was said.
+        value: String,
+        /// What could be said.
+        allowed: &'static str,
+    },
+    /// The manager says what is to be done, and to whom.
+    #[error("device {device}: {name} is said anew for each action; {instead} is what may be said")]
+    Reserved {
+        /// Which device.
+        device: String,
+        /// Which parameter.
+        name: String,
+        /// What does what was probably meant.
+        instead: &'static str,
+    },
+}
+
+/// How an action is done.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manner {
+    /// What the agent is told instead.
+    pub word: Option<String>,
+    /// How long it may take.
+    pub timeout: Option<Duration>,
+    /// How often it is tried within that time.
+    pub tries: Option<u32>,
+}
+
+/// How long a device waits before it shoots.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delays {
+    /// At least.
+    pub base: Duration,
+    /// At least, for some nodes.
+    pub base_for: BTreeMap<String, Duration>,
+    /// At most; what is between is left to chance.
+    pub max: Duration,
+}
+
+/// A fence device.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// Its name.
+    pub name: String,
+    /// The program `fence_…`, or what is built in.
+    pub agent: String,
+    /// What the agent is told.
+    pub parameters: Parameters,
+    /// Whom it can fence.
+    pub hosts: Hosts,
+    /// How single actions are done.
+    pub manners: BTreeMap<Verb, Manner>,
+    /// How many actions it can do at the same time; any number.
+    pub calls_max: Option<usize>,
+    /// How long it waits before it shoots.
+    pub delays: Delays,
+    /// Whether it cuts the power, as the operator says.
+    pub switches_power: Option<bool>,
+    /// Whether each node has to be let in by it first (`unfencing`).
+    #[serde(default)]
+    pub provides_unfencing: bool,
+    /// What its agent says about itself; `None`: it could not be asked.
+    pub metadata: Option<Metadata>,
+}
+
+impl Device {
+    /// Reads what is said about a device.
+    ///
+    /// # Errors
+    /// If an option for the manager does not exist or makes no sense. What is for the agent is for the agent to judge.
+    pub fn read(name: &str, agent: &str, parameters: &BTreeMap<String, String>) -> Result<Self, DeviceError> {
+        let mut device = Self { name: name.into(), agent: agent.into(), calls_max: Some(1), ..Self::default() };
+        device.metadata = built_in::metadata(agent);
+        for (name, value) in parameters {
+            device.take(&normal(name), name, value)?;
+        }
+        Ok(device)
+    }
+
+    /// The devices that a node can use, and why others are none.
+    #[must_use]
+    pub fn all_of(configuration: &Configuration, node: &str) -> (Vec<Self>, Vec<DeviceError>) {
+        let is_banned = |service: &Service| {
+            let mut rules =
+                configuration.locations.iter().filter(|rule| rule.service == service.id && rule.node == node);
+            rules.any(|rule| rule.score == Score::NEVER)
+        };
+        Self::all_but(configuration, is_banned)
+    }
+
+    /// The devices that are not disabled, without those.
+    pub(super) fn all_but(
+        configuration: &Configuration,
+        is_banned: impl Fn(&Service) -> bool,
+    ) -> (Vec<Self>, Vec<DeviceError>) {
+        let (mut devices, mut errors) = (Vec::new(), Vec::new());
+        let mut open: Vec<&Service> = configuration.services.iter().rev().collect();
+        while let Some(service) = open.pop() {
+            match &service.kind {
+                ServiceKind::Group(members) => open.extend(members.iter().rev()),
+                ServiceKind::Clone(inner) => open.push(inner),
+                ServiceKind::Primitive(primitive) => {
+                    let is_disabled = service.meta.target_role == Some(Role::Stopped);
+                    let agent =
+                        primitive.agent.strip_prefix("stonith:").filter(|_| !is_disabled && !is_banned(service));
+                    match agent.map(|agent| Self::read(&service.id, agent, &primitive.parameters)) {
+                        Some(Ok(device)) => devices.push(device),
+                        Some(Err(error)) => errors.push(error),
+                        None => {}
+                    }
+                }
+            }
+        }
+        (devices, errors)
+    }
+
+    fn take(&mut self, name: &str, spelled: &str, value: &str) -> Result<(), DeviceError> {
+        let wrong = |allowed| {
+            let (device, name, value) = (self.name.clone(), spelled.to_owned(), shown(spelled, value).to_owned());
+            DeviceError::Value { device, name, value, allowed }
+        };
+        let time = || duration(value).ok_or_else(|| wrong("a time like 5, 5s or 2min"));
+        match name {
+            "pcmk_host_list" => self.hosts.list = super::hosts::names(value),
+            "pcmk_host_map" => {
+                self.hosts.plugs = super::hosts::pairs(value).ok_or_else(|| wrong("like node1:1;node2:2,3"))?;
+            }
+            "pcmk_host_check" => {
+                let check = HostCheck::read(value);
+                self.hosts.check = Some(check.ok_or_else(|| wrong("static-list, dynamic-list, status or none"))?);
+            }
+            "pcmk_host_argument" => self.hosts.argument = Some(value.to_owned()),
+            "pcmk_action_limit" => {
+                self.calls_max = match value {
+                    "-1" => None,
+                    _ => Some(
+                        value
+                            .parse()
+                            .ok()
+                            .filter(|limit| *limit > 0)
+                            .ok_or_else(|| wrong("1 or more, or -1 for any number"))?,
+                    ),
+                };
+            }
+            "pcmk_delay_max" => self.delays.max = time()?,
+            "pcmk_delay_base" => match duration(value) {
+                Some(base) => self.delays.base = base,
+                None => {
+                    let pairs = super::hosts::pairs(value).unwrap_or_default();
+                    let times = pairs.iter().map(|(node, time)| Some((node.clone(), duration(time)?)));
+                    let times = times.collect::<Option<BTreeMap<_, _>>>().filter(|times| !times.is_empty());
+                    self.delays.base_for = times.ok_or_else(|| wrong("a time, or times like node1:5s;node2:0"))?;
+                }
+            },
+            "switches_power" => self.switches_power = Some(boolean(value).ok_or_else(|| wrong("yes or no"))?),
+            PROVIDES => {
+                self.provides_unfencing = (value == UNFENCING).then_some(true).ok_or_else(|| wrong(UNFENCING))?
+            }
+            "action" | "option" => {
+                let instead = "pcmk_reboot_action or pcmk_off_action";
+                return Err(DeviceError::Reserved { device: self.name.clone(), name: spelled.into(), instead });
+            }
+            _ if name.starts_with("pcmk_") => {
+                let told = Verb::ALL
+                    .into_iter()
+                    .find_map(|verb| Some((verb, name[5..].strip_prefix(verb.word())?.strip_prefix('_')?)));
+                let unknown = || DeviceError::Unknown { device: self.name.clone(), name: spelled.into() };
+                let (verb, what) = told.ok_or_else(unknown)?;
+                let mut manner = self.manners.get(&verb).cloned().unwrap_or_default();
+                match what {
+                    "action" => manner.word = Some(value.to_owned()),
+                    "timeout" => manner.timeout = Some(time()?),
+                    "retries" => {
+                        let tries = value.parse().ok().filter(|tries| (1..=100).contains(tries));
+                        manner.tries = Some(tries.ok_or_else(|| wrong("1 to 100"))?);
+                    }
+                    _ => return Err(unknown()),
+                }
+                self.manners.insert(verb, manner);
+            }
+            _ => {
+                self.parameters.0.insert(spelled.to_owned(), value.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// What the agent is told to do.
+    #[must_use]
+    pub fn word(&self, verb: Verb) -> &str {
+        self.manners.get(&verb).and_then(|manner| manner.word.as_deref()).unwrap_or(verb.word())
+    }
+
+    /// Whether its agent can do that.
+    #[must_use]
+    pub fn offers(&self, verb: Verb) -> bool {
+        self.metadata.as_ref().is_some_and(|metadata| metadata.offers(self.word(verb)))
+    }
+
+    /// How long the action may take.
+    #[must_use]
+    pub fn timeout(&self, verb: Verb, default: Duration) -> Duration {
+        let said = self.manners.get(&verb).and_then(|manner| manner.timeout);
+        said.unwrap_or_else(|| default.max(built_in::least_timeout(self)))
+    }
+
+    /// How often the action is tried within that time.
+    #[must_use]
+    pub fn tries(&self, verb: Verb) -> u32 {
+        self.manners.get(&verb).and_then(|manner| manner.tries).unwrap_or(TRIES)
+    }
+
+    /// How it finds out whom it can fence.
+    #[must_use]
+    pub fn host_check(&self) -> HostCheck {
+        let has_names = !self.hosts.list.is_empty() || !self.hosts.plugs.is_empty();
+        self.hosts.check.unwrap_or(match has_names {
+            true => HostCheck::StaticList,
+            false if self.offers(Verb::List) => HostCheck::DynamicList,
+            false if self.offers(Verb::Status) => HostCheck::Status,
+            false => HostCheck::None,
+        })
+    }
+
+    /// Whether a node that it has switched off has ended its run: it holds no data, sends nothing and comes back as another start.
+    /// Without power that is so. A node that was only cut off from a disk or a network would go on, and shoot in its turn.
+    #[must_use]
+    pub fn ends_the_run(&self) -> bool {
+        let cuts_network = self
+            .parameters
+            .0
+            .iter()
+            .any(|(name, value)| normal(name) == "network_fencing" && boolean(value).unwrap_or(true));
+        let is_power = self.switches_power.unwrap_or_else(|| power::is_known(&self.agent));
+        is_power
+            && !cuts_network
+            && !self.provides_unfencing
+            && !built_in::is_one(&self.agent)
+            && self.offers(Verb::Status)
+    }
+
+    /// What the agent reads from its standard input.
+    #[must_use]
+    pub fn input(&self, verb: Verb, node: Option<&str>, listing: Option<&Listing>) -> Parameters {
+        let mut input = BTreeMap::new();
+        for (name, value) in &self.parameters.0 {
+            input.insert(self.spelled(name), value.clone());
+        }
+        input.insert("action".into(), self.word(verb).into());
+        if let Some(node) = node {
+            input.insert("nodename".into(), node.into());
+            if let Some(argument) = self.plug_argument() {
+                // Who has named a plug has a device for one node.
+                let is_open = input.get(&argument).is_none_or(|said| said == "dynamic");
+                if is_open {
+                    input.insert(argument, self.hosts.plug(node, listing));
+                }
+            }
+        }
+        Parameters(input)
+    }
+
+    /// The name of the parameter that says which plug.
+    fn plug_argument(&self) -> Option<String> {
+        match self.hosts.argument.as_deref() {
+            Some("none") => None,
+            Some(argument) => Some(argument.to_owned()),
+            None => {
+                let knows =
+                    |name: &&str| self.metadata.as_ref().is_some_and(|metadata| metadata.parameter(name).is_some());
+                ["plug", "port"].into_iter().find(knows).map(str::to_owned)
+            }
+        }
+    }
+
+    /// The name under which the agent knows a parameter; one that it does not know is left as it is.
+    fn spelled(&self, name: &str) -> String {
+        let Some(metadata) = &self.metadata else { return name.to_owned() };
+        let plain = normal(name);
+        let newer =
+            metadata.parameters.iter().find(|known| known.obsoletes.as_deref().map(normal).as_ref() == Some(&plain));
+        let twin = RENAMED.iter().find_map(|(old, new)| match plain == *old {
+            true => Some(*new),
+            false => (plain == *new).then_some(*old),
+        });
+        let known =
+            newer.or_else(|| metadata.parameter(name)).or_else(|| twin.and_then(|twin| metadata.parameter(twin)));
+        known.map_or_else(|| name.to_owned(), |known| known.name.clone())
+    }
+
+    /// Whether it keeps a node out only if all others were let in by it before, and nobody lets them in: its word would be empty.
+    #[must_use]
+    pub fn lacks_unfencing(&self) -> bool {
+        !self.provides_unfencing && self.metadata.as_ref().is_some_and(Metadata::lets_in)
+    }
+
+    /// What works, and should be otherwise.
+    #[must_use]
+    pub fn advice(&self) -> Vec<String> {
+        let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+        plain
+            .map(|(name, _)| format!("{name} stands in the configuration; {name}=@/FILE is read when it is needed"))
+            .collect()
+    }
+
+    /// What is missing or strange, judged by what the agent says about itself.
+    #[must_use]
+    pub fn faults(&self) -> Vec<String> {
+        let Some(metadata) = &self.metadata else { return vec![format!("the agent {} cannot be asked", self.agent)] };
+        if self.lacks_unfencing() {
+            return vec![format!("{} needs every node to be let in first; say {PROVIDES}={UNFENCING}", self.agent)];
+        }
+        let input = self.input(Verb::Off, Some("node"), None);
+        let is_there = |name: &str| input.0.keys().any(|said| normal(said) == normal(name));
+        let mut faults = Vec::new();
+        for wanted in metadata.parameters.iter().filter(|wanted| wanted.is_required && !wanted.is_deprecated) {
+            if !is_there(&wanted.name) && wanted.default.is_none() {
+                faults.push(format!("{} is missing", wanted.name));
+            }
+        }
+        let unknown = self.parameters.0.keys().filter(|name| metadata.parameter(&self.spelled(name)).is_none());
+        faults.extend(unknown.map(|name| format!("{} has no parameter {name}", self.agent)));
+        if !self.offers(Verb::Off) && !self.offers(Verb::Reboot) {
+            faults.push(format!("{} can neither reboot a node nor switch it off", self.agent));
+        }
+        faults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fencing::metadata::tests::POWER;
+
+    fn device(parameters: &[(&str, &str)]) -> Result<Device, DeviceError> {
+        let parameters = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let device = Device::read("bmc", "fence_ipmilan", &parameters)?;
+        Ok(Device { metadata: Metadata::parse(POWER).ok(), ..device })
+    }
+
+    #[test]
+    fn an_agent_is_told_what_it_knows() {
+        let device = device(&[
+            ("ipaddr", "192.0.2.1"),
+            ("password", "@/etc/secret"),
+            ("Strange", "x"),
+            ("pcmk_host_map", "n1:1;n2:2,3"),
+            ("pcmk_reboot_action", "off"),
+        ])
+        .unwrap();
+        let told = |verb, node| device.input(verb, node, None).to_string();
+        let rest = "ip=192.0.2.1 nodename=n2 password=@/etc/secret plug=2,3";
+        assert_eq!(told(Verb::Off, Some("n2")), format!("Strange=x action=off {rest}"));
+        assert_eq!(told(Verb::Reboot, Some("n2")), format!("Strange=x action=off {rest}"));
+        assert_eq!(told(Verb::Monitor, None), "Strange=x action=monitor ip=192.0.2.1 password=@/etc/secret");
+        assert_eq!(device.faults(), ["fence_ipmilan has no parameter Strange"]);
+    }
+
+    #[test]
+    fn a_plug_that_was_named_stays() {
+        let told =
+            |parameters: &[(&str, &str)]| device(parameters).unwrap().input(Verb::Off, Some("n1"), None).to_string();
+        assert_eq!(told(&[("port", "7")]), "action=off nodename=n1 plug=7");
+        assert_eq!(told(&[]), "action=off nodename=n1 plug=n1");
+        assert_eq!(told(&[("pcmk_host_argument", "none")]), "action=off nodename=n1");
+        assert_eq!(told(&[("pcmk_host_argument", "uuid")]), "action=off nodename=n1 uuid=n1");
+    }
+
+    #[test]
+    fn nonsense_is_refused_with_what_would_make_sense() {
+        for (name, value, words) in [
+            ("pcmk_host_chck", "none", "there is no option pcmk_host_chck"),
+            ("pcmk_off_tmeout", "1", "there is no option pcmk_off_tmeout"),
+            ("pcmk_host_check", "maybe", "must be static-list, dynamic-list, status or none"),
+            ("pcmk_delay_base", "soon", "times like node1:5s;node2:0"),
+            ("pcmk_off_retries", "0", "must be 1 to 100"),
+            ("pcmk_action_limit", "0", "1 or more"),
+            ("action", "off", "pcmk_reboot_action"),
+        ] {
+            let error = device(&[(name, value)]).unwrap_err().to_string();
+            assert!(error.starts_with("device bmc: ") && error.contains(words), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_what_cuts_the_power_ends_a_run() {
+        let with = |parameters: &[(&str, &str)], agent: &str| {
+            Device { agent: agent.into(), ..device(parameters).unwrap() }.ends_the_run()
+        };
+        assert!(with(&[], "fence_ipmilan"));
+        assert!(!with(&[], "fence_brocade") && !with(&[], "fence_of_our_own"));
+        assert!(with(&[("switches-power", "yes")], "fence_of_our_own"));
+        assert!(!with(&[("provides", "unfencing")], "fence_ipmilan"));
+        assert!(!with(&[("switches-power", "no")], "fence_ipmilan"));
+        assert!(!with(&[("network-fencing", "1")], "fence_azure_arm"));
+        assert!(!with(&[("switches-power", "yes")], built_in::POISON_PILL));
+    }
+}

@@ -1,0 +1,326 @@
+//! The blocks of a shared disk: who has a place on it, what a node is told there, that it still listens, and whether it claims its vote.
+//!
+//! ```text
+//! block  0            1            2          3          4          each 4096 bytes, numbers little-endian
+//!      | directory | order to A | A's life | A's mark | order to B | …
+//!
+//! each:  0 "shimaiPP"   8 kind (1 directory, 2 order, 3 life, 4 mark)   12 version 2   16 body   4092 CRC-32C of all before it
+//!
+//! directory:  16 disk id (8 bytes, random)   24 count (2)   26 names, each its length (1) and its bytes
+//! order:      16 number (8, random)   24 start: counter (8), random (8)   40 what (1: reboot, 2: off)   41 who: length (1), bytes
+//! life:       16 start: counter (8), random (8)   32 beat (8)   40 patience ms (4)   44 watchdog ms (4)   48 order taken (8)
+//! mark:       16 charter: number (8), random (8)   32 claims (1: yes, 0: no)
+//! ```
+//!
+//! An order block is written by others, life and mark by their node alone, so no write can undo another one. A block of zeroes was
+//! never written; a torn one has a wrong checksum, and is read again. An order names the start of the node that it ends: after
+//! that, it means nothing, and nobody has to remove it.
+
+use bytes::{Buf, BufMut};
+use thiserror::Error;
+
+use crate::grants::Mark;
+use crate::state::{Charter, Incarnation};
+
+/// Bytes of a block: the largest that any disk writes at once.
+pub const BLOCK: usize = 4096;
+
+/// Blocks of one node: order, life, mark.
+pub const PLACE_BLOCKS: u64 = 3;
+
+const MAGIC: &[u8; 8] = b"shimaiPP";
+const VERSION: u32 = 2;
+const BODY: usize = 16;
+const CHECKSUM: usize = BLOCK - 4;
+
+/// The longest name: a length is one byte.
+const NAME_MAX: usize = 255;
+
+/// Why a block makes no sense.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum SlotError {
+    /// Something else is there.
+    #[error("this disk was not prepared to be shared (`shimai fence prepare`)")]
+    Foreign,
+    /// It was written by a later version.
+    #[error("version {0} of the shared disk is not known")]
+    Version(u32),
+    /// A write was torn, or the disk is bad.
+    #[error("a block of the shared disk has a wrong checksum")]
+    Checksum,
+    /// The checksum is right and the contents are not.
+    #[error("a block of the shared disk makes no sense")]
+    Contents,
+    /// The names do not fit.
+    #[error("so many names do not fit on a shared disk; all lengths together must be below 4000 bytes")]
+    Full,
+}
+
+/// Who has a place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Directory {
+    /// Tells the disk from others.
+    pub disk: u64,
+    /// The nodes in the order of their places.
+    pub names: Vec<String>,
+}
+
+/// A node is told to end itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// Tells orders apart.
+    pub number: u64,
+    /// Which start of the node it is for.
+    pub incarnation: Incarnation,
+    /// What it is to do.
+    pub ending: Ending,
+    /// Who says so.
+    pub by: String,
+}
+
+/// How a machine ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// It starts again.
+    Reboot,
+    /// It stays off.
+    Off,
+}
+
+/// A node listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Life {
+    /// Which start of it.
+    pub incarnation: Incarnation,
+    /// Grows each time.
+    pub beat: u64,
+    /// After so many milliseconds without its slot, and without a lease, it ends itself.
+    pub patience_ms: u32,
+    /// After so many milliseconds in which it hangs it is reset; 0: nothing does that.
+    pub watchdog_ms: u32,
+    /// The order that it is following; 0: none.
+    pub taken: u64,
+}
+
+impl Directory {
+    /// The block of the order to a node; after it come the node's life and its mark.
+    #[must_use]
+    pub fn order_block(&self, node: &str) -> Option<u64> {
+        let place = self.names.iter().position(|name| name == node)?;
+        Some(1 + PLACE_BLOCKS * place as u64)
+    }
+
+    /// Its block.
+    ///
+    /// # Errors
+    /// If the names do not fit.
+    pub fn encode(&self) -> Result<Vec<u8>, SlotError> {
+        let mut body = Vec::new();
+        body.put_u64_le(self.disk);
+        body.put_u16_le(u16::try_from(self.names.len()).map_err(|_| SlotError::Full)?);
+        for name in &self.names {
+            put_text(&mut body, name);
+        }
+        if BODY + body.len() > CHECKSUM { Err(SlotError::Full) } else { Ok(seal(1, &body)) }
+    }
+
+    /// Reads a block.
+    ///
+    /// # Errors
+    /// If it is another one, or damaged.
+    pub fn decode(block: &[u8]) -> Result<Self, SlotError> {
+        let mut body = open(1, block)?.ok_or(SlotError::Foreign)?;
+        let (disk, count) = (body.get_u64_le(), body.get_u16_le());
+        let names = (0..count).map(|_| text(&mut body)).collect::<Result<_, _>>()?;
+        Ok(Self { disk, names })
+    }
+}
+
+impl Order {
+    /// Its block.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        body.put_u64_le(self.number);
+        put_incarnation(&mut body, self.incarnation);
+        body.put_u8(match self.ending {
+            Ending::Reboot => 1,
+            Ending::Off => 2,
+        });
+        put_text(&mut body, &self.by);
+        seal(2, &body)
+    }
+
+    /// Reads a block; `None`: there was never an order.
+    ///
+    /// # Errors
+    /// If it is another one, or damaged.
+    pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
+        let Some(mut body) = open(2, block)? else { return Ok(None) };
+        let (number, incarnation) = (body.get_u64_le(), incarnation(&mut body));
+        let ending = match body.get_u8() {
+            1 => Ending::Reboot,
+            2 => Ending::Off,
+            _ => return Err(SlotError::Contents),
+        };
+        Ok(Some(Self { number, incarnation, ending, by: text(&mut body)? }))
+    }
+}
+
+impl Life {
+    /// Its block.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        put_incarnation(&mut body, self.incarnation);
+        body.put_u64_le(self.beat);
+        body.put_u32_le(self.patience_ms);
+        body.put_u32_le(self.watchdog_ms);
+        body.put_u64_le(self.taken);
+        seal(3, &body)
+    }
+
+    /// Reads a block; `None`: the node has never listened.
+    ///
+    /// # Errors
+    /// If it is another one, or damaged.
+    pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
+        let Some(mut body) = open(3, block)? else { return Ok(None) };
+        Ok(Some(Self {
+            incarnation: incarnation(&mut body),
+            beat: body.get_u64_le(),
+            patience_ms: body.get_u32_le(),
+            watchdog_ms: body.get_u32_le(),
+            taken: body.get_u64_le(),
+        }))
+    }
+}
+
+impl Mark {
+    /// Its block.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        body.put_u64_le(self.charter.number);
+        body.put_u64_le(self.charter.random);
+        body.put_u8(self.claims.into());
+        seal(4, &body)
+    }
+
+    /// Reads a block; `None`: the node has never written one.
+    ///
+    /// # Errors
+    /// If it is another one, or damaged.
+    pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
+        let Some(mut body) = open(4, block)? else { return Ok(None) };
+        let charter = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
+        Ok(Some(Self { charter, claims: body.get_u8() != 0 }))
+    }
+}
+
+fn seal(kind: u32, body: &[u8]) -> Vec<u8> {
+    let mut block = Vec::with_capacity(BLOCK);
+    block.put_slice(MAGIC);
+    block.put_u32_le(kind);
+    block.put_u32_le(VERSION);
+    block.put_slice(body);
+    block.resize(CHECKSUM, 0);
+    block.put_u32_le(crc32c::crc32c(&block));
+    block
+}
+
+/// The body of a block of that kind, all of it; `None`: nothing was ever written there.
+fn open(kind: u32, block: &[u8]) -> Result<Option<&[u8]>, SlotError> {
+    assert_eq!(block.len(), BLOCK, "blocks are read whole");
+    if block.iter().all(|byte| *byte == 0) {
+        return Ok(None);
+    }
+    let Some(mut head) = block.strip_prefix(MAGIC) else { return Err(SlotError::Foreign) };
+    let (found, version) = (head.get_u32_le(), head.get_u32_le());
+    if crc32c::crc32c(&block[..CHECKSUM]) != (&block[CHECKSUM..]).get_u32_le() {
+        return Err(SlotError::Checksum);
+    }
+    match (found, version) {
+        (_, version) if version != VERSION => Err(SlotError::Version(version)),
+        (found, _) if found != kind => Err(SlotError::Contents),
+        _ => Ok(Some(&block[BODY..CHECKSUM])),
+    }
+}
+
+fn put_incarnation(body: &mut Vec<u8>, incarnation: Incarnation) {
+    body.put_u64_le(incarnation.counter);
+    body.put_u64_le(incarnation.random);
+}
+
+fn incarnation(body: &mut &[u8]) -> Incarnation {
+    Incarnation { counter: body.get_u64_le(), random: body.get_u64_le() }
+}
+
+fn put_text(body: &mut Vec<u8>, text: &str) {
+    let end = (0..=text.len().min(NAME_MAX)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    body.put_u8(u8::try_from(end).expect("it is cut to that"));
+    body.put_slice(&text.as_bytes()[..end]);
+}
+
+fn text(body: &mut &[u8]) -> Result<String, SlotError> {
+    let (length, rest) = body.split_first().ok_or(SlotError::Contents)?;
+    let (text, rest) = rest.split_at_checked(usize::from(*length)).ok_or(SlotError::Contents)?;
+    *body = rest;
+    String::from_utf8(text.to_vec()).map_err(|_| SlotError::Contents)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Incarnation = Incarnation { counter: 7, random: 0x0102 };
+
+    #[test]
+    fn blocks_come_back_as_they_were() {
+        let directory = Directory { disk: 9, names: vec!["n1".into(), "n2".into()] };
+        assert_eq!(Directory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
+        assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(4), None));
+        let order = Order { number: 5, incarnation: START, ending: Ending::Off, by: "n1".into() };
+        assert_eq!(Order::decode(&order.encode()), Ok(Some(order)));
+        let life = Life { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
+        assert_eq!(Life::decode(&life.encode()), Ok(Some(life)));
+        let mark = Mark { charter: Charter { number: 3, random: 9 }, claims: true };
+        assert_eq!(Mark::decode(&mark.encode()), Ok(Some(mark)));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_body_behind_a_good_checksum_is_read_or_refused(kind in 0..6u32, body: Vec<u8>) {
+            let block = seal(kind, &body);
+            let _ = (Directory::decode(&block), Order::decode(&block), Life::decode(&block), Mark::decode(&block));
+        }
+    }
+
+    /// The bytes are read by other versions: they do not change unseen.
+    #[test]
+    fn the_bytes_of_an_order_are_these() {
+        let block = Order { number: 5, incarnation: START, ending: Ending::Reboot, by: "n1".into() }.encode();
+        let expected =
+            b"shimaiPP\x02\0\0\0\x02\0\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\x02n1\0";
+        assert_eq!((&block[..expected.len()], block.len()), (&expected[..], BLOCK));
+    }
+
+    #[test]
+    fn what_was_never_written_torn_or_of_others_is_told_apart() {
+        let mut block = Life { incarnation: START, beat: 3, patience_ms: 1, watchdog_ms: 2, taken: 0 }.encode();
+        assert_eq!(Order::decode(&block), Err(SlotError::Contents));
+        block[40] ^= 1;
+        assert_eq!(Life::decode(&block), Err(SlotError::Checksum));
+        assert_eq!(Life::decode(&[0; BLOCK]), Ok(None));
+        assert_eq!(Directory::decode(&[0; BLOCK]), Err(SlotError::Foreign));
+        assert_eq!(Life::decode(&[0x5a; BLOCK]), Err(SlotError::Foreign));
+        let many = Directory { disk: 1, names: vec!["n".repeat(200); 21] };
+        assert_eq!(many.encode(), Err(SlotError::Full));
+        // The checksum is right, the count is not.
+        let mut broken = vec![0; 10];
+        broken[8] = 0xff;
+        broken[9] = 0xff;
+        broken.extend([0xff; 4000]);
+        assert_eq!(Directory::decode(&seal(1, &broken)), Err(SlotError::Contents));
+    }
+}

@@ -1,0 +1,83 @@
+//! What people are told about fencing: devices, what is being done, and what was done.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::device::Device;
+use super::hosts::HostCheck;
+use super::machine::Fencing;
+use super::report::Record;
+use shimai_model::time::Instant;
+
+impl Fencing {
+    /// The devices, one a line: `bmc1 (fence_ipmilan): n1; ip=192.0.2.1 password=********`.
+    #[must_use]
+    pub fn device_lines(&self) -> Vec<String> {
+        let line = |device: &Device| {
+            let run = if device.ends_the_run() { "" } else { "; does not count for a pair" };
+            let hosts = self.hosts_of(device);
+            format!("{} ({}): {hosts}; {}{run}", device.name, device.agent, device.parameters)
+        };
+        self.setup.devices.iter().map(line).collect()
+    }
+
+    /// How a node is fenced, one level a line: `n1: level 1: bmc1`.
+    #[must_use]
+    pub fn level_lines(&self, node: &str, attributes: &BTreeMap<String, String>) -> Vec<String> {
+        let ways = self.levels_of(node, attributes);
+        if ways.is_empty() {
+            return vec![format!("{node}: no device can fence it")];
+        }
+        let line = |(index, devices): (usize, &Vec<String>)| {
+            let run = if self.ends_the_run(devices) { "" } else { " (does not count for a pair)" };
+            format!("{node}: level {}: {}{run}", index + 1, devices.join(" and "))
+        };
+        ways.iter().enumerate().map(line).collect()
+    }
+
+    /// What is being done, and then what was done, the latest first.
+    #[must_use]
+    pub fn history_lines(&self, now: Instant) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (node, case) in &self.cases {
+            lines.push(format!("{node}: {}", case.words(now)));
+            lines.extend(case.tries().iter().map(|tried| format!("  {tried}")));
+        }
+        for Record { node, verb, by, begun, took, end, tries, .. } in self.history.iter().rev() {
+            let (ago, by) = (age(now.since(*begun)), by.join(", "));
+            lines.push(format!("{node}: {verb} {ago} ago, asked for by {by}: {end} ({:.1} s)", took.as_secs_f64()));
+            lines.extend(tries.iter().map(|tried| format!("  {tried}")));
+        }
+        lines
+    }
+
+    /// What was asked for and has ended, the latest last.
+    pub fn history(&self) -> impl Iterator<Item = &Record> {
+        self.history.iter()
+    }
+
+    fn hosts_of(&self, device: &Device) -> String {
+        let names = |names: Vec<&str>| if names.is_empty() { "nobody".to_owned() } else { names.join(" ") };
+        match device.host_check() {
+            HostCheck::StaticList => {
+                let plugs = device.hosts.plugs.keys().filter(|name| !device.hosts.list.contains(*name));
+                names(device.hosts.list.iter().chain(plugs).map(String::as_str).collect())
+            }
+            HostCheck::DynamicList => match self.listings.get(&device.name) {
+                Some(listing) => names(listing.0.keys().map(String::as_str).collect()),
+                None => "has not said yet whom it can fence".into(),
+            },
+            HostCheck::Status => "whoever it knows".into(),
+            HostCheck::None => "everybody".into(),
+        }
+    }
+}
+
+fn age(age: Duration) -> String {
+    match age.as_secs() {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}

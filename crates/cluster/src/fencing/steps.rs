@@ -1,0 +1,143 @@
+//! What the devices of a level are told, one step after the other.
+//!
+//! A reboot is done as off, and on again when the node is known to be off: what a single `reboot` has done, nobody can ask for
+//! afterwards. With several devices all are off before the first one is on again, or one power supply would keep the node alive.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::device::{Device, Verb};
+use shimai_model::mutants::mutant;
+
+/// What is wanted of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wish {
+    /// It ends, and starts again.
+    Reboot,
+    /// It ends.
+    Off,
+}
+
+impl Wish {
+    /// As agents call it.
+    #[must_use]
+    pub const fn verb(self) -> Verb {
+        match self {
+            Self::Reboot => Verb::Reboot,
+            Self::Off => Verb::Off,
+        }
+    }
+}
+
+/// Something to be done with a device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    /// Which device.
+    pub(super) device: String,
+    /// What.
+    pub(super) task: Task,
+}
+
+/// What is to be done with a device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    /// The node is to end.
+    Shoot(Verb),
+    /// Has it? A node that was rebooted may be on or off.
+    Verify { is_off: bool },
+}
+
+impl Task {
+    pub(super) const fn verb(self) -> Verb {
+        match self {
+            Self::Shoot(verb) => verb,
+            Self::Verify { .. } => Verb::Status,
+        }
+    }
+}
+
+/// The steps of a level.
+pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
+    let mut steps = VecDeque::new();
+    for device in devices {
+        let mut add = |task| steps.push_back(Step { device: device.name.clone(), task });
+        let verb = shot(device, wish, devices.len() == 1);
+        add(Task::Shoot(verb));
+        if device.offers(Verb::Status) && !mutant(127) {
+            add(Task::Verify { is_off: device.word(verb) == "off" });
+        }
+    }
+    steps
+}
+
+/// How the device ends a node.
+fn shot(device: &Device, wish: Wish, is_alone: bool) -> Verb {
+    let is_told = device.manners.get(&Verb::Reboot).is_some_and(|manner| manner.word.is_some());
+    let can_split = device.offers(Verb::Off) && device.offers(Verb::On) && device.offers(Verb::Status);
+    match wish {
+        _ if device.provides_unfencing => Verb::Off,
+        Wish::Reboot if is_alone && (is_told || !can_split) && device.offers(Verb::Reboot) => Verb::Reboot,
+        _ => Verb::Off,
+    }
+}
+
+/// Whether a device that has switched a node off is to switch it on again. One that was only put out lets itself in, after a reboot.
+pub(super) fn returns(device: &Device, wish: Wish, verb: Verb) -> bool {
+    wish == Wish::Reboot && verb == Verb::Off && device.offers(Verb::On) && !device.provides_unfencing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fencing::metadata::{Metadata, Offer};
+
+    fn device(name: &str, offers: &[&str], reboot_action: Option<&str>) -> Device {
+        let said = reboot_action.map(|word| ("pcmk_reboot_action".to_owned(), word.to_owned()));
+        let actions = offers.iter().map(|name| Offer { name: (*name).into(), ..Offer::default() }).collect();
+        let device = Device::read(name, "fence_x", &said.into_iter().collect()).unwrap();
+        Device { metadata: Some(Metadata { actions, ..Metadata::default() }), ..device }
+    }
+
+    fn check(devices: &[&Device], wish: Wish, expected: &str) {
+        let steps = plan(devices, wish);
+        let words = steps.iter().map(|step| format!("{} {}", step.device, step.task.verb()));
+        assert_eq!(words.collect::<Vec<_>>().join(", "), expected);
+    }
+
+    #[test]
+    fn a_reboot_is_done_so_that_it_can_be_asked_for() {
+        let all = ["on", "off", "reboot", "status"];
+        let (a, b) = (device("a", &all, None), device("b", &all, None));
+        check(&[&a], Wish::Reboot, "a off, a status");
+        check(&[&a, &b], Wish::Reboot, "a off, a status, b off, b status");
+        let cycle = device("c", &all, Some("cycle"));
+        let cycle = Device {
+            metadata: cycle.metadata.map(|it| Metadata {
+                actions: [it.actions, vec![Offer { name: "cycle".into(), ..Offer::default() }]].concat(),
+                ..it
+            }),
+            ..cycle
+        };
+        check(&[&cycle], Wish::Reboot, "c reboot, c status");
+        check(&[&cycle, &a], Wish::Reboot, "c off, c status, a off, a status");
+        check(&[&device("d", &["off", "on", "reboot"], None)], Wish::Reboot, "d reboot");
+        check(&[&device("d", &["off"], None)], Wish::Reboot, "d off");
+    }
+
+    #[test]
+    fn who_is_put_out_is_not_let_in_by_others() {
+        let fabric = Device { provides_unfencing: true, ..device("a", &["on", "off", "reboot"], None) };
+        check(&[&fabric], Wish::Reboot, "a off");
+        assert!(!returns(&fabric, Wish::Reboot, Verb::Off));
+    }
+
+    #[test]
+    fn who_is_to_stay_off_stays_off() {
+        let device = device("a", &["on", "off", "reboot", "status"], Some("off"));
+        let steps = plan(&[&device], Wish::Reboot);
+        assert_eq!(steps[0].task, Task::Shoot(Verb::Reboot));
+        assert_eq!(steps[1].task, Task::Verify { is_off: true });
+        assert!(!returns(&device, Wish::Reboot, Verb::Reboot));
+    }
+}

@@ -1,0 +1,74 @@
+//! Devices that keep a node from a shared disk or a network, and by which every node has to let itself in first (`provides=unfencing`).
+//!
+//! ```text
+//! joins ─▶ waits, as in standby ─▶ `on` at each device, and is it so? ─▶ takes services
+//!                 │ was let in before, since the machine has started
+//!                 └─▶ is it still so? ─ no: it was fenced, and may have gone on as if it was not ─▶ reboots
+//! ```
+//!
+//! Invariants: nothing starts on a node before it is let in; a node that was put out is not let in before its machine has started again.
+//!
+//! Not here: running the agents (`manager::fencing::unfencing`).
+
+use super::device::Device;
+use super::hosts::HostCheck;
+use crate::configuration::Configuration;
+use crate::status::Status;
+
+/// The attribute that says why a node is not let in. Joining sets it, so no plan is made in between; the node takes it away.
+pub const NOT_UNFENCED: &str = "#not-unfenced";
+
+/// What it says at first.
+pub const JUST_JOINED: &str = "it has only just joined";
+
+/// The devices that have to let a node in, also those by which it may not fence: others do.
+#[must_use]
+pub fn devices(configuration: &Configuration, node: &str) -> Vec<Device> {
+    let mut devices = Device::all_but(configuration, |_| false).0;
+    let is_meant = |device: &Device| device.host_check() != HostCheck::StaticList || device.hosts.names(node);
+    devices.retain(|device| device.provides_unfencing && is_meant(device));
+    devices
+}
+
+/// Whether a node has joined, and not said yet how it went.
+#[must_use]
+pub fn is_under_way(status: &Status) -> bool {
+    status
+        .nodes
+        .values()
+        .any(|node| node.is_member && node.attributes.get(NOT_UNFENCED).is_some_and(|it| it == JUST_JOINED))
+}
+
+/// Which nodes are not let in, and why.
+#[must_use]
+pub fn warnings(status: &Status) -> Vec<String> {
+    let out = status.nodes.iter().filter_map(|(name, node)| Some((name, node.attributes.get(NOT_UNFENCED)?)));
+    out.map(|(name, why)| format!("{name} is not unfenced, and runs nothing: {why}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Report;
+    use crate::state::{Entry, LeaderId};
+    use crate::status::Moment;
+    use crate::{effective, schedule};
+
+    #[test]
+    fn nothing_starts_on_a_node_before_it_is_let_in() {
+        let mut state = effective::tests::state(
+            "stonith create disk fence_scsi pcmk_host_list=a meta provides=unfencing\n\
+             constraint location disk avoids a\nresource create web Dummy\nconstraint location web prefers a=50",
+        );
+        let mut start_after = |report| {
+            state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
+            let plan = schedule(&effective::configuration(&state), &effective::status(&state, true), Moment(0));
+            plan.actions.iter().map(ToString::to_string).find(|action| action.starts_with("start web")).unwrap()
+        };
+        let joined = |node: &str| Report::Joined { node: node.into(), daemon: None, at: None };
+        assert_eq!(start_after(joined("b")), "start web on a", "who was there before the device goes on");
+        assert_eq!(start_after(joined("a")), "start web on b", "the device does not know b");
+        let let_in = Report::Attribute { node: "a".into(), name: NOT_UNFENCED.into(), value: None };
+        assert_eq!(start_after(let_in), "start web on a");
+    }
+}

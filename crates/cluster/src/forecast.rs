@@ -1,0 +1,372 @@
+//! What would follow if something went wrong now: for the votes, the replicated volumes and the services together.
+//!
+//! The same scheduler decides as in earnest, from the live state with the trouble written into it. Nothing is changed.
+//!
+//! Not here: finding out who is heard now (`manager`).
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use super::configuration::Role;
+use super::effective::{self, LACKING};
+use super::grants::{Means, Record, goes_first};
+use super::plan::Plan;
+use super::quorum::Electorate;
+use super::schedule;
+use super::state::{ClusterState, MemberKind};
+use super::status::{Join, Moment};
+use shimai_model::names::nearest;
+
+/// Actions that are listed.
+const ACTIONS_MAX: usize = 30;
+
+/// What goes wrong.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trouble {
+    /// Members that are lost.
+    lost: BTreeSet<String>,
+    /// Members that do not hear each other, the smaller name first.
+    cuts: BTreeSet<(String, String)>,
+    /// Nodes whose disks of replicated volumes fail.
+    bad_disks: BTreeSet<String>,
+}
+
+impl Trouble {
+    /// From names of members, and pairs of them with `-` between.
+    ///
+    /// # Errors
+    /// In words: a name that no member has, or nothing at all.
+    pub fn parse(state: &ClusterState, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<Self, String> {
+        let members: Vec<&str> = state.members.keys().map(String::as_str).collect();
+        let known = |name: &String| match members.contains(&name.as_str()) {
+            true => Ok(name.clone()),
+            false => {
+                let hint = nearest(name, members.iter().copied()).map(|near| format!("; did you mean {near}?"));
+                Err(format!("{name:?} is no member of this cluster{}", hint.unwrap_or_default()))
+            }
+        };
+        let pair = |text: &String| {
+            // Names may have hyphens, too.
+            let both = |at: usize| {
+                Some((
+                    *members.iter().find(|it| ***it == text[..at])?,
+                    *members.iter().find(|it| ***it == text[at + 1..])?,
+                ))
+            };
+            let found = text.match_indices('-').find_map(|(at, _)| both(at)).filter(|(one, other)| one != other);
+            let (one, other) = found.ok_or(format!(
+                "{text:?} does not name two members, as in {}",
+                members.iter().take(2).copied().collect::<Vec<_>>().join("-")
+            ))?;
+            Ok((one.min(other).to_owned(), one.max(other).to_owned()))
+        };
+        if lost.is_empty() && cuts.is_empty() && bad_disks.is_empty() {
+            return Err("say what goes wrong: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
+        }
+        Ok(Self {
+            lost: lost.iter().map(known).collect::<Result<_, _>>()?,
+            cuts: cuts.iter().map(pair).collect::<Result<_, String>>()?,
+            bad_disks: bad_disks.iter().map(known).collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn hear(&self, one: &str, other: &str) -> bool {
+        !self.cuts.contains(&(one.min(other).to_owned(), one.max(other).to_owned()))
+    }
+
+    fn in_words(&self) -> String {
+        let lost = self.lost.iter().map(|node| format!("{node} is lost"));
+        let cuts = self.cuts.iter().map(|(one, other)| format!("{one} and {other} do not hear each other"));
+        let disks = self.bad_disks.iter().map(|node| format!("the disks of {node} fail"));
+        lost.chain(cuts).chain(disks).collect::<Vec<_>>().join(", and ")
+    }
+}
+
+/// Who can still talk to whom.
+struct Sides<'a> {
+    trouble: &'a Trouble,
+    /// Members that live.
+    alive: Vec<&'a str>,
+    /// Those who hear the leader, if they are enough to decide.
+    deciding: Vec<&'a str>,
+    /// By what one half decides alone, if it comes to that.
+    means: Option<Means>,
+}
+
+impl<'a> Sides<'a> {
+    fn new(state: &ClusterState, electorate: &'a Electorate, trouble: &'a Trouble) -> Self {
+        let voters = electorate.voters.iter().filter(|voter| voter.is_heard && !trouble.lost.contains(&voter.name));
+        let alive: Vec<&str> = voters.map(|voter| voter.name.as_str()).collect();
+        let around = |leader: &&str| -> Vec<&str> {
+            alive.iter().copied().filter(|other| other == leader || trouble.hear(leader, other)).collect()
+        };
+        // Elections go on until somebody leads whom enough others hear.
+        let votes = |side: &Vec<&str>| electorate.votes(|voter| side.contains(&voter.name.as_str()));
+        let most = alive.iter().map(around).max_by_key(votes).unwrap_or_default();
+        let (deciding, means) = match (&alive[..], electorate.readiness.means) {
+            _ if votes(&most) >= electorate.needed() => (most, None),
+            ([one], means @ Some(_)) => (vec![*one], means),
+            ([one, other], means @ Some(_)) => (vec![if goes_first(state, one, other) { *one } else { *other }], means),
+            _ => (Vec::new(), None),
+        };
+        Self { trouble, alive, deciding, means }
+    }
+
+    fn decides(&self, node: &str) -> bool {
+        self.deciding.contains(&node)
+    }
+
+    fn has_good_disk(&self, node: &str) -> bool {
+        self.alive.contains(&node) && !self.trouble.bad_disks.contains(node)
+    }
+}
+
+/// What would follow, in words.
+#[must_use]
+pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble, now: Moment) -> String {
+    let sides = Sides::new(state, electorate, trouble);
+    let mut text = format!("If {}:\n\nMembers:", trouble.in_words());
+    let (left, needed) = (electorate.votes(|voter| sides.decides(&voter.name)), electorate.needed());
+    let who = sides.deciding.join(" and ");
+    let _ = match sides.means {
+        Some(Means::Fencing) => write!(text, "\n  * {who} has the other one's power cut, and goes on alone"),
+        Some(Means::Register) => write!(text, "\n  * {who} claims the vote of the quorum disk, and goes on alone"),
+        None if left == 0 => write!(
+            text,
+            "\n  * NOBODY decides, since {needed} votes are needed that hear each other: {}",
+            electorate.without_majority()
+        ),
+        None => write!(text, "\n  * {who} decide, with {left} of {} votes", electorate.all()),
+    };
+    for node in sides.alive.iter().filter(|node| left > 0 && !sides.decides(node)) {
+        let is_arbiter = state.members.get(*node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+        let then =
+            if is_arbiter { "its vote is missing" } else { "its writes wait at once, and it stops what it runs" };
+        let _ = write!(text, "\n  * {node} is cut off from them: {then}");
+    }
+    let plan = plan(state, &sides, now);
+    let records: Vec<_> = effective::granted_volumes(&effective::configuration(state)).into_iter().collect();
+    if !records.is_empty() {
+        text.push_str("\n\nVolumes:");
+    }
+    for (service, resource) in &records {
+        let record = state.grants.record(resource).cloned().unwrap_or_default();
+        let _ = write!(text, "\n  * {resource}: {}", volume(&record, &sides, promoted(&plan, service)));
+    }
+    if left > 0 {
+        let current = schedule(&effective::configuration(state), &effective::status(state, true), now);
+        tell_services(&current, &plan, &records, &mut text);
+    }
+    text
+}
+
+/// What the scheduler would do on the side that decides.
+fn plan(state: &ClusterState, sides: &Sides<'_>, now: Moment) -> Plan {
+    let configuration = effective::configuration(state);
+    let mut status = effective::status(state, !sides.deciding.is_empty());
+    let volumes = effective::volumes(&configuration);
+    for (name, node) in &mut status.nodes {
+        if !sides.decides(name) {
+            (node.is_member, node.has_manager, node.join) = (false, false, Join::Down);
+        }
+        if sides.trouble.bad_disks.contains(name) {
+            node.attributes.extend(volumes.keys().map(|service| (format!("master-{service}"), LACKING.to_owned())));
+        }
+    }
+    schedule(&configuration, &status, now)
+}
+
+fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
+    let fate = plan.fates.iter().find(|fate| fate.service == service && fate.after.role == Role::Promoted)?;
+    fate.after.nodes.first().map(String::as_str)
+}
+
+/// Who serves a volume then, and where its data is.
+fn volume(record: &Record, sides: &Sides<'_>, next: Option<&str>) -> String {
+    if record.counted.is_empty() {
+        return "nobody's data was declared good yet, so nobody serves it".into();
+    }
+    let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
+    let copies = record.counted.keys().map(String::as_str);
+    let good: Vec<&str> = copies.clone().filter(|node| sides.has_good_disk(node)).collect();
+    let waits = || {
+        let all: Vec<&str> = copies.clone().collect();
+        format!("nobody can serve it: all acknowledged writes are only on {}, and wait there", all.join(" and "))
+    };
+    let serving = next.filter(|node| good.contains(node) && sides.decides(node));
+    let Some(serving) = serving else {
+        return match holder.filter(|node| sides.decides(node)) {
+            Some(holder) if good.iter().any(|node| sides.trouble.hear(node, holder)) => {
+                format!("{holder} goes on, with the disk of {}", good.join(" and "))
+            }
+            _ if sides.deciding.is_empty() => "writes wait until somebody decides".into(),
+            _ => waits(),
+        };
+    };
+    let others: Vec<&str> =
+        good.iter().copied().filter(|node| *node != serving && sides.trouble.hear(node, serving)).collect();
+    let safety = match others.as_slice() {
+        [] => "no second copy follows until the trouble is over".to_owned(),
+        others => format!("{} follows", others.join(" and ")),
+    };
+    match holder == Some(serving) {
+        true => format!("{serving} goes on serving it; {safety}"),
+        false => format!("{serving} takes over with every acknowledged write; {safety}"),
+    }
+}
+
+/// Where the instances of a service are, before a plan or after it.
+fn places(plan: &Plan, service: &str, is_after: bool) -> String {
+    let fates = plan.fates.iter().filter(|fate| fate.service == service);
+    let places = fates.map(|fate| if is_after { &fate.after } else { &fate.before }).filter(|it| !it.nodes.is_empty());
+    let places: Vec<String> = places.map(ToString::to_string).collect();
+    if places.is_empty() { "Stopped".into() } else { places.join(" and ") }
+}
+
+/// `current`: what is planned without the trouble, which knows where everything runs now.
+fn tell_services(current: &Plan, plan: &Plan, volumes: &[(String, String)], text: &mut String) {
+    text.push_str("\n\nServices:");
+    let services: BTreeSet<&str> = plan.fates.iter().map(|fate| fate.service.as_str()).collect();
+    let (mut count, others) = (0, services.into_iter().filter(|it| volumes.iter().all(|(volume, _)| volume != it)));
+    for service in others {
+        let (before, after) = (places(current, service, false), places(plan, service, true));
+        if before != after {
+            count += 1;
+            let fate = plan.fates.iter().find(|fate| fate.service == service && fate.reason.is_some());
+            let why =
+                fate.and_then(|fate| fate.reason.as_ref()).map(|reason| format!(": {reason}")).unwrap_or_default();
+            let _ = write!(text, "\n  * {service}: {before} -> {after}{why}");
+        }
+    }
+    if count == 0 {
+        text.push_str("\n  * all stay as they are");
+    }
+    if !plan.actions.is_empty() {
+        text.push_str("\n\nIn this order:");
+    }
+    for action in plan.actions.iter().take(ACTIONS_MAX) {
+        let _ = write!(text, "\n  {action}");
+    }
+    if let Some(left) = plan.actions.len().checked_sub(ACTIONS_MAX).filter(|left| *left > 0) {
+        let _ = write!(text, "\n  and {left} more");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::grants;
+    use crate::history::Report;
+    use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
+    use crate::status::{self, code};
+    use crate::words;
+
+    const SERVICES: &str = "\
+property set stonith-enabled=false
+resource create data volume promotable
+resource create vip IPaddr2 ip=192.0.2.9
+constraint colocation add vip with Promoted data-clone
+constraint order promote data-clone then start vip
+";
+
+    /// Two nodes and an arbiter; `a` serves the volume and has the address, `b` has a copy that counts.
+    fn cluster() -> (ClusterState, Electorate) {
+        let mut state = ClusterState::default();
+        let leader = LeaderId::default();
+        let incarnation = Incarnation { counter: 1, random: 1 };
+        let mut follow = |entry: Entry| state.apply(leader, &entry).expect("it fits");
+        for (number, node) in [(1, "a"), (2, "b"), (3, "c")] {
+            let kind = if node == "c" { MemberKind::Arbiter } else { MemberKind::Node };
+            let member = Member {
+                number,
+                kind,
+                addresses: Vec::new(),
+                fingerprint: String::new(),
+                incarnation: Some(incarnation),
+            };
+            follow(Entry::Admit { node: node.into(), member });
+            if node != "c" {
+                follow(Entry::Report(Report::Joined { node: node.into(), daemon: Some(incarnation), at: None }));
+            }
+        }
+        let grantee = grants::Grantee { node: "a".into(), incarnation };
+        let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
+        let (lost, version, judged) = (BTreeSet::new(), 0, None);
+        let force = grants::Entry::Force { grantee, lost, version, found, generations, judged };
+        follow(Entry::Grant { resource: "data".into(), entry: force });
+        let claim = grants::Claim { epoch: 1, incarnation, version: 1 };
+        let replica = grants::Grantee { node: "b".into(), incarnation };
+        follow(Entry::Grant { resource: "data".into(), entry: grants::Entry::Count { claim, replica } });
+        let configuration = words::load(&effective::written(&state), SERVICES).expect("it is right").configuration;
+        let revision = Revision { number: 0, at: Moment(0), by: String::new(), sentence: String::new(), configuration };
+        state.apply(leader, &Entry::Configure { from: 0, revision }).expect("it fits");
+        let done = [("a", "data", "start"), ("a", "data", "promote"), ("b", "data", "start"), ("a", "vip", "start")];
+        for (call, (node, service, operation)) in done.into_iter().enumerate() {
+            let record = status::Record {
+                call: call as i64,
+                operation: operation.into(),
+                interval: std::time::Duration::ZERO,
+                is_answered: true,
+                code: code::OK,
+                expected: code::OK,
+                at: None,
+                told: None,
+                peer: None,
+            };
+            let (node, service, reason) = (node.into(), service.into(), String::new());
+            let took = std::time::Duration::ZERO;
+            let report =
+                Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took };
+            state.apply(leader, &Entry::Report(report)).expect("it fits");
+        }
+        let electorate = Electorate::of(
+            &state,
+            &state.members.keys().map(|name| (name.clone(), (1, true))).collect(),
+            Default::default(),
+        );
+        (state, electorate)
+    }
+
+    /// What is told about all this, and must be among it.
+    fn check(lost: &str, cuts: &str, bad_disks: &str, expected: &[&str]) {
+        let (state, electorate) = cluster();
+        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        let trouble = Trouble::parse(&state, &words(lost), &words(cuts), &words(bad_disks)).expect("known names");
+        let told = forecast(&state, &electorate, &trouble, Moment(100));
+        for line in expected {
+            assert!(told.contains(line), "{line:?} is missing:\n{told}");
+        }
+    }
+
+    #[test]
+    fn volumes_and_services_go_where_the_data_and_the_votes_are() {
+        let takes_over =
+            "data: b takes over with every acknowledged write; no second copy follows until the trouble is over";
+        check(
+            "a",
+            "",
+            "",
+            &["If a is lost:", "b and c decide, with 2 of 3 votes", takes_over, "vip: Started on a -> Started on b"],
+        );
+        check("b", "", "", &["data: a goes on serving it; no second copy", "a and c decide"]);
+        check("c", "", "", &["a and b decide", "data: a goes on serving it; b follows", "all stay as they are"]);
+        check("a c", "", "", &["NOBODY decides", "data: writes wait until somebody decides"]);
+        check("", "a-b a-c", "", &["b and c decide", "a is cut off from them: its writes wait at once", takes_over]);
+        check("", "", "a", &["data: b takes over with every acknowledged write", "promote data on b"]);
+        check("b", "", "a", &["nobody can serve it: all acknowledged writes are only on a and b"]);
+    }
+
+    #[test]
+    fn trouble_names_members() {
+        let (state, _) = cluster();
+        let parse = |lost: &[&str], cuts: &[&str]| {
+            let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+            Trouble::parse(&state, &owned(lost), &owned(cuts), &[]).unwrap_err()
+        };
+        assert_eq!(parse(&["d"], &[]), "\"d\" is no member of this cluster");
+        assert_eq!(parse(&[], &["a-d"]), "\"a-d\" does not name two members, as in a-b");
+        assert!(parse(&[], &[]).starts_with("say what goes wrong"));
+    }
+}

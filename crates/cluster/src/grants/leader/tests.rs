@@ -1,0 +1,206 @@
+//! When a lease is renewed, and when somebody else may follow.
+
+use std::time::Duration;
+
+use super::*;
+use crate::state::{self, Member, MemberKind};
+
+const LEADER: LeaderId = LeaderId { term: 1, member: 3 };
+const START: Incarnation = Incarnation { counter: 1, random: 1 };
+
+fn at(milliseconds: u64) -> Instant {
+    Instant::default() + Duration::from_millis(milliseconds)
+}
+
+struct Table {
+    leader: Leader,
+    state: ClusterState,
+    actions: Vec<Action>,
+    nonce: u64,
+}
+
+impl Table {
+    /// `a` holds `data`, `b` counts too and should follow; the reign begins at 10 s.
+    fn new() -> Self {
+        let mut state = ClusterState::default();
+        for (number, node) in (1..).zip(["a", "b"]) {
+            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let member = Member { number, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(START) };
+            state.members.insert(node.into(), member);
+        }
+        let grantee = |node: &str| Grantee { node: node.into(), incarnation: START };
+        let generations = BTreeMap::from([(0, 8)]);
+        let found = generations.clone();
+        let force =
+            Entry::Force { grantee: grantee("a"), lost: BTreeSet::new(), version: 0, found, generations, judged: None };
+        let mut table = Self { leader: Leader::new(Timing::ORDINARY, 7), state, actions: Vec::new(), nonce: 0 };
+        table.apply(force);
+        let claim = super::super::Claim { epoch: 1, incarnation: START, version: 1 };
+        table.apply(Entry::Count { claim, replica: grantee("b") });
+        table.handle(10_000, Event::Elected { leader: LEADER, since: at(10_000) });
+        table.handle(10_000, Event::Want { resource: "data".into(), node: Some("b".into()) });
+        table
+    }
+
+    fn apply(&mut self, entry: Entry) {
+        self.state.apply(LEADER, &state::Entry::Grant { resource: "data".into(), entry }).unwrap();
+    }
+
+    fn handle(&mut self, milliseconds: u64, event: Event) -> Vec<Action> {
+        self.leader.handle(at(milliseconds), &self.state, event, &mut self.actions);
+        std::mem::take(&mut self.actions)
+    }
+
+    /// A renewal by `a`, and what follows if the majority answers at once.
+    fn renew(&mut self, milliseconds: u64, heard: Option<u64>) -> Vec<Action> {
+        self.nonce += 1;
+        let (node, incarnation, nonce) = ("a".into(), START, self.nonce);
+        let renewal = Renewal { node, incarnation, nonce, heard, grants: BTreeMap::from([("data".into(), 1)]) };
+        match self.handle(milliseconds, Event::Renewal(renewal)).as_slice() {
+            [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round }),
+            actions => panic!("{actions:?}"),
+        }
+    }
+
+    fn answer(&self) -> Action {
+        let answer = Answer { nonce: self.nonce, grants: BTreeMap::from([("data".into(), 1)]) };
+        Action::Answer { node: "a".into(), answer }
+    }
+}
+
+fn is_grant_to(actions: &[Action], node: &str, judged: Option<LeaderId>) -> bool {
+    matches!(actions, [Action::Propose { entry: Entry::Grant { grantee, judged: found, .. }, .. }]
+        if grantee.node == node && *found == judged)
+}
+
+#[test]
+fn a_successor_waits_for_the_last_lease() {
+    let mut table = Table::new();
+    assert_eq!(table.renew(10_100, None), [table.answer()]);
+    assert_eq!(table.leader.next_deadline(&table.state), Some(at(11_975)));
+    assert_eq!(table.handle(11_974, Event::Tick), []);
+    let actions = table.handle(11_975, Event::Tick);
+    assert!(is_grant_to(&actions, "b", Some(LEADER)), "{actions:?}");
+    assert_eq!(table.handle(12_500, Event::Tick), [], "once is enough");
+}
+
+#[test]
+fn a_new_leader_knows_nothing_of_leases_and_waits_a_whole_one() {
+    let mut table = Table::new();
+    assert_eq!(table.handle(11_874, Event::Tick), []);
+    assert!(is_grant_to(&table.handle(11_875, Event::Tick), "b", Some(LEADER)));
+}
+
+#[test]
+fn from_the_proposal_on_the_old_grant_is_not_renewed() {
+    let mut table = Table::new();
+    table.handle(11_875, Event::Tick);
+    assert_eq!(table.renew(11_900, None), []);
+    table.handle(12_000, Event::Decided { resource: "data".into() });
+    // It was refused; whether to try again is judged by the clock anew.
+    table.handle(12_000, Event::Want { resource: "data".into(), node: None });
+    table.handle(12_000, Event::Decided { resource: "data".into() });
+    assert_eq!(table.renew(12_100, None), [table.answer()]);
+}
+
+#[test]
+fn an_answer_needs_a_round_that_began_after_the_renewal() {
+    let mut table = Table::new();
+    let renewal = |nonce| {
+        let grants = BTreeMap::from([("data".into(), 1)]);
+        Event::Renewal(Renewal { node: "a".into(), incarnation: START, nonce, heard: None, grants })
+    };
+    assert_eq!(table.handle(10_100, renewal(1)), [Action::Confirm { round: 1 }]);
+    assert_eq!(table.handle(10_110, renewal(2)), []);
+    let actions = table.handle(10_120, Event::Confirmed { round: 1 });
+    assert!(
+        matches!(actions.as_slice(), [Action::Confirm { round: 2 }, Action::Answer { answer, .. }] if answer.nonce == 1)
+    );
+    assert_eq!(table.handle(10_130, Event::Confirmed { round: 1 }), [], "that one is over");
+    let actions = table.handle(10_140, Event::Confirmed { round: 2 });
+    assert!(matches!(actions.as_slice(), [Action::Answer { answer, .. }] if answer.nonce == 2));
+}
+
+#[test]
+fn a_holder_that_hears_no_answer_is_followed() {
+    let mut table = Table::new();
+    for milliseconds in (10_100..11_600).step_by(375) {
+        assert_eq!(table.renew(milliseconds, None), [table.answer()]);
+    }
+    // The first answer was given at 10.1 s, the last at 11.225 s.
+    assert_eq!(table.renew(11_600, None), []);
+    assert!(is_grant_to(&table.handle(13_100, Event::Tick), "b", Some(LEADER)));
+}
+
+#[test]
+fn a_holder_that_hears_again_goes_on() {
+    let mut table = Table::new();
+    table.renew(10_100, None);
+    table.renew(11_500, Some(1));
+    assert_eq!(table.renew(11_700, Some(1)), [table.answer()], "the second answer is not older than a lease");
+}
+
+#[test]
+fn a_restarted_daemon_inherits_nothing_and_waits_like_others() {
+    let mut table = Table::new();
+    table.renew(10_100, None);
+    let restarted = Incarnation { counter: 2, random: 2 };
+    table.state.members.get_mut("a").expect("it is there").incarnation = Some(restarted);
+    assert_eq!(table.renew(10_200, Some(1)), [], "the old process may still run");
+    table.handle(10_300, Event::Want { resource: "data".into(), node: Some("a".into()) });
+    assert!(is_grant_to(&table.handle(11_975, Event::Tick), "a", Some(LEADER)));
+}
+
+#[test]
+fn after_a_release_nobody_waits() {
+    let mut table = Table::new();
+    table.renew(10_100, None);
+    let claim = super::super::Claim { epoch: 1, incarnation: START, version: 2 };
+    table.apply(Entry::Release { claim, is_unfit: false });
+    assert!(is_grant_to(&table.handle(10_200, Event::Tick), "b", None));
+}
+
+#[test]
+fn a_new_holder_gets_the_time_to_renew() {
+    let mut table = Table::new();
+    let actions = table.handle(11_875, Event::Tick);
+    let [Action::Propose { entry, .. }] = actions.as_slice() else { panic!("{actions:?}") };
+    table.apply(entry.clone());
+    table.handle(11_900, Event::Decided { resource: "data".into() });
+    table.handle(11_900, Event::Want { resource: "data".into(), node: Some("a".into()) });
+    assert_eq!(table.leader.next_deadline(&table.state), None, "a does not count any more");
+    table.state.members.get_mut("b").expect("it is there").incarnation = Some(Incarnation { counter: 2, random: 2 });
+    table.handle(11_900, Event::Want { resource: "data".into(), node: Some("b".into()) });
+    assert_eq!(table.leader.next_deadline(&table.state), Some(at(11_875 + 1_875)));
+}
+
+#[test]
+fn even_force_waits_for_a_lease() {
+    let mut table = Table::new();
+    table.renew(10_100, None);
+    table.handle(10_200, Event::Want { resource: "data".into(), node: None });
+    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    let force = Event::Force { resource: "data".into(), node: "b".into(), lost, found };
+    assert_eq!(table.handle(10_200, force), []);
+    let actions = table.handle(11_975, Event::Tick);
+    assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Force { .. }, .. }]), "{actions:?}");
+}
+
+#[test]
+fn force_is_refused_while_the_holder_lives() {
+    let mut table = Table::new();
+    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    table.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
+    assert_eq!(table.renew(10_300, None), [Action::Refuse { resource: "data".into() }, table.answer()]);
+}
+
+#[test]
+fn an_operators_word_is_about_the_grant_that_was_there() {
+    let mut table = Table::new();
+    table.handle(10_200, Event::Want { resource: "data".into(), node: None });
+    let (lost, found) = (BTreeSet::from(["a".into()]), BTreeMap::from([(0, 2)]));
+    table.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
+    let (grantee, generations) = (Grantee { node: "a".into(), incarnation: START }, BTreeMap::from([(0, 20)]));
+    table.apply(Entry::Grant { grantee, after: 1, generations, judged: Some(LEADER) });
+    assert_eq!(table.handle(13_000, Event::Tick), [], "somebody was granted it meanwhile");
+}

@@ -1,0 +1,488 @@
+//! One resource, as the node sees it that holds it or may come to hold it.
+//!
+//! ```text
+//!  Grant read    lease lives, generation durable
+//!      ▼              ▼
+//!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release read      (an operator or the plan wants it elsewhere)
+//!                    ▲         │
+//!                    └─────────┘ the lease has been over for as long again: sessions end
+//! ```
+//!
+//! Addresses and services come after `Serve` and go before `Quiesce` since the plan orders them so.
+//!
+//! Which replicas must have a write before it is answered is `required`. It grows before a replica is proposed to count, and shrinks
+//! only after the record has gone on without it and the generation that tells so is durable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::holder::{Action, Settings};
+use super::lease::Permit;
+use super::record::{Claim, Entry, Grantee, Record};
+use super::{mutant, next_generation};
+use crate::state::Incarnation;
+use shimai_model::ids::Ticket;
+use shimai_model::time::Instant;
+
+/// What is done one after the other to serve, and to stop serving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    /// Close every connection of an older epoch, and let what came over it reach the disk, whole or not at all.
+    Close,
+    /// Say what the disk carries.
+    Disk,
+    /// Take requests of clients.
+    Serve,
+    /// Hold requests, let those end that are under way, flush every counted replica, step down.
+    Quiesce,
+}
+
+/// How far the holder has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// This comes next, as soon as it may.
+    Ready(Step),
+    /// This was asked for.
+    Doing(Step, Ticket),
+    /// Everything is up.
+    Serving,
+    /// Everything is down; the log has to say so.
+    Quiet,
+    /// The disk is not the one that counts.
+    Unfit,
+}
+
+/// The resource.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Seat {
+    /// As last read.
+    record: Record,
+    /// Whether the replica here was said to count.
+    standing: Option<bool>,
+    /// The smallest epoch that can still be ours: a peer has told of a later grant before the log did.
+    floor: u64,
+    held: Option<Held>,
+    /// Since when all should have stopped here that needs the resource, and whether it was killed.
+    stopping: Option<(Instant, bool)>,
+}
+
+/// What a holder knows besides.
+#[derive(Clone, Debug)]
+struct Held {
+    epoch: u64,
+    tenure: u64,
+    stage: Stage,
+    /// Until when replies may leave.
+    lease: Option<Instant>,
+    is_open: bool,
+    /// What every required replica carries.
+    durable: BTreeMap<u16, u64>,
+    /// What was asked to be made durable.
+    advancing: BTreeMap<u16, u64>,
+    /// What the own disks have carried since `durable`, the latest last. A disk remembers only three of its generations, so the record
+    /// has to follow.
+    carried: Vec<BTreeMap<u16, u64>>,
+    required: BTreeSet<String>,
+    /// Those of them that have missed a write, or may have, each with the generations that follow when the record goes on without it.
+    /// The data path waits for that, so only the data path takes it back.
+    lost: Vec<(String, BTreeMap<u16, u64>)>,
+    /// The connected replica, if it has everything.
+    mirror: Option<Grantee>,
+    /// The own disks were as good as a replica that counted, and have missed nothing since.
+    has_caught_up: bool,
+    /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
+    counting: BTreeMap<String, (Incarnation, u64)>,
+    /// The last proposal, and when it was made.
+    asked: Option<(Entry, Instant)>,
+    told: Option<Permit>,
+}
+
+/// What a seat needs of its node.
+pub(super) struct Context<'a> {
+    pub(super) now: Instant,
+    pub(super) resource: &'a str,
+    pub(super) node: &'a str,
+    pub(super) incarnation: Incarnation,
+    pub(super) settings: &'a Settings,
+    pub(super) tickets: &'a mut u64,
+    pub(super) actions: &'a mut Vec<Action>,
+}
+
+impl Seat {
+    /// The epoch, if this process holds the resource.
+    pub(super) fn epoch(&self) -> Option<u64> {
+        self.held.as_ref().filter(|_| self.record.holder.is_some()).map(|held| held.epoch)
+    }
+
+    /// The same, as long as it has not stepped down.
+    pub(super) fn sending(&self) -> Option<u64> {
+        self.epoch().filter(|_| self.held.as_ref().is_some_and(|held| held.stage != Stage::Quiet))
+    }
+
+    /// Follows the log.
+    pub(super) fn read(&mut self, record: &Record, context: &mut Context<'_>) {
+        if record.version == self.record.version {
+            return;
+        }
+        let resource = context.resource.to_owned();
+        let is_counted = record.counted.contains_key(context.node);
+        if self.standing.replace(is_counted) != Some(is_counted) {
+            context.actions.push(Action::Standing { resource, is_counted });
+        }
+        self.record = record.clone();
+        let is_mine = record.is_held_by(context.node, context.incarnation) && record.epoch >= self.floor;
+        let follows = self.held.as_ref().filter(|held| record.epoch <= held.epoch + 1);
+        let tenure = follows.map_or(record.epoch, |held| held.tenure);
+        match &self.held {
+            // Whoever has said that its disk is another one has not stepped down for it.
+            Some(held) if held.epoch == record.epoch && (is_mine || record.holder.is_none() && !held.is_unfit()) => {}
+            Some(_) if is_mine && tenure != record.epoch => {
+                self.suspend(context);
+                self.begin(tenure);
+            }
+            _ => {
+                self.end(context);
+                if is_mine {
+                    self.begin(record.epoch);
+                }
+            }
+        }
+        if let Some(held) = &mut self.held {
+            held.follow_record(&self.record);
+        }
+    }
+
+    fn begin(&mut self, tenure: u64) {
+        let first = if mutant(107) { Step::Disk } else { Step::Close };
+        self.held = Some(Held {
+            epoch: self.record.epoch,
+            tenure,
+            stage: Stage::Ready(first),
+            lease: None,
+            is_open: false,
+            durable: BTreeMap::new(),
+            advancing: BTreeMap::new(),
+            carried: Vec::new(),
+            required: self.record.counted.keys().cloned().collect(),
+            lost: Vec::new(),
+            mirror: None,
+            has_caught_up: false,
+            counting: BTreeMap::new(),
+            asked: None,
+            told: None,
+        });
+    }
+
+    pub(super) fn on_overtaken(&mut self, floor: u64, context: &mut Context<'_>) {
+        self.floor = self.floor.max(floor);
+        if self.held.as_ref().is_some_and(|held| held.epoch < self.floor) {
+            self.end(context);
+        }
+    }
+
+    /// The tenure is over: somebody else holds the resource, or did.
+    fn end(&mut self, context: &mut Context<'_>) {
+        let Some(held) = self.held.take() else { return };
+        self.stopping.get_or_insert((held.lease.unwrap_or(context.now).min(context.now), false));
+        let resource = context.resource.to_owned();
+        if !mutant(118) {
+            context.actions.push(Action::End { resource, tenure: held.tenure });
+        }
+    }
+
+    /// Sessions end with errors and services stop; the tenure may go on.
+    fn suspend(&mut self, context: &mut Context<'_>) {
+        let Some(held) = self.held.as_mut().filter(|held| held.is_open) else { return };
+        held.is_open = false;
+        self.stopping.get_or_insert((held.lease.unwrap_or(context.now).min(context.now), false));
+        let (resource, tenure) = (context.resource.to_owned(), held.tenure);
+        context.actions.push(Action::Suspend { resource, tenure });
+    }
+
+    /// An answer has renewed the lease, if it is for this epoch.
+    pub(super) fn renew(&mut self, epoch: u64, ends: Instant) {
+        if let Some(held) = self.held.as_mut().filter(|held| held.epoch == epoch) {
+            held.lease = held.lease.max(Some(ends));
+        }
+    }
+
+    pub(super) fn on_lost(&mut self, node: &str, seed: &mut u64) {
+        let volumes = self.record.generations.keys();
+        let Some(held) = &mut self.held else { return };
+        held.mirror.take_if(|replica| replica.node == node);
+        held.has_caught_up &= self.record.holder.as_ref().is_some_and(|holder| holder.node != node);
+        if !held.has_lost(node) {
+            held.lost.push((node.to_owned(), volumes.map(|volume| (*volume, next_generation(seed))).collect()));
+        }
+    }
+
+    pub(super) fn on_back(&mut self, node: &str) {
+        if let Some(held) = &mut self.held {
+            held.lost.retain(|(lost, _)| lost != node);
+        }
+    }
+
+    pub(super) fn on_meets(&mut self, replica: Option<Grantee>, is_mirrored: bool, seed: &mut u64) {
+        let Some(held) = &mut self.held else { return };
+        let has_restarted =
+            |it: &Grantee| held.counted_start(&self.record, &it.node).is_some_and(|start| start != it.incarnation);
+        match replica {
+            // Its cache is gone: the record goes on without it before it is counted again.
+            Some(replica) if has_restarted(&replica) => self.on_lost(&replica.node, seed),
+            replica => held.mirror = replica.filter(|_| is_mirrored),
+        }
+    }
+
+    /// A disk's own word is not enough: it must have been compared with one that has every answered write.
+    pub(super) fn on_own_state(&mut self, is_current: bool) {
+        let Some(held) = &mut self.held else { return };
+        let counts = |it: &Grantee| self.record.counted.contains_key(&it.node) && !held.has_lost(&it.node);
+        held.has_caught_up = is_current && (held.has_caught_up || held.mirror.as_ref().is_some_and(counts));
+    }
+
+    pub(super) fn on_durable(&mut self, generations: &BTreeMap<u16, u64>) {
+        let is_latest = *generations == self.record.current();
+        if let Some(held) = self.held.as_mut().filter(|_| is_latest) {
+            held.durable.clone_from(generations);
+            held.carried.clear();
+        }
+    }
+
+    pub(super) fn on_carries(&mut self, generations: BTreeMap<u16, u64>) {
+        let is_new =
+            |held: &&mut Held| held.has_judged_disk() && *held.carried.last().unwrap_or(&held.durable) != generations;
+        if let Some(held) = self.held.as_mut().filter(is_new) {
+            held.carried.push(generations);
+        }
+    }
+
+    pub(super) fn on_done(&mut self, ticket: Ticket) {
+        let Some(held) = &mut self.held else { return };
+        let Stage::Doing(step, expected) = held.stage else { return };
+        if expected != ticket {
+            return;
+        }
+        held.is_open &= step != Step::Quiesce;
+        held.stage = match step {
+            Step::Close => Stage::Ready(Step::Disk),
+            Step::Disk => held.stage,
+            Step::Serve => Stage::Serving,
+            Step::Quiesce => Stage::Quiet,
+        };
+    }
+
+    /// The disk's own word; `None` if it has no good data.
+    pub(super) fn on_disk(&mut self, ticket: Ticket, carried: Option<&BTreeMap<u16, u64>>) {
+        let Some(held) = self.held.as_mut().filter(|held| held.stage == Stage::Doing(Step::Disk, ticket)) else {
+            return;
+        };
+        let Some(carried) = carried.filter(|carried| self.record.fits(carried)) else {
+            held.stage = Stage::Unfit;
+            return;
+        };
+        let is_current = |(volume, id): (&u16, &u64)| carried[volume] & !1 == id & !1;
+        let current = self.record.current();
+        held.durable = if current.iter().all(is_current) { current } else { carried.clone() };
+        held.stage = Stage::Ready(Step::Serve);
+    }
+
+    pub(super) fn on_release(&mut self) {
+        let Some(held) = &mut self.held else { return };
+        let is_rising = match held.stage {
+            Stage::Ready(step) | Stage::Doing(step, _) => step != Step::Quiesce,
+            Stage::Serving => true,
+            Stage::Quiet | Stage::Unfit => false,
+        };
+        if is_rising {
+            held.stage = Stage::Ready(Step::Quiesce);
+        }
+    }
+
+    pub(super) fn on_stopped(&mut self) {
+        self.stopping = None;
+    }
+
+    /// Whether something may still run here that must not.
+    pub(super) fn is_overdue(&self, now: Instant, settings: &Settings) -> bool {
+        self.stopping.is_some_and(|(since, _)| now >= since + settings.self_stop_timeout)
+    }
+
+    /// What follows from all that is known now.
+    pub(super) fn settle(&mut self, context: &mut Context<'_>) {
+        self.lapse(context);
+        if let Some((since, is_killed @ false)) = &mut self.stopping
+            && context.now >= *since + context.settings.self_stop_timeout
+        {
+            *is_killed = true;
+            context.actions.push(Action::Kill { resource: context.resource.to_owned() });
+        }
+        if let Some(held) = &mut self.held {
+            held.propose(&self.record, context);
+            held.climb(&self.record, self.stopping.is_none(), context);
+        }
+    }
+
+    /// What goes when the lease has been over for as long again.
+    fn lapse(&mut self, context: &mut Context<'_>) {
+        let is_due = |held: &&mut Held| held.suspension(context.settings).is_some_and(|at| at <= context.now);
+        let Some(held) = self.held.as_mut().filter(is_due) else { return };
+        let is_leaving = matches!(held.stage, Stage::Ready(Step::Quiesce) | Stage::Doing(Step::Quiesce, _));
+        held.stage = Stage::Ready(if is_leaving { Step::Quiesce } else { Step::Serve });
+        self.suspend(context);
+    }
+
+    /// When something changes by itself.
+    pub(super) fn next_deadline(&self, settings: &Settings) -> Option<Instant> {
+        let stop =
+            self.stopping.filter(|(_, is_killed)| !is_killed).map(|(since, _)| since + settings.self_stop_timeout);
+        stop.into_iter().chain(self.held.as_ref().and_then(|held| held.suspension(settings))).min()
+    }
+
+    /// Asserts every law.
+    pub(super) fn check(&self) {
+        let Some(held) = &self.held else { return };
+        assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "an epoch that nobody granted");
+        let is_required = |node: &String| held.required.contains(node) || held.told.is_none();
+        assert!(self.record.counted.keys().all(is_required) || mutant(101) || mutant(102) || mutant(117), "{held:?}");
+        assert!(held.counting.keys().all(is_required) || mutant(105), "a replica that may count is waited for");
+        assert!(
+            held.counting.values().all(|(_, version)| *version == self.record.version),
+            "an open proposal can commit"
+        );
+    }
+}
+
+impl Held {
+    /// A newer version says what became of earlier proposals.
+    fn follow_record(&mut self, record: &Record) {
+        self.counting.retain(|_, (_, version)| *version == record.version);
+        if let Some(adopted) = self.carried.iter().position(|carried| *carried == record.current()) {
+            self.durable = record.current();
+            self.carried.drain(..=adopted);
+        }
+    }
+
+    /// When sessions end, unless the lease is renewed before.
+    fn suspension(&self, settings: &Settings) -> Option<Instant> {
+        self.lease.filter(|_| self.is_open && !settings.freezes).map(|ends| ends + settings.timing.lease())
+    }
+
+    fn has_lost(&self, node: &str) -> bool {
+        self.lost.iter().any(|(lost, _)| lost == node)
+    }
+
+    fn is_unfit(&self) -> bool {
+        self.stage == Stage::Unfit
+    }
+
+    /// Whether the disk was found to be the one that counts. No other may get a generation of the record.
+    fn has_judged_disk(&self) -> bool {
+        !self.durable.is_empty()
+    }
+
+    /// The start of a node's daemon that counts, or may do so before the next version is read.
+    fn counted_start(&self, record: &Record, node: &str) -> Option<Incarnation> {
+        record.counted.get(node).copied().or_else(|| self.counting.get(node).map(|(incarnation, _)| *incarnation))
+    }
+
+    /// Asks the log for the most urgent change, and again from time to time: a proposal has no answer that means "no".
+    fn propose(&mut self, record: &Record, context: &mut Context<'_>) {
+        let wanted = self.wanted(record, context);
+        if let Some(Entry::Count { replica, claim }) = &wanted
+            && !mutant(105)
+        {
+            self.counting.insert(replica.node.clone(), (replica.incarnation, claim.version));
+        }
+        self.require(record, context);
+        let Some(entry) = wanted else { return };
+        let is_fresh = |(last, at): &(Entry, Instant)| {
+            *last == entry && context.now.since(*at) < context.settings.timing.renewal()
+        };
+        if self.asked.as_ref().is_some_and(is_fresh) {
+            return;
+        }
+        self.asked = Some((entry.clone(), context.now));
+        if let (Entry::Drop { generations, .. }, true) = (&entry, mutant(103)) {
+            let resource = context.resource.to_owned();
+            context.actions.push(Action::Advance { resource, generations: generations.clone() });
+        }
+        context.actions.push(Action::Propose { resource: context.resource.to_owned(), entry });
+    }
+
+    fn wanted(&self, record: &Record, context: &Context<'_>) -> Option<Entry> {
+        record.holder.as_ref()?;
+        let claim = Claim { epoch: self.epoch, incarnation: context.incarnation, version: record.version };
+        match self.stage {
+            Stage::Unfit => return Some(Entry::Release { claim, is_unfit: true }),
+            Stage::Quiet => return Some(Entry::Release { claim, is_unfit: false }),
+            _ if !self.has_judged_disk() => return None,
+            _ => {}
+        }
+        let can_go = |node: &String| {
+            let is_overlooked = mutant(101) || mutant(117) && node == context.node;
+            self.counted_start(record, node).is_some()
+                && record.counted.keys().any(|other| other != node)
+                && !is_overlooked
+        };
+        // If both are lost, the one stays that was good for longer.
+        if let Some((node, generations)) = self.lost.iter().find(|(node, _)| can_go(node)) {
+            let generations = if node == context.node { BTreeMap::new() } else { generations.clone() };
+            return Some(Entry::Drop { claim, node: node.clone(), generations });
+        }
+        if self.durable != record.current() {
+            return None;
+        }
+        let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
+        let own = record.holder.as_ref().filter(|own| self.has_caught_up && is_new(own));
+        // Before the own disk counts again, the record forgets the generation under which it was struck off.
+        if let Some(carried) = self.carried.last().filter(|_| own.is_some() || self.required.iter().eq([context.node]))
+        {
+            return Some(Entry::Adopt { claim, generations: carried.clone() });
+        }
+        if let Some(replica) = self.mirror.as_ref().filter(|it| is_new(it)).or(own).cloned() {
+            return Some(Entry::Count { claim, replica });
+        }
+        let has_parents = record.generations.values().any(|fork| !fork.parents.is_empty());
+        has_parents.then_some(Entry::Bumped { claim })
+    }
+
+    /// Brings `required` up to date, and tells the data path.
+    fn require(&mut self, record: &Record, context: &mut Context<'_>) {
+        let resource = || context.resource.to_owned();
+        let current = record.current();
+        let mut target: BTreeSet<String> = record.counted.keys().chain(self.counting.keys()).cloned().collect();
+        if self.has_judged_disk() && self.durable != current && self.advancing != current {
+            self.advancing.clone_from(&current);
+            context.actions.push(Action::Advance { resource: resource(), generations: current.clone() });
+        }
+        if self.durable != current {
+            target.append(&mut self.required);
+        }
+        let is_overlooked = |node: &String| mutant(101) || mutant(102) || mutant(117) && node == context.node;
+        self.lost.retain(|(node, _)| target.contains(node));
+        target.retain(|node| !(self.has_lost(node) && is_overlooked(node)));
+        self.required = target;
+        let may_serve = self.has_judged_disk() && record.holder.is_some();
+        if let Some(ends) = self.lease.filter(|_| may_serve) {
+            let permit = Permit { epoch: self.epoch, tenure: self.tenure, ends, counted: self.required.clone() };
+            if self.told.as_ref() != Some(&permit) {
+                self.told = Some(permit.clone());
+                context.actions.push(Action::Permit { resource: resource(), permit });
+            }
+        }
+    }
+
+    /// Begins the next step if it may begin.
+    fn climb(&mut self, record: &Record, has_stopped: bool, context: &mut Context<'_>) {
+        let Stage::Ready(step) = self.stage else { return };
+        let is_live = self.lease.is_some_and(|ends| context.now < ends);
+        if step == Step::Serve && !(is_live && has_stopped && self.durable == record.current()) {
+            return;
+        }
+        self.is_open |= step == Step::Serve;
+        *context.tickets += 1;
+        let ticket = Ticket(*context.tickets);
+        self.stage = Stage::Doing(step, ticket);
+        let resource = context.resource.to_owned();
+        context.actions.push(Action::Begin { ticket, resource, epoch: self.epoch, step });
+    }
+}

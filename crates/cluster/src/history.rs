@@ -1,0 +1,407 @@
+//! How results become what is known: one function from the status and a report to the next status.
+//!
+//! Of a service's operations on a node there are kept: the last one that was done once, the last failure, and the last change of each
+//! that is repeated. That is what Pacemaker keeps, and what the scheduler's rules are made for.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::agent::answer::is_expected;
+use super::configuration::Configuration;
+use super::domain;
+use super::execution::Ticket;
+use super::fencing::unfencing::{self, JUST_JOINED, NOT_UNFENCED};
+use super::score::Score;
+use super::state::Incarnation;
+use super::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
+
+/// What is said about a node whose daemon wants to end, with the time since when; the name is Pacemaker's.
+pub const SHUTDOWN: &str = "shutdown";
+
+/// Something that happened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Report {
+    /// A node takes part from now on. What was known of it may be old: it is forgotten.
+    Joined {
+        /// Which.
+        node: String,
+        /// Which start of its daemon.
+        daemon: Option<Incarnation>,
+        /// When.
+        #[serde(default)]
+        at: Option<Moment>,
+    },
+    /// Nothing was heard of a node for too long.
+    Lost {
+        /// Which.
+        node: String,
+        /// When.
+        #[serde(default)]
+        at: Option<Moment>,
+    },
+    /// A node has ended all that it ran, and its daemon.
+    Left {
+        /// Which.
+        node: String,
+        /// When.
+        #[serde(default)]
+        at: Option<Moment>,
+    },
+    /// A node does nothing any more, as its power switch or an operator says.
+    Fenced {
+        /// Which.
+        node: String,
+        /// The start of its daemon that was meant, if one was known.
+        #[serde(default)]
+        daemon: Option<Incarnation>,
+        /// When.
+        at: Moment,
+    },
+    /// An operation has ended.
+    Operation {
+        /// Where.
+        node: String,
+        /// Of which service.
+        service: String,
+        /// Which daemon there did it. Its calls have numbers, and a result that is reported again has the same one.
+        incarnation: Incarnation,
+        /// How often the node had joined when it was planned.
+        #[serde(default)]
+        joins: Option<u64>,
+        /// Who wanted it; `None` if it is repeated, and its result has changed.
+        ticket: Option<Ticket>,
+        /// How.
+        record: Record,
+        /// Why it failed, in the agent's words; empty if it said nothing.
+        reason: String,
+        /// How long it took.
+        #[serde(default)]
+        took: Duration,
+    },
+    /// An operation is not repeated any more.
+    Cancelled {
+        /// Where.
+        node: String,
+        /// Of which service.
+        service: String,
+        /// Which.
+        operation: String,
+        /// How often it was.
+        interval: Duration,
+    },
+    /// Failures do not count any more: they are old, or the service has changed since. What it does is still known.
+    Forgiven {
+        /// Where.
+        node: String,
+        /// Of which service.
+        service: String,
+    },
+    /// Something is said about a node until it leaves.
+    Attribute {
+        /// About which.
+        node: String,
+        /// What.
+        name: String,
+        /// Its value; `None`: it is not said any more.
+        value: Option<String>,
+    },
+    /// An operator wants failures to be forgotten, and the services to be looked at anew.
+    Cleanup {
+        /// Of which service; of all.
+        service: Option<String>,
+        /// On which node; on all.
+        node: Option<String>,
+    },
+}
+
+/// Follows a report.
+pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, report: &Report) {
+    match report {
+        Report::Joined { node, daemon, .. } => {
+            let is_out = configuration.is_some_and(|it| !unfencing::devices(it, node).is_empty());
+            let fresh = NodeStatus {
+                attributes: is_out.then(|| (NOT_UNFENCED.into(), JUST_JOINED.into())).into_iter().collect(),
+                // A result from before may still be on its way a second time.
+                calls: status.nodes.get(node).map(|node| node.calls.clone()).unwrap_or_default(),
+                joins: status.nodes.get(node).map_or(0, |node| node.joins) + 1,
+                daemon: *daemon,
+                is_member: true,
+                has_manager: true,
+                join: Join::Member,
+                is_expected: true,
+                ..NodeStatus::default()
+            };
+            status.nodes.insert(node.clone(), fresh);
+        }
+        Report::Lost { node, .. } => {
+            if let Some(node) = status.nodes.get_mut(node) {
+                (node.is_member, node.has_manager, node.join) = (false, false, Join::Down);
+            }
+        }
+        Report::Left { node, .. } => {
+            let known = status.nodes.get(node).filter(|known| known.attributes.contains_key(SHUTDOWN));
+            let ended = known.and_then(|known| known.daemon);
+            forget(status, node).ended = ended;
+        }
+        Report::Fenced { node, .. } => _ = forget(status, node),
+        Report::Operation { node, service, incarnation, record, reason, .. } => {
+            let is_start_fatal = configuration.is_none_or(|it| it.options.is_start_failure_fatal);
+            let node = status.nodes.entry(node.clone()).or_default();
+            node.calls.insert(service.clone(), (*incarnation, record.call));
+            // What an instance does when it is told of others changes nothing.
+            if record.operation == "notify" {
+                return;
+            }
+            if is_failure(record) {
+                node.reasons.insert(service.clone(), reason.clone());
+            }
+            count(node, service, record, is_start_fatal);
+            if let Some(configuration) = configuration {
+                domain::slide(configuration, node, service, record);
+            }
+            keep(node.history.entry(service.clone()).or_default(), record);
+        }
+        Report::Cancelled { node, service, operation, interval } => {
+            if let Some(history) = status.nodes.get_mut(node).and_then(|node| node.history.get_mut(service)) {
+                history.retain(|record| record.operation != *operation || record.interval != *interval);
+            }
+        }
+        Report::Forgiven { node, service } => {
+            let Some(known) = status.nodes.get_mut(node) else { return };
+            known.failures.retain(|failure| failure.service != *service);
+            known.reasons.remove(service);
+            known.restarts.remove(service);
+            if let Some(history) = known.history.get_mut(service) {
+                history.retain(|record| !is_failure(record));
+            }
+        }
+        Report::Attribute { node, name, value } => {
+            let attributes = &mut status.nodes.entry(node.clone()).or_default().attributes;
+            match value {
+                Some(value) => attributes.insert(name.clone(), value.clone()),
+                None => attributes.remove(name),
+            };
+        }
+        Report::Cleanup { service, node } => {
+            for (_, known) in status.nodes.iter_mut().filter(|(name, _)| node.as_ref().is_none_or(|node| node == *name))
+            {
+                let is_meant = |name: &str| service.as_ref().is_none_or(|service| service == name);
+                known.failures.retain(|failure| !is_meant(&failure.service));
+                // What a lost node may still run cannot be looked at anew.
+                let is_lost = !known.is_member && known.is_expected;
+                known.history.retain(|name, _| is_lost || !is_meant(name));
+                known.restarts.retain(|name, _| !is_meant(name));
+                known.reasons.retain(|name, _| !is_meant(name));
+            }
+        }
+    }
+}
+
+/// Nothing is known of a node any more.
+fn forget<'a>(status: &'a mut Status, node: &str) -> &'a mut NodeStatus {
+    let known = status.nodes.entry(node.to_owned()).or_default();
+    *known = NodeStatus { joins: known.joins, ..NodeStatus::default() };
+    known
+}
+
+/// Whether this result was reported before, or is about a time that does not count any more: the node has joined anew since, and was looked
+/// at again. Of each service results are reported in the order of their calls.
+pub(super) fn is_known(status: &Status, report: &Report) -> bool {
+    let Report::Operation { node, service, incarnation, joins, record, .. } = report else { return false };
+    let Some(known) = status.nodes.get(node) else { return false };
+    let is_old = joins.is_some_and(|joins| joins < known.joins);
+    let last = known.calls.get(service);
+    is_old || last.is_some_and(|(daemon, call)| daemon == incarnation && record.call <= *call)
+}
+
+/// Whether a result is a failure. What a first look finds is none.
+pub(super) fn is_failure(record: &Record) -> bool {
+    let is_probe = record.operation == "monitor" && record.interval.is_zero();
+    let is_good = record.is_answered && is_expected(record.code, record.expected);
+    !(is_probe || is_good)
+}
+
+fn count(node: &mut NodeStatus, service: &str, record: &Record, is_start_fatal: bool) {
+    if !is_failure(record) {
+        return;
+    }
+    let is_fatal = record.operation == "stop" || (record.operation == "start" && is_start_fatal);
+    let is_same = |known: &&mut FailureCount| {
+        known.service == service && known.operation == record.operation && known.interval == record.interval
+    };
+    let once = if is_fatal { Score::ALWAYS } else { Score::LEAST };
+    match node.failures.iter_mut().find(is_same) {
+        Some(known) => (known.count, known.last) = (known.count + once, record.at),
+        None => node.failures.push(FailureCount {
+            service: service.to_owned(),
+            operation: record.operation.clone(),
+            interval: record.interval,
+            count: once,
+            last: record.at,
+        }),
+    }
+}
+
+fn keep(history: &mut Vec<Record>, record: &Record) {
+    let is_once = record.interval.is_zero();
+    // What has stopped is not asked any more. Why it had to stop is remembered: that may mean that it stays stopped.
+    let ends_repeated = is_once && record.operation == "stop";
+    let replaces = |old: &Record| match is_once {
+        true => !is_failure(old) && (old.interval.is_zero() || ends_repeated),
+        false => old.operation == record.operation && old.interval == record.interval,
+    };
+    let fails = is_failure(record);
+    history.retain(|old| !(replaces(old) || (fails && is_failure(old))));
+    history.push(record.clone());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::code;
+
+    fn record(call: i64, operation: &str, interval: u64, code: u8) -> Record {
+        let interval = Duration::from_secs(interval);
+        let expected = if operation == "monitor" && interval.is_zero() { code::NOT_RUNNING } else { code::OK };
+        Record {
+            call,
+            operation: operation.into(),
+            interval,
+            is_answered: true,
+            code,
+            expected,
+            at: Some(Moment(call as u64)),
+            told: None,
+            peer: None,
+        }
+    }
+
+    fn ended(node: &str, service: &str, record: Record) -> Report {
+        let (node, service, incarnation) = (node.into(), service.into(), Incarnation::default());
+        Report::Operation {
+            node,
+            service,
+            incarnation,
+            joins: None,
+            ticket: None,
+            record,
+            reason: "no disk".into(),
+            took: Duration::ZERO,
+        }
+    }
+
+    /// The calls that are remembered after these, and how often something has failed.
+    fn check(records: &[Record], remembered: &[i64], failures: Score) {
+        let mut status = Status::default();
+        apply(&mut status, None, &Report::Joined { node: "a".into(), daemon: None, at: None });
+        for record in records {
+            apply(&mut status, None, &ended("a", "web", record.clone()));
+        }
+        let node = &status.nodes["a"];
+        let calls: Vec<i64> = node.history["web"].iter().map(|record| record.call).collect();
+        let count = node.failures.iter().fold(Score::ZERO, |sum, failure| sum + failure.count);
+        assert_eq!((&calls[..], count), (remembered, failures), "{records:?}");
+    }
+
+    #[test]
+    fn the_last_of_each_kind_is_remembered() {
+        let (probe, start) = (record(1, "monitor", 0, 7), record(2, "start", 0, 0));
+        let (watch, stop) = (record(3, "monitor", 10, 0), record(5, "stop", 0, 0));
+        let broken = record(4, "monitor", 10, 1);
+        check(std::slice::from_ref(&probe), &[1], Score::ZERO);
+        check(&[probe.clone(), start.clone(), watch.clone()], &[2, 3], Score::ZERO);
+        check(&[probe.clone(), start.clone(), watch.clone(), broken.clone()], &[2, 4], Score::new(1));
+        check(&[probe, start, watch, broken, stop], &[4, 5], Score::new(1));
+    }
+
+    #[test]
+    fn a_failed_start_or_stop_counts_like_infinitely_many_failures() {
+        check(&[record(1, "start", 0, 1)], &[1], Score::ALWAYS);
+        check(&[record(1, "stop", 0, 1)], &[1], Score::ALWAYS);
+        check(&[record(1, "start", 0, 1), record(2, "stop", 0, 0)], &[1, 2], Score::ALWAYS);
+        check(&[record(1, "monitor", 0, 0)], &[1], Score::ZERO);
+        check(&[record(1, "monitor", 10, 190)], &[1], Score::ZERO);
+    }
+
+    #[test]
+    fn what_is_cleaned_up_is_looked_at_anew() {
+        let mut status = Status::default();
+        for node in ["a", "b"] {
+            for service in ["web", "db"] {
+                apply(&mut status, None, &ended(node, service, record(1, "start", 0, 1)));
+            }
+        }
+        apply(&mut status, None, &Report::Cleanup { service: Some("web".into()), node: Some("a".into()) });
+        let left = |node: &str| {
+            let node = &status.nodes[node];
+            (node.failures.len(), node.history.len(), node.reasons.len())
+        };
+        assert_eq!((left("a"), left("b")), ((1, 1, 1), (2, 2, 2)));
+    }
+
+    #[test]
+    fn a_daemon_that_has_ended_in_order_is_told_from_one_that_was_away() {
+        let daemon = Some(Incarnation { counter: 3, random: 1 });
+        let after = |says_goodbye: bool| {
+            let mut status = Status::default();
+            apply(&mut status, None, &Report::Joined { node: "a".into(), daemon, at: None });
+            let (name, value) = (SHUTDOWN.into(), Some("1".into()));
+            if says_goodbye {
+                apply(&mut status, None, &Report::Attribute { node: "a".into(), name, value });
+            }
+            apply(&mut status, None, &Report::Left { node: "a".into(), at: None });
+            (status.nodes["a"].is_member, status.nodes["a"].ended)
+        };
+        assert_eq!([after(true), after(false)], [(false, daemon), (false, None)]);
+    }
+
+    #[test]
+    fn what_is_forgiven_leaves_what_was_good() {
+        let mut status = Status::default();
+        for record in [record(1, "start", 0, 0), record(2, "monitor", 10, 1)] {
+            apply(&mut status, None, &ended("a", "web", record));
+        }
+        apply(&mut status, None, &Report::Forgiven { node: "a".into(), service: "web".into() });
+        let node = &status.nodes["a"];
+        assert_eq!((node.failures.len(), node.reasons.len(), node.history["web"][0].call), (0, 0, 1));
+        assert_eq!(node.history["web"].len(), 1);
+    }
+
+    #[test]
+    fn a_result_that_comes_twice_is_known_even_if_its_node_has_joined_again() {
+        let mut status = Status::default();
+        let first = ended("a", "web", record(4, "start", 0, 1));
+        assert!(!is_known(&status, &first));
+        apply(&mut status, None, &first);
+        apply(&mut status, None, &Report::Joined { node: "a".into(), daemon: None, at: None });
+        assert!(is_known(&status, &first));
+        assert!(!is_known(&status, &ended("a", "web", record(5, "stop", 0, 0))));
+        assert!(!is_known(&status, &ended("a", "db", record(4, "start", 0, 0))));
+        let mut later = first.clone();
+        if let Report::Operation { incarnation, .. } = &mut later {
+            incarnation.counter += 1;
+        }
+        assert!(!is_known(&status, &later), "a new daemon counts from the beginning");
+    }
+
+    /// Its node was away, and is looked at anew: what a monitor there found meanwhile would count as a failure now.
+    #[test]
+    fn a_result_that_was_wanted_before_its_node_joined_again_is_old() {
+        let mut status = Status::default();
+        let wanted = |after: u64, call| {
+            let mut report = ended("a", "web", record(call, "monitor", 9, 0));
+            if let Report::Operation { joins, .. } = &mut report {
+                *joins = Some(after);
+            }
+            report
+        };
+        let join = Report::Joined { node: "a".into(), daemon: None, at: None };
+        apply(&mut status, None, &join);
+        assert!(!is_known(&status, &wanted(1, 4)));
+        apply(&mut status, None, &Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
+        apply(&mut status, None, &join);
+        assert!(is_known(&status, &wanted(1, 5)));
+        assert!(!is_known(&status, &wanted(2, 6)));
+    }
+}

@@ -1,0 +1,282 @@
+//! How a cluster looks, in the layout that users of `crm_mon` know.
+//!
+//! Not here: finding out what runs where (`schedule` does, on its way to a plan).
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use super::agent::answer;
+use super::configuration::{Configuration, Role, Service, ServiceKind};
+use super::effective;
+use super::plan::{Fate, Plan};
+use super::state::ClusterState;
+use super::status::Status;
+use super::words::draft;
+
+/// What is known about the members besides the status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Heading {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Who leads.
+    pub leader: Option<String>,
+    /// Whether this partition may decide.
+    pub has_quorum: bool,
+    /// Members that run nothing.
+    pub arbiters: Vec<String>,
+    /// The latest configuration: its number, when, who, what was typed.
+    pub revision: Option<(u64, String, String, String)>,
+    /// What everybody has to know as long as it is so.
+    pub warnings: Vec<String>,
+}
+
+/// The whole picture.
+#[must_use]
+pub fn draw(heading: &Heading, configuration: &Configuration, state: &ClusterState, plan: &Plan) -> String {
+    let mut text = String::new();
+    summary(&mut text, heading, configuration, plan);
+    nodes(&mut text, heading, plan);
+    services(&mut text, configuration, plan);
+    volumes(&mut text, state);
+    failed(&mut text, &state.status);
+    text.trim_end().to_owned()
+}
+
+/// Only what these words name: `nodes`, `resources`, or a service.
+#[must_use]
+pub fn draw_parts(heading: &Heading, configuration: &Configuration, plan: &Plan, words: &[String]) -> String {
+    let mut text = String::new();
+    for word in words {
+        match word.as_str() {
+            "nodes" => nodes(&mut text, heading, plan),
+            "resources" => services(&mut text, configuration, plan),
+            service => draft::find(&configuration.services, service)
+                .into_iter()
+                .for_each(|service| draw_service(&mut text, service, plan, "  ")),
+        }
+    }
+    text.trim_matches('\n').to_owned()
+}
+
+fn services(text: &mut String, configuration: &Configuration, plan: &Plan) {
+    let _ = writeln!(text, "\nFull List of Resources:");
+    for service in &configuration.services {
+        draw_service(text, service, plan, "  ");
+    }
+    if configuration.services.is_empty() {
+        let _ = writeln!(text, "  * No resources");
+    }
+}
+
+fn summary(text: &mut String, heading: &Heading, configuration: &Configuration, plan: &Plan) {
+    let quorum = if heading.has_quorum { "partition with quorum" } else { "partition WITHOUT quorum" };
+    let leader = heading.leader.as_deref().unwrap_or("NONE");
+    let _ = writeln!(text, "Cluster Summary:\n  * Cluster name: {}", heading.cluster);
+    let _ = writeln!(text, "  * Current DC: {leader} - {quorum}");
+    if let Some((number, at, by, sentence)) = &heading.revision {
+        let _ = writeln!(text, "  * Last change:  {at} by {by}: {sentence} (revision {number})");
+    }
+    let _ = writeln!(text, "  * {} nodes configured", plan.nodes.len());
+    let _ = writeln!(text, "  * {} resource instances configured", plan.fates.len());
+    for warning in &heading.warnings {
+        let _ = writeln!(text, "  * WARNING: {warning}");
+    }
+    if configuration.options.is_maintained {
+        let _ = writeln!(text, "\n              *** Resource management is DISABLED ***");
+        let _ = writeln!(text, "  The cluster will not attempt to start, stop or recover services");
+    }
+}
+
+fn nodes(text: &mut String, heading: &Heading, plan: &Plan) {
+    let _ = writeln!(text, "\nNode List:");
+    for (name, state) in plan.nodes.iter().filter(|(_, state)| !matches!(*state, "online" | "offline")) {
+        let _ = writeln!(text, "  * Node {name}: {}", state.replace("unclean", "UNCLEAN"));
+    }
+    for (state, title) in [("online", "Online"), ("offline", "OFFLINE")] {
+        let there: Vec<&str> =
+            plan.nodes.iter().filter(|(_, found)| *found == state).map(|(name, _)| name.as_str()).collect();
+        list(text, "  ", title, &there);
+    }
+    list(text, "  ", "Arbiters", &heading.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
+}
+
+fn list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
+    if !names.is_empty() {
+        let _ = writeln!(text, "{indent}* {title}: [ {} ]", names.join(" "));
+    }
+}
+
+fn draw_service(text: &mut String, service: &Service, plan: &Plan, indent: &str) {
+    match &service.kind {
+        ServiceKind::Primitive(primitive) => {
+            let Some(fate) = plan.fates.iter().find(|fate| fate.service == service.id) else { return };
+            let _ = writeln!(text, "{indent}* {}\t({}):\t {}", service.id, primitive.agent, place(fate));
+        }
+        ServiceKind::Group(members) => {
+            let _ = writeln!(text, "{indent}* Resource Group: {}:", service.id);
+            members.iter().for_each(|member| draw_service(text, member, plan, &format!("{indent}  ")));
+        }
+        ServiceKind::Clone(inner) => draw_clone(text, service, inner, plan, indent),
+    }
+}
+
+fn place(fate: &Fate) -> String {
+    let reason = fate.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    match fate.before.nodes.as_slice() {
+        [] => format!("Stopped{reason}"),
+        nodes => format!("{} {}{reason}", fate.before.role, nodes.join(" ")),
+    }
+}
+
+fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan, indent: &str) {
+    let promotable = if service.meta.is_promotable.unwrap_or(false) { " (promotable)" } else { "" };
+    let _ = writeln!(text, "{indent}* Clone Set: {} [{}]{promotable}:", service.id, inner.id);
+    // Of a cloned group, its first member stands for all.
+    let leaf = match &inner.kind {
+        ServiceKind::Group(members) => members.first().map_or(&inner.id, |first| &first.id),
+        _ => &inner.id,
+    };
+    let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| fate.service == *leaf).collect();
+    let mut somewhere = BTreeSet::new();
+    for (role, title) in [(Role::Promoted, "Promoted"), (Role::Unpromoted, "Unpromoted"), (Role::Started, "Started")] {
+        let with_role = fates.iter().filter(|fate| fate.before.role == role);
+        let there: Vec<&str> = with_role.flat_map(|fate| fate.before.nodes.iter().map(String::as_str)).collect();
+        somewhere.extend(there.iter().copied());
+        list(text, &format!("{indent}  "), title, &there);
+    }
+    let nowhere: Vec<&str> =
+        plan.nodes.iter().map(|(name, _)| name.as_str()).filter(|name| !somewhere.contains(name)).collect();
+    list(text, &format!("{indent}  "), "Stopped", &nowhere);
+}
+
+/// Who may write, and whose copies count.
+fn volumes(text: &mut String, state: &ClusterState) {
+    let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
+    let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
+    let records =
+        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.counted.is_empty());
+    let mut lines: Vec<String> = Vec::new();
+    for (resource, record) in records {
+        let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
+        let counted: Vec<&str> = record.counted.keys().map(String::as_str).collect();
+        lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", counted.join(" ")));
+    }
+    for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
+        if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
+            lines.push(format!(
+                "  * {resource}: WAITS until somebody says which data is good: `shimai primary --force {resource}` on that node"
+            ));
+        }
+    }
+    for resource in unprotected.values() {
+        lines.push(format!(
+            "  * {resource}: NOT PROTECTED: its peer is a kernel, so only `shimai primary {resource}` promotes it"
+        ));
+    }
+    if !lines.is_empty() {
+        let _ = writeln!(text, "\nReplicated Volumes:\n{}", lines.join("\n"));
+    }
+}
+
+fn failed(text: &mut String, status: &Status) {
+    let mut lines = Vec::new();
+    for (node, known) in &status.nodes {
+        for (service, history) in &known.history {
+            for record in history.iter().filter(|record| !is_expected(record)) {
+                let what = match record.interval.as_secs() {
+                    0 => record.operation.clone(),
+                    seconds => format!("{seconds}s-interval {}", record.operation),
+                };
+                let found = if record.is_answered { answer::words(record.code) } else { "Timed Out" };
+                let reason = known.reasons.get(service).filter(|reason| !reason.is_empty());
+                let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+                lines.push(format!("  * {service} {what} on {node} returned '{found}'{reason}"));
+            }
+        }
+    }
+    if !lines.is_empty() {
+        let _ = writeln!(text, "\nFailed Resource Actions:\n{}", lines.join("\n"));
+    }
+}
+
+fn is_expected(record: &super::status::Record) -> bool {
+    let is_look = record.operation == "monitor" && record.interval.is_zero();
+    is_look || record.is_answered && answer::is_expected(record.code, record.expected)
+}
+
+/// How often services have failed, as far as they are meant; of all and everywhere if nothing is said.
+#[must_use]
+pub fn failures(status: &Status, services: &[String], node: Option<&str>) -> String {
+    let mut text = String::new();
+    for (name, known) in status.nodes.iter().filter(|(name, _)| node.is_none_or(|node| node == *name)) {
+        for failure in &known.failures {
+            if services.is_empty() || services.contains(&failure.service) {
+                let what = &failure.operation;
+                let _ = writeln!(text, "{}: {what} on {name} failed {} times", failure.service, failure.count);
+            }
+        }
+    }
+    if text.is_empty() { "nothing has failed".into() } else { text.trim_end().to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schedule;
+    use crate::state::{Entry, LeaderId, Member, MemberKind, Revision};
+    use crate::status::Moment;
+    use crate::{history::Report, words};
+
+    #[test]
+    fn a_cluster_looks_as_users_of_crm_mon_expect() {
+        let mut state = ClusterState::default();
+        let mut follow = |entry| state.apply(LeaderId::default(), &entry).expect("it fits");
+        for (number, node) in [(1, "alpha"), (2, "bravo")] {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let member = Member { number, kind, addresses, fingerprint, incarnation: None };
+            follow(Entry::Admit { node: node.into(), member });
+        }
+        follow(Entry::Report(Report::Joined { node: "alpha".into(), daemon: None, at: None }));
+        let text = "property set stonith-enabled=false\nresource create web ocf:heartbeat:nginx --group site\n\
+                    resource create address vip ip=192.0.2.1 --group site\n";
+        let configuration = words::load(&effective::written(&state), text).expect("it can be read").configuration;
+        let (at, by) = (Moment(0), "root".to_owned());
+        let revision = Revision { number: 0, at, by, sentence: "config load".into(), configuration };
+        state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");
+        let configuration = effective::configuration(&state);
+        let plan = schedule(&configuration, &effective::status(&state, true), Moment(0));
+        let heading = Heading {
+            cluster: "lab".into(),
+            leader: Some("alpha".into()),
+            has_quorum: true,
+            arbiters: vec!["charlie".into()],
+            revision: Some((1, "today".into(), "root".into(), "config load".into())),
+            warnings: vec!["all of this is made up".into()],
+        };
+        let expected = "\
+Cluster Summary:
+  * Cluster name: lab
+  * Current DC: alpha - partition with quorum
+  * Last change:  today by root: config load (revision 1)
+  * 2 nodes configured
+  * 2 resource instances configured
+  * WARNING: all of this is made up
+
+Node List:
+  * Online: [ alpha ]
+  * OFFLINE: [ bravo ]
+  * Arbiters: [ charlie ]
+
+Full List of Resources:
+  * Resource Group: site:
+    * web\t(ocf:heartbeat:nginx):\t Stopped
+    * address\t(vip):\t Stopped";
+        assert_eq!(draw(&heading, &configuration, &state, &plan), expected);
+        let part = |words: &[&str]| {
+            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+            draw_parts(&heading, &configuration, &plan, &words)
+        };
+        assert_eq!(part(&["web"]), "  * web\t(ocf:heartbeat:nginx):\t Stopped");
+        assert!(part(&["nodes"]).starts_with("Node List:\n  * Online: [ alpha ]"));
+    }
+}

@@ -1,0 +1,308 @@
+//! A program that says where services go (`policy-exec`), as rgmanager's event scripts do.
+//!
+//! It is told how things are, and answers with the nodes that it wants for each service. That is never carried out as it stands: it
+//! is checked, and becomes locations in the configuration. So the scheduler keeps orders, bans and grants as ever, every member can work
+//! out the same plan and say why, and a program that fails changes nothing.
+//!
+//! Not here: when it is asked (`controller::policy`), running it (`manager`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+use thiserror::Error;
+
+use super::configuration::{Configuration, Location, Role, Service, ServiceKind};
+use super::effective;
+use super::plan::Plan;
+use super::score::Score;
+use super::status::Status;
+use super::words::{Change, draft};
+
+/// How long the program may take. Plans wait for it.
+pub const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How the names of locations begin that the program has asked for.
+const PREFIX: &str = "policy-exec-";
+
+/// What the first node of a list is worth: more than any stickiness of a domain, and less than an operator's move.
+const BEST: i64 = 900_000;
+
+/// What the program reads, as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Question {
+    cluster: String,
+    nodes: BTreeMap<String, NodeFacts>,
+    services: BTreeMap<String, ServiceFacts>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+struct NodeFacts {
+    state: &'static str,
+    attributes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+struct ServiceFacts {
+    running_on: Vec<String>,
+    promoted_on: Vec<String>,
+    failed_on: Vec<String>,
+}
+
+/// An answer that has made sense: for some services their nodes, the best first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Wishes(BTreeMap<String, Vec<String>>);
+
+/// Why an answer is not followed.
+#[derive(Debug, Error)]
+pub enum PolicyError {
+    /// It has another form.
+    #[error(r#"its answer is not like {{"SERVICE": ["NODE", …], …}}: {0}"#)]
+    Form(#[from] serde_json::Error),
+    /// Members of groups and clones go where these go, and a fencing device that is nowhere fences nobody.
+    #[error("it places {0:?}, which is not among the services that it was told of")]
+    Service(String),
+    /// An arbiter is none.
+    #[error("it wants {service} on {node:?}, which is not among the nodes that it was told of")]
+    Node {
+        /// Which service.
+        service: String,
+        /// What was said.
+        node: String,
+    },
+    /// It would have two places in the order.
+    #[error("it names {node} twice for {service}")]
+    Twice {
+        /// Which service.
+        service: String,
+        /// Which node.
+        node: String,
+    },
+}
+
+impl Question {
+    /// How things are; `plan` is the one that would be carried out now, and `status` what it was made from.
+    #[must_use]
+    pub fn new(cluster: &str, written: &Configuration, status: &Status, plan: &Plan) -> Self {
+        let node = |(name, state): &(String, &'static str)| {
+            (name.clone(), NodeFacts { state, attributes: attributes(written, status, name) })
+        };
+        let service = |service: &Service| {
+            (service.id.clone(), ServiceFacts::new(status, plan, &effective::primitives(written, &service.id)))
+        };
+        Self {
+            cluster: cluster.to_owned(),
+            nodes: plan.nodes.iter().map(node).collect(),
+            services: placeable(written).map(service).collect(),
+        }
+    }
+}
+
+impl ServiceFacts {
+    fn new(status: &Status, plan: &Plan, parts: &[String]) -> Self {
+        let places = || plan.fates.iter().filter(|fate| parts.contains(&fate.service)).map(|fate| &fate.before);
+        let names = |mut nodes: Vec<String>| {
+            nodes.sort();
+            nodes.dedup();
+            nodes
+        };
+        let promoted = places().filter(|place| place.role == Role::Promoted);
+        let failed = status.nodes.iter().filter(|(_, it)| it.failures.iter().any(|it| parts.contains(&it.service)));
+        Self {
+            running_on: names(places().flat_map(|place| place.nodes.clone()).collect()),
+            promoted_on: names(promoted.flat_map(|place| place.nodes.clone()).collect()),
+            failed_on: failed.map(|(name, _)| name.clone()).collect(),
+        }
+    }
+}
+
+impl Wishes {
+    /// Reads what the program has printed.
+    ///
+    /// # Errors
+    /// If any part of it makes no sense; then none is followed.
+    pub fn read(written: &Configuration, answer: &[u8]) -> Result<Self, PolicyError> {
+        let wishes: BTreeMap<String, Vec<String>> = serde_json::from_slice(answer)?;
+        for (service, nodes) in &wishes {
+            if placeable(written).all(|known| known.id != *service) {
+                return Err(PolicyError::Service(service.clone()));
+            }
+            for (index, node) in nodes.iter().enumerate() {
+                let (service, name) = (service.clone(), node.clone());
+                if !is_node(written, node) {
+                    return Err(PolicyError::Node { service, node: name });
+                }
+                if nodes[..index].contains(node) {
+                    return Err(PolicyError::Twice { service, node: name });
+                }
+            }
+        }
+        Ok(Self(wishes))
+    }
+
+    /// The configuration with their locations in place of those that it has; `None` if that is the same. Services and nodes that have gone
+    /// since the answer are passed over.
+    #[must_use]
+    pub fn follow(&self, written: &Configuration, status: &Status) -> Option<Change> {
+        let wanted = placeable(written).filter_map(|service| Some((service, self.0.get(&service.id)?)));
+        let locations = wanted.flat_map(|(service, nodes)| place(written, status, service, nodes)).collect();
+        let words = |(id, nodes): (&String, &Vec<String>)| match nodes.is_empty() {
+            true => format!("{id} nowhere"),
+            false => format!("{id} on {}", nodes.join(" or ")),
+        };
+        let said: Vec<String> = self.0.iter().map(words).collect();
+        let said = if said.is_empty() { "nothing".to_owned() } else { said.join(", ") };
+        replace(written, locations, format!("policy-exec wants {said}"))
+    }
+}
+
+/// Without an answer the locations of an earlier one hold, but for nodes that have left.
+#[must_use]
+pub fn prune(written: &Configuration) -> Option<Change> {
+    let kept = written.locations.iter().filter(|location| is_ours(location) && is_node(written, &location.node));
+    replace(written, kept.cloned().collect(), "policy-exec has wanted something on a node that has left".into())
+}
+
+fn placeable(written: &Configuration) -> impl Iterator<Item = &Service> {
+    let is_device = |part: &&Service| matches!(&part.kind, ServiceKind::Primitive(it) if it.is_device());
+    written.services.iter().filter(move |service| !draft::all(std::slice::from_ref(*service)).iter().any(is_device))
+}
+
+fn is_node(written: &Configuration, name: &str) -> bool {
+    written.nodes.iter().any(|node| node.name == name)
+}
+
+fn is_ours(location: &Location) -> bool {
+    location.id.starts_with(PREFIX)
+}
+
+fn attributes(written: &Configuration, status: &Status, name: &str) -> BTreeMap<String, String> {
+    let lasting = written.nodes.iter().filter(|node| node.name == name).flat_map(|node| &node.attributes);
+    let passing = status.nodes.get(name).into_iter().flat_map(|node| &node.attributes);
+    lasting.chain(passing).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Nodes that are not named stay possible: a service whose nodes are all lost must not depend on the program then.
+fn place(written: &Configuration, status: &Status, service: &Service, nodes: &[String]) -> Vec<Location> {
+    let id = &service.id;
+    let is_for_promoted = service.meta.is_promotable == Some(true);
+    let location = |node: &str, score| Location {
+        is_for_promoted,
+        ..Location::new(format!("{PREFIX}{id}-on-{node}"), id, node, score)
+    };
+    if nodes.is_empty() {
+        return written.nodes.iter().map(|node| location(&node.name, Score::NEVER)).collect();
+    }
+    let step = BEST / i64::try_from(nodes.len()).unwrap_or(BEST);
+    let is_open = |node: &str| is_node(written, node) && !(is_for_promoted && is_unwilling(written, status, id, node));
+    let ranked = (0..).zip(nodes).filter(|(_, node)| is_open(node));
+    ranked.map(|(before, node)| location(node, Score::new(BEST - before * step))).collect()
+}
+
+/// Whether a location would promote an instance that has not offered itself. What says "never" is safe from that.
+fn is_unwilling(written: &Configuration, status: &Status, clone: &str, node: &str) -> bool {
+    let attributes = attributes(written, status, node);
+    let parts = effective::primitives(written, clone);
+    let mut scores = parts.iter().filter_map(|part| attributes.get(&format!("master-{part}"))?.parse::<Score>().ok());
+    !scores.any(|score| score >= Score::ZERO || score == Score::NEVER)
+}
+
+fn replace(written: &Configuration, locations: Vec<Location>, sentence: String) -> Option<Change> {
+    if written.locations.iter().filter(|location| is_ours(location)).eq(&locations) {
+        return None;
+    }
+    let mut configuration = written.clone();
+    configuration.locations.retain(|location| !is_ours(location));
+    configuration.locations.extend(locations);
+    Some(Change { configuration, sentence, ..Change::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain;
+    use crate::effective::tests::state;
+    use crate::status::Moment;
+
+    const SHOP: &str = "property set stonith-enabled=false\nresource create web Dummy --group shop\n\
+                        resource create db Dummy\nconstraint location db prefers a=500\nconstraint location shop prefers b=5\n\
+                        node attribute b rack=7\n";
+
+    /// Where things start after these answers, one after the other; or why the last one is not followed.
+    fn check(more: &str, answers: &[&str], expected: &str) {
+        let state = state(&format!("{SHOP}{more}"));
+        let (mut written, status) = (effective::written(&state), effective::status(&state, true));
+        for answer in answers {
+            let wishes = match Wishes::read(&written, answer.as_bytes()) {
+                Ok(wishes) => wishes,
+                Err(error) => return assert!(error.to_string().contains(expected), "{error}"),
+            };
+            written = wishes.follow(&written, &status).map_or(written, |change| change.configuration);
+            assert!(wishes.follow(&written, &status).is_none(), "the same answer is no change");
+        }
+        let plan = domain::plan(&written, &status, Moment(0));
+        let mut starts: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
+        starts.retain(|action| action.starts_with("start ") || action.starts_with("promote "));
+        starts.sort();
+        assert_eq!(starts.join(", "), expected);
+        let withdrawn = Wishes::default().follow(&written, &status).map_or(written, |change| change.configuration);
+        assert_eq!(withdrawn, effective::written(&state), "nothing stays");
+    }
+
+    #[test]
+    fn an_answer_counts_more_than_wishes_and_less_than_bans() {
+        check("", &["{}"], "start db on a, start web on b");
+        check("", &[r#"{"db": ["b", "a"], "shop": ["b"]}"#], "start db on b, start web on b");
+        check("", &[r#"{"db": []}"#], "start web on b");
+        check("", &[r#"{"db": []}"#, r#"{"shop": ["a"]}"#], "start db on a, start web on a");
+        check("resource ban db b", &[r#"{"db": ["b"], "shop": []}"#], "start db on a");
+        check("node standby b", &[r#"{"db": ["b"], "shop": []}"#], "start db on a");
+    }
+
+    #[test]
+    fn a_bad_answer_is_rejected_as_a_whole() {
+        check("", &[""], "is not like");
+        check("", &[r#"{"db": "a"}"#], "is not like");
+        check("", &[r#"{"db": ["a"], "web": ["a"]}"#], r#"it places "web""#);
+        check("", &[r#"{"db": ["c"]}"#], r#"db on "c""#);
+        check("", &[r#"{"db": ["a", "b", "a"]}"#], "names a twice");
+        check("stonith create power fence_x", &[r#"{"power": []}"#], r#"it places "power""#);
+    }
+
+    #[test]
+    fn no_instance_is_promoted_that_has_not_offered_itself() {
+        let answer = [r#"{"db": [], "shop": [], "pg-clone": ["b", "a"]}"#];
+        for (score, promoted) in [("", "a"), ("-1", "a"), ("-INFINITY", "a"), ("1", "b")] {
+            let scores = format!("node attribute a master-pg=100\nnode attribute b master-pg={score}");
+            let expected = format!("promote pg on {promoted}, start pg on a, start pg on b");
+            check(&format!("resource create pg pgsql promotable\n{scores}"), &answer, &expected);
+        }
+    }
+
+    #[test]
+    fn nothing_is_wanted_on_a_node_that_has_left() {
+        let state = state("resource create db Dummy");
+        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let wishes = Wishes::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
+        let mut written = wishes.follow(&written, &status).unwrap().configuration;
+        assert!(prune(&written).is_none());
+        written.nodes.pop();
+        for change in [prune(&written), wishes.follow(&written, &status)] {
+            assert_eq!(crate::words::check(&change.unwrap().configuration), Ok(()));
+        }
+    }
+
+    #[test]
+    fn the_question_keeps_its_form() {
+        let state = state(SHOP);
+        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let plan = domain::plan(&written, &status, Moment(0));
+        let idle = serde_json::json!({"running_on": [], "promoted_on": [], "failed_on": []});
+        let expected = serde_json::json!({
+            "cluster": "lab",
+            "nodes": {"a": {"state": "online", "attributes": {}}, "b": {"state": "online", "attributes": {"rack": "7"}}},
+            "services": {"db": idle, "shop": idle},
+        });
+        assert_eq!(serde_json::to_value(Question::new("lab", &written, &status, &plan)).unwrap(), expected);
+    }
+}

@@ -1,0 +1,173 @@
+//! Why a service is where it is: what speaks for and against each node, and whom it goes by.
+//!
+//! The scores are those of the round itself. The reasons beside them are the rules that say something about that node; a wish that came
+//! from another service is in the score, and named below.
+
+use std::fmt::Write;
+
+use super::Round;
+use super::machine::NodeIndex;
+use super::outcome::described;
+use super::part::{Kind, PartIndex, Scores};
+use crate::score::Score;
+
+/// Lines about nodes, and about other services; a person reads no more.
+const LINES_MAX: usize = 16;
+
+impl Round<'_> {
+    /// In words; `None` if there is no such service.
+    pub(crate) fn account(mut self, service: &str) -> Option<String> {
+        let part = self.named(service)?;
+        self.learn();
+        self.choose_fenced();
+        self.weigh();
+        let leaf = self.leaves(part).first().copied().unwrap_or(part);
+        let beforehand = self[leaf].scores.clone();
+        for root in self.roots_by_priority() {
+            self.assign(root, None);
+        }
+        // Instances of a clone share the nodes among them: what each of them may not use says nothing about the clone.
+        let is_cloned = self.instance(leaf).is_some();
+        let scores = if is_cloned { beforehand } else { self[leaf].scores.clone() };
+        let mut lines: Vec<String> = self.nodes().map(|node| self.about(part, leaf, node, &scores)).collect();
+        lines.extend(self.whom_it_goes_by(part));
+        let left = lines.len().saturating_sub(LINES_MAX);
+        lines.truncate(LINES_MAX);
+        lines.extend((left > 0).then(|| format!("  and {left} more")));
+        Some(lines.join("\n"))
+    }
+
+    fn about(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> String {
+        let (name, state) = described(&self[node]);
+        let score = scores.get(&node).map_or("no rule allows it there".to_owned(), |score| in_words(*score));
+        let mut reasons = Vec::new();
+        if state != "online" {
+            reasons.push(format!("the node is {state}"));
+        }
+        let family = self.family(part);
+        for location in &self.configuration.locations {
+            if location.node == name && family.contains(&location.service.as_str()) {
+                let promoted = if location.is_for_promoted { " for being promoted" } else { "" };
+                reasons.push(format!("{} says {}{promoted}", location.id, in_words(location.score)));
+            }
+        }
+        let alike: Vec<PartIndex> = self.all().filter(|other| self[*other].name() == self[leaf].name()).collect();
+        if alike.iter().any(|other| self[*other].running_on.contains(&node)) {
+            let stickiness = self[leaf].meta.stickiness.unwrap_or_default();
+            reasons.push(format!("it runs there (resource-stickiness {stickiness})"));
+        }
+        if self.can_be_promoted(leaf) {
+            let said = self[node].attributes.get(&format!("master-{}", self[leaf].name()));
+            reasons.push(match said {
+                Some(score) => format!("it could be promoted there ({score})"),
+                None => "nothing says that it could be promoted there".to_owned(),
+            });
+        }
+        let failures = self.failures(leaf, node);
+        if failures > Score::ZERO {
+            let threshold = self[leaf].meta.migration_threshold.unwrap_or(Score::ALWAYS);
+            let verdict = if failures >= threshold { "too often" } else { "and may go on" };
+            reasons.push(format!("it has failed there {verdict} ({failures} of {threshold})"));
+        }
+        let mut line = format!("  {name}: {score}");
+        if !reasons.is_empty() {
+            let _ = write!(line, ": {}", reasons.join("; "));
+        }
+        line
+    }
+
+    /// The names by which rules mean a part: its own, and those of all that it stands in or that stand in it alone.
+    fn family(&self, part: PartIndex) -> Vec<&str> {
+        let mut names = vec![self[part].name()];
+        let mut outer = self[part].parent;
+        while let Some(index) = outer {
+            names.push(self[index].name());
+            outer = self[index].parent;
+        }
+        let mut inner = part;
+        while let Some(child) = self[inner].children.first().copied().filter(|_| self[inner].kind != Kind::Primitive) {
+            names.push(self[child].name());
+            inner = child;
+        }
+        names
+    }
+
+    fn whom_it_goes_by(&self, part: PartIndex) -> Vec<String> {
+        let family = self.family(part);
+        let mut lines = Vec::new();
+        for tie in &self.configuration.colocations {
+            if !family.contains(&tie.dependent.as_str()) {
+                continue;
+            }
+            let role = tie.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
+            let (one, other) = (&tie.dependent, &tie.primary);
+            let rule = match tie.score {
+                Score::ALWAYS => format!("{one} must be where {other} is{role}"),
+                Score::NEVER => format!("{one} must not be where {other} is{role}"),
+                score if score < Score::ZERO => format!("{one} would rather not be where {other} is{role}"),
+                _ => format!("{one} likes to be where {other} is{role}"),
+            };
+            lines.push(format!("  {rule} ({}: {})", tie.id, tie.score));
+        }
+        lines
+    }
+}
+
+fn in_words(score: Score) -> String {
+    match score {
+        Score::NEVER => "never".to_owned(),
+        Score::ALWAYS => "always".to_owned(),
+        score => score.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::configuration::Configuration;
+    use crate::status::{Join, Moment, NodeStatus, Record, Status, code};
+    use crate::{why, words};
+
+    fn node(runs: Option<&str>) -> NodeStatus {
+        let started = Record {
+            call: 1,
+            operation: "start".into(),
+            interval: Duration::ZERO,
+            is_answered: true,
+            code: code::OK,
+            expected: code::OK,
+            at: None,
+            told: None,
+            peer: None,
+        };
+        NodeStatus {
+            is_member: true,
+            has_manager: true,
+            join: Join::Member,
+            is_expected: true,
+            history: runs.map(|service| (service.to_owned(), vec![started])).into_iter().collect(),
+            ..NodeStatus::default()
+        }
+    }
+
+    #[test]
+    fn what_speaks_for_a_node_is_said() {
+        let text = "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create db systemd:db\n\
+                    resource create web systemd:nginx\nconstraint location web prefers a=50\n\
+                    constraint colocation add web with db\nnode standby b\n";
+        let configuration = words::load(&Configuration::default(), text).expect("it can be read").configuration;
+        let nodes = [("a".to_owned(), node(Some("web"))), ("b".to_owned(), node(None))].into();
+        let status = Status { has_quorum: true, had_quorum: true, nodes };
+        let told = why(&configuration, &status, Moment(0), "web").expect("there is one");
+        for line in [
+            "web: Started on a",
+            "  a: 50: location-web-a-50 says 50; it runs there (resource-stickiness 0)",
+            "  b: never: the node is standby",
+            "  web must be where db is (colocation-web-db-INFINITY: INFINITY)",
+        ] {
+            assert!(told.lines().any(|found| found == line), "{line:?} is missing in\n{told}");
+        }
+        assert_eq!(why(&configuration, &status, Moment(0), "nothing"), None);
+    }
+}

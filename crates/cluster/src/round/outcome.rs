@@ -1,0 +1,192 @@
+//! From settled steps to a plan: what is done, in which order, and what has become of each service then.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Round;
+use super::machine::{Machine, NodeIndex};
+use super::part::PartIndex;
+use super::steps::StepIndex;
+use crate::configuration::{NoQuorum, Role};
+use crate::plan::{Action, Fate, Place, Plan, Reason, Task};
+
+impl Round<'_> {
+    /// What has been decided.
+    pub(super) fn outcome(mut self) -> Plan {
+        let before = self.predecessors();
+        let done = in_order(&before);
+        let places: BTreeMap<StepIndex, usize> = done.iter().enumerate().map(|(place, step)| (*step, place)).collect();
+        let mut order = Vec::new();
+        for (then, firsts) in &before {
+            order.extend(firsts.iter().map(|first| (places[first], places[then])));
+        }
+        order.sort_unstable();
+        let actions = done.iter().map(|step| self.action(*step)).collect();
+        self.explain();
+        let nodes = self.machines.iter().map(described).collect();
+        let (fencing_delays, next_change) = (self.fencing_delays(), self.next_change());
+        Plan { nodes, fates: self.fates(&done), actions, order, fencing_delays, next_change }
+    }
+
+    /// For each step that is done, those that must have ended before it begins.
+    fn predecessors(&self) -> BTreeMap<StepIndex, BTreeSet<StepIndex>> {
+        let mut direct: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
+        for bond in &self.steps.bonds {
+            direct.entry(bond.then).or_default().push(bond.first);
+        }
+        let all = (0..self.steps.all.len()).map(StepIndex);
+        let done = all.filter(|step| self.is_action(*step) && self.steps.is_done(*step));
+        done.map(|step| {
+            let (mut found, mut passed) = (BTreeSet::new(), BTreeSet::new());
+            let mut left = direct.get(&step).cloned().unwrap_or_default();
+            while let Some(first) = left.pop() {
+                match &self.steps.all[first.0].milestone {
+                    Some(milestone) => left.extend(&milestone.steps),
+                    // Nobody does it, but what comes before it still comes before what follows.
+                    None if self.steps.all[first.0].is_pretended && self.steps.is_done(first) => {
+                        let earlier = direct.get(&first).filter(|_| passed.insert(first));
+                        left.extend(earlier.into_iter().flatten());
+                    }
+                    None if self.steps.is_done(first) && first != step => {
+                        found.insert(first);
+                    }
+                    None => {}
+                }
+            }
+            (step, found)
+        })
+        .collect()
+    }
+
+    /// Whether somebody has to do something.
+    fn is_action(&self, StepIndex(index): StepIndex) -> bool {
+        let step = &self.steps.all[index];
+        step.milestone.is_none() && !step.is_pretended
+    }
+
+    fn action(&self, StepIndex(index): StepIndex) -> Action {
+        let step = &self.steps.all[index];
+        let node = step.node.map(|node| self[node].name.clone()).unwrap_or_default();
+        let service = match step.part {
+            Some(part) => self[part].name(),
+            None if step.task == Task::Fence => &self.configuration.options.fencing_action,
+            None => "",
+        };
+        Action { service: service.into(), task: step.task, node }
+    }
+
+    /// Notes for what is not started why not.
+    fn explain(&mut self) {
+        for part in self.primitives() {
+            let starts = self.steps.of(part, Task::Start);
+            let blocked = starts.iter().map(|start| &self.steps.all[start.0]).find(|step| !step.is_possible);
+            let because_of = blocked.map(|step| step.because_of);
+            let reason = match because_of {
+                Some(Some(first)) => Reason::Waits(self[first].name().into()),
+                Some(None) if self.without_quorum() != NoQuorum::Ignore => Reason::NoQuorum,
+                _ if !self[part].is_managed => Reason::Unmanaged,
+                _ => continue,
+            };
+            self[part].obstacle.get_or_insert(reason);
+        }
+    }
+
+    /// Of a clone, instances that run nowhere are told once, if none runs.
+    fn fates(&self, done: &[StepIndex]) -> Vec<Fate> {
+        let mut steps: BTreeMap<PartIndex, Vec<StepIndex>> = BTreeMap::new();
+        for step in done {
+            if let Some(part) = self.steps.all[step.0].part {
+                steps.entry(part).or_default().push(*step);
+            }
+        }
+        let is_idle = |fate: &Fate| fate.before.nodes.is_empty() && fate.after.nodes.is_empty();
+        let mut fates = Vec::new();
+        for part in self.primitives() {
+            let now = &self[part];
+            let before = (now.places(), now.role);
+            let after = self.after(part, steps.get(&part).map_or(&[], Vec::as_slice));
+            fates.push(Fate {
+                service: now.name().into(),
+                before: self.place(&before.0, before.1),
+                reason: now.obstacle.clone().filter(|_| after.0.is_empty()),
+                after: self.place(&after.0, after.1),
+            });
+        }
+        let busy: BTreeSet<String> =
+            fates.iter().filter(|fate| !is_idle(fate)).map(|fate| fate.service.clone()).collect();
+        let mut told = BTreeSet::new();
+        fates.retain(|fate| !is_idle(fate) || (!busy.contains(&fate.service) && told.insert(fate.service.clone())));
+        fates
+    }
+
+    /// Where a service is when all is done.
+    fn after(&self, part: PartIndex, done: &[StepIndex]) -> (Vec<NodeIndex>, Role) {
+        let (mut nodes, mut role) = (self[part].places(), self[part].role);
+        nodes.retain(|node| !self[*node].is_fenced);
+        let can_be_promoted = self.can_be_promoted(part);
+        for StepIndex(index) in done {
+            let step = &self.steps.all[*index];
+            let Some(node) = step.node else { continue };
+            match step.task {
+                Task::Stop => nodes.retain(|other| *other != node),
+                Task::Start => {
+                    nodes.push(node);
+                    role = if can_be_promoted { Role::Unpromoted } else { Role::Started };
+                }
+                Task::MigrateFrom if !nodes.contains(&node) => nodes.push(node),
+                Task::Promote => role = Role::Promoted,
+                Task::Demote => role = Role::Unpromoted,
+                _ => {}
+            }
+        }
+        (nodes, role)
+    }
+
+    fn place(&self, nodes: &[NodeIndex], role: Role) -> Place {
+        let role = if nodes.is_empty() { Role::Stopped } else { role };
+        Place { nodes: nodes.iter().map(|node| self[*node].name.clone()).collect(), role }
+    }
+}
+
+/// Steps so that each comes after those it waits for; of those that could be next, the first one named. A circle, which only
+/// contradicting rules can make, is broken where it was named first.
+fn in_order(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex> {
+    let mut after: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
+    let mut waits: BTreeMap<StepIndex, usize> = BTreeMap::new();
+    for (then, firsts) in before {
+        waits.insert(*then, firsts.len());
+        for first in firsts {
+            after.entry(*first).or_default().push(*then);
+        }
+    }
+    let mut ready: BTreeSet<StepIndex> =
+        waits.iter().filter(|(_, count)| **count == 0).map(|(step, _)| *step).collect();
+    let mut order = Vec::new();
+    while let Some(next) = ready.pop_first().or_else(|| waits.keys().next().copied()) {
+        waits.remove(&next);
+        order.push(next);
+        for then in after.get(&next).into_iter().flatten() {
+            if let Some(count) = waits.get_mut(then) {
+                *count -= 1;
+                if *count == 0 {
+                    ready.insert(*then);
+                }
+            }
+        }
+    }
+    order
+}
+
+/// A node by name, with its state in words.
+pub(super) fn described(machine: &Machine) -> (String, &'static str) {
+    let state = match machine {
+        Machine { is_unclean: true, is_online: true, .. } => "unclean (online)",
+        Machine { is_unclean: true, .. } => "unclean (offline)",
+        Machine { is_pending: true, .. } => "pending",
+        Machine { is_online: false, .. } => "offline",
+        Machine { is_leaving: true, .. } => "shutting down",
+        Machine { is_maintained: true, .. } => "maintenance",
+        Machine { is_standby: true, .. } => "standby",
+        _ => "online",
+    };
+    (machine.name.clone(), state)
+}

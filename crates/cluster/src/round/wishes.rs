@@ -1,0 +1,208 @@
+//! Which part likes which node, before anyone looks at the others: locations, stickiness, failures.
+
+use std::time::Duration;
+
+use super::Round;
+use super::machine::NodeIndex;
+use super::part::PartIndex;
+use crate::configuration::{Discovery, Location, LocationRule, OnFail, Operation, Worth};
+use crate::plan::{Reason, Task};
+use crate::score::Score;
+use crate::status::Moment;
+
+/// How much a service likes a node, as a rule says.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Liking<'a> {
+    pub(super) service: &'a str,
+    pub(super) node: NodeIndex,
+    pub(super) score: Score,
+    pub(super) is_for_promoted: bool,
+    discovery: Discovery,
+}
+
+impl<'a> Round<'a> {
+    /// Adds up all that is known beforehand.
+    pub(super) fn weigh(&mut self) {
+        self.likings = self.all_likings();
+        for Liking { service, node, score, is_for_promoted, discovery } in self.likings.clone() {
+            if let Some(part) = self.named(service).filter(|_| !is_for_promoted) {
+                self.like(part, node, score, discovery);
+            }
+        }
+        // Even a rule that holds nowhere keeps it from all other nodes.
+        let rules = self.configuration.location_rules.iter().filter(|rule| rule.discovery == Discovery::Exclusive);
+        for part in rules.filter_map(|rule| self.named(&rule.service)).collect::<Vec<_>>() {
+            self[part].is_exclusive = true;
+        }
+        for part in self.primitives() {
+            self.stick(part);
+        }
+        for part in self.primitives() {
+            for node in self.nodes() {
+                self.heed_failures(part, node);
+            }
+        }
+        for part in self.all() {
+            if self[part].is_surplus {
+                self.ban(part);
+            }
+            if self[part].is_leftover() {
+                self[part].obstacle = Some(Reason::Leftover);
+            }
+            self.keep_to_exclusive(part);
+        }
+    }
+
+    /// What the configuration says about nodes, with all rules that hold now.
+    fn all_likings(&self) -> Vec<Liking<'a>> {
+        let configuration = self.configuration;
+        let mut likings = Vec::new();
+        for Location { service, node, score, is_for_promoted, .. } in &configuration.locations {
+            let node = self.nodes().find(|index| self[*index].name == *node);
+            let (score, is_for_promoted, discovery) = (*score, *is_for_promoted, Discovery::Always);
+            likings.extend(node.map(|node| Liking { service, node, score, is_for_promoted, discovery }));
+        }
+        for LocationRule { service, rule, worth, is_for_promoted, discovery, .. } in &configuration.location_rules {
+            for node in self.nodes().filter(|node| rule.holds(&self[*node].attributes, self.now)) {
+                let score = match worth {
+                    Worth::Score(score) => *score,
+                    // Who says nothing is not wanted.
+                    Worth::Attribute(name) => match self[node].attributes.get(name) {
+                        Some(text) => text.parse().unwrap_or_default(),
+                        None => Score::NEVER,
+                    },
+                };
+                let (is_for_promoted, discovery) = (*is_for_promoted, *discovery);
+                likings.push(Liking { service, node, score, is_for_promoted, discovery });
+            }
+        }
+        likings
+    }
+
+    /// Who is only looked for on some nodes runs on these alone; a member goes with its group all the same.
+    fn keep_to_exclusive(&mut self, part: PartIndex) {
+        if !self[self.root(part)].is_exclusive {
+            return;
+        }
+        for node in self.nodes() {
+            if self[part].discovery.get(&node) != Some(&Discovery::Exclusive) {
+                self.add_score(part, node, Score::NEVER);
+            }
+        }
+    }
+
+    /// Whether it is looked for on some nodes alone.
+    pub(super) fn is_exclusive(&self, part: PartIndex) -> bool {
+        self[part].is_exclusive || self[part].parent.is_some_and(|parent| self.is_exclusive(parent))
+    }
+
+    /// A location rule. A group has one wish, and it is its first member that tells it.
+    fn like(&mut self, part: PartIndex, node: NodeIndex, score: Score, discovery: Discovery) {
+        self.add_score(part, node, score);
+        let said = self[part].discovery.entry(node).or_default();
+        *said = (*said).max(discovery);
+        let children = self[part].children.clone();
+        for (position, child) in children.into_iter().enumerate() {
+            let is_told_already = self[part].keeps_together() && position > 0;
+            self.like(child, node, if is_told_already { Score::ZERO } else { score }, discovery);
+        }
+    }
+
+    /// Adds a score to a part and everything in it.
+    pub(super) fn lean(&mut self, part: PartIndex, node: NodeIndex, score: Score) {
+        self.add_score(part, node, score);
+        for child in self[part].children.clone() {
+            self.lean(child, node, score);
+        }
+    }
+
+    /// It may run nowhere.
+    pub(super) fn ban(&mut self, part: PartIndex) {
+        for node in self.nodes() {
+            self.lean(part, node, Score::NEVER);
+        }
+    }
+
+    pub(super) fn add_score(&mut self, part: PartIndex, node: NodeIndex, score: Score) {
+        let entry = self[part].scores.entry(node).or_default();
+        *entry = *entry + score;
+    }
+
+    /// What runs on one node likes to stay there.
+    fn stick(&mut self, part: PartIndex) {
+        let stickiness = self[part].meta.stickiness.unwrap_or_default();
+        if !self[part].is_managed || stickiness <= Score::ZERO {
+            return;
+        }
+        if let [node] = self[part].running_on[..]
+            && self[part].scores.contains_key(&node)
+        {
+            self.lean(part, node, stickiness);
+        }
+    }
+
+    /// Who has failed too often somewhere goes elsewhere. Instances of a clone are all the same, so it is the clone that goes.
+    fn heed_failures(&mut self, part: PartIndex, node: NodeIndex) {
+        let threshold = self[part].meta.migration_threshold.unwrap_or(Score::ALWAYS);
+        let failures = self.failures(part, node);
+        if self[part].is_forgiven || self.steps.has(part, Task::Forgive, node) {
+            return;
+        }
+        if threshold <= Score::ZERO || failures <= Score::ZERO || failures < threshold {
+            return;
+        }
+        let banned = self.culprit(part);
+        self.lean(banned, node, Score::NEVER);
+        self[part].obstacle.get_or_insert(Reason::FailedTooOften);
+    }
+
+    /// How many failures of a service count on a node.
+    pub(super) fn failures(&self, part: PartIndex, node: NodeIndex) -> Score {
+        match self.forgotten_at(part, node) {
+            Some(end) if self.now > end => Score::ZERO,
+            _ => self.all_failures(part, node).0,
+        }
+    }
+
+    /// The last moment at which the failures of a service on a node count. Those for which an operator is to look never end.
+    pub(super) fn forgotten_at(&self, part: PartIndex, node: NodeIndex) -> Option<Moment> {
+        let timeout = self[part].meta.failure_timeout.filter(|timeout| *timeout > Duration::ZERO)?;
+        let status = self.status.nodes.get(&self[node].name)?;
+        let blocks = |operation: &&Operation| operation.on_fail == Some(OnFail::Block);
+        let has_failed = |operation: &Operation| {
+            status.failures.iter().any(|failure| {
+                failure.service == self[part].name()
+                    && failure.operation == operation.name
+                    && failure.interval == operation.interval
+            })
+        };
+        if self[part].operations().iter().filter(blocks).any(has_failed) {
+            return None;
+        }
+        let (_, last) = self.all_failures(part, node);
+        last.map(|last| Moment(last.0.saturating_add(timeout.as_secs())))
+    }
+
+    /// How often a service has failed on a node, and when last.
+    pub(super) fn all_failures(&self, part: PartIndex, node: NodeIndex) -> (Score, Option<Moment>) {
+        let failures = self.status.nodes.get(&self[node].name).map_or(&[][..], |status| &status.failures);
+        let own = failures.iter().filter(|failure| failure.service == self[part].name());
+        let total = own.clone().map(|failure| failure.count).fold(Score::ZERO, |sum, count| sum + count);
+        (total, own.filter_map(|failure| failure.last).max())
+    }
+
+    /// When time alone will change something: failures are forgotten, or rules begin or cease to hold.
+    pub(super) fn next_change(&self) -> Option<Moment> {
+        let mut moments: Vec<Moment> = Vec::new();
+        for part in self.primitives() {
+            let ends = self.nodes().filter_map(|node| self.forgotten_at(part, node));
+            moments.extend(ends.filter(|end| *end >= self.now).map(|end| Moment(end.0.saturating_add(1))));
+        }
+        let all = self.configuration;
+        let rules = all.location_rules.iter().map(|rule| &rule.rule);
+        let rules = rules.chain(all.meta_rules.iter().map(|rule| &rule.rule));
+        let rules = rules.chain(all.parameter_rules.iter().map(|rule| &rule.rule));
+        moments.extend(rules.filter_map(|rule| rule.next_change(self.now)));
+        moments.into_iter().min()
+    }
+}

@@ -1,0 +1,53 @@
+//! The seeds of the fuzz targets, damaged at random: no decoder panics.
+
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+
+use super::address::{Hardware, frames};
+use super::cib::{self, Cib};
+use super::configuration::Configuration;
+use super::{agent, fencing, words};
+
+const WORDS: &str = include_str!("../../../tests/golden/data/cluster/shop.words");
+const CIB: &str = include_str!("../../../tests/golden/data/cluster/shop.cib");
+const AGENT: &str = include_str!("../../../tests/golden/data/cluster/gate.agent");
+
+/// What parsers stumble over.
+const SPLINTERS: &[&str] =
+    &["", " ", "\n", "'", "\"", "\\", "=", ":", "-", "<", "&", "(", "\u{e4}", "999999999", "999999999999999999"];
+
+/// Which of the decoders take a text.
+fn taken(text: &str) -> [bool; 4] {
+    let nodes = words::load(&Configuration::default(), "node add a\nnode add b").unwrap().configuration;
+    [
+        words::import(&nodes, text, false).map(|change| words::render(&change.configuration)).is_ok(),
+        Cib::parse(text).map(|read| cib::write(&read.configuration)).is_ok(),
+        agent::Metadata::parse(text).is_ok(),
+        fencing::metadata::Metadata::parse(text).is_ok(),
+    ]
+}
+
+#[test]
+fn the_seeds_are_good() {
+    assert_eq!(
+        [WORDS, CIB, AGENT].map(taken),
+        [[true, false, false, false], [true, true, false, false], [false, false, true, true]]
+    );
+}
+
+proptest! {
+    #[test]
+    fn a_damaged_text_is_taken_or_refused(seed in select(&[WORDS, CIB, AGENT][..]), at: Index, cut in 0..4usize, splinter in select(SPLINTERS)) {
+        let at = at.index(seed.len() - cut);
+        taken(&[&seed[..at], splinter, &seed[at + cut..]].concat());
+    }
+
+    #[test]
+    fn a_damaged_frame_is_taken_or_passed_over(address: core::net::IpAddr, at: Index, byte: u8, length in 0..128usize) {
+        for mut frame in frames::announcements(address, Hardware([4; 6]), false) {
+            *at.get_mut(&mut frame) = byte;
+            frame.truncate(length);
+            let _ = frames::claim(address, Hardware([2; 6]), &frame);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Stories: what was reported, and how it is told.
+
+use std::time::Duration;
+
+use super::*;
+use crate::state::{ClusterState, Entry, Incarnation, LeaderId};
+
+#[derive(Default)]
+struct Story {
+    state: ClusterState,
+    calls: i64,
+    seen: u64,
+}
+
+impl Story {
+    /// A cluster in which these nodes take part.
+    fn of(nodes: &[&str]) -> Self {
+        let mut story = Self::default();
+        nodes.iter().for_each(|node| story.report(joined(node)));
+        story.seen = story.state.timeline.last();
+        story
+    }
+
+    fn report(&mut self, report: Report) {
+        self.follow(&Entry::Report(report));
+    }
+
+    fn follow(&mut self, entry: &Entry) {
+        self.state.apply(LeaderId::default(), entry).unwrap();
+    }
+
+    /// `start web on a`, `monitor web on a: 7`.
+    fn ends(&mut self, text: &str) {
+        let (words, found) = text.split_once(": ").unwrap_or((text, "0"));
+        let [operation, service, _, node] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
+        self.calls += 1;
+        let (operation, interval) = match operation {
+            "probe" => ("monitor", Duration::ZERO),
+            "monitor" => ("monitor", Duration::from_secs(10)),
+            other => (other, Duration::ZERO),
+        };
+        let record = Record {
+            call: self.calls,
+            operation: operation.into(),
+            interval,
+            is_answered: true,
+            code: found.parse().unwrap(),
+            expected: 0,
+            at: Some(Moment(1)),
+            told: None,
+            peer: (operation == "migrate_from").then(|| "a".into()),
+        };
+        let (node, service, incarnation) = (node.into(), service.into(), Incarnation::default());
+        let (reason, took) = (String::new(), Duration::ZERO);
+        self.report(Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took });
+    }
+
+    /// What is told since the last time.
+    fn told(&mut self) -> Vec<String> {
+        let told = tell(self.state.timeline.after(self.seen), &str::to_owned);
+        self.seen = self.state.timeline.last();
+        told.into_iter().map(|(_, words)| words).collect()
+    }
+}
+
+fn joined(node: &str) -> Report {
+    Report::Joined { node: node.into(), daemon: None, at: Some(Moment(0)) }
+}
+
+fn lost(node: &str) -> Report {
+    Report::Lost { node: node.into(), at: Some(Moment(1)) }
+}
+
+#[test]
+fn a_fail_over_is_a_story_with_an_end() {
+    let mut story = Story::of(&["a", "b"]);
+    for call in ["start data on a", "start data on b", "promote data on a", "monitor data on a", "start shop on a"] {
+        story.ends(call);
+    }
+    let begun = ["data started on a", "data started on b", "data promoted on a", "shop started on a"];
+    assert_eq!(story.told(), begun);
+    story.report(lost("a"));
+    // It may be written twice.
+    story.report(lost("a"));
+    assert_eq!(story.told(), ["Node a is lost", "Start to fail-over from a: data, shop"]);
+    let fencing =
+        |at: u64, stage: Stage| Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(at), stage });
+    for entry in [
+        fencing(2, Stage::Begun),
+        fencing(3, Stage::Begun),
+        fencing(4, Stage::Succeeded("ipmi".into())),
+        fencing(4, Stage::Succeeded("ipmi".into())),
+    ] {
+        story.follow(&entry);
+    }
+    story.report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(4) });
+    assert_eq!(story.told(), ["Fencing of a begins, by b", "Fencing of a succeeded, as ipmi says"]);
+    for call in ["promote data on b", "monitor data on b", "start shop on b"] {
+        story.ends(call);
+    }
+    assert_eq!(story.told(), ["data promoted on b", "shop started on b", "Fail-over from a succeeded: data, shop"]);
+    story.report(joined("a"));
+    story.ends("start data on a");
+    assert_eq!(story.told(), ["Node a has joined", "data started on a"]);
+}
+
+#[test]
+fn what_only_looks_is_not_told_and_what_fails_is() {
+    let mut story = Story::of(&["a", "b"]);
+    for call in ["probe web on a: 7", "start web on a", "monitor web on a", "notify web on a"] {
+        story.ends(call);
+    }
+    assert_eq!(story.told(), ["web started on a"]);
+    story.ends("monitor web on a: 7");
+    story.ends("stop web on a");
+    story.ends("start web on b: 5");
+    story.ends("stop web on b");
+    assert_eq!(
+        story.told(),
+        ["web failed on a: monitor: not running", "web stopped on a", "web failed on b: start: not installed"]
+    );
+    story.ends("start vm on a");
+    story.ends("migrate_to vm on a");
+    story.ends("migrate_from vm on b");
+    story.ends("stop vm on a");
+    assert_eq!(story.told(), ["vm started on a", "vm moved from a to b"]);
+}
+
+#[test]
+fn a_node_without_services_is_only_lost() {
+    let mut story = Story::of(&["a", "b"]);
+    for call in ["start clone on a", "start clone on b", "start web on a", "stop web on a"] {
+        story.ends(call);
+    }
+    story.told();
+    story.report(lost("a"));
+    assert_eq!(story.told(), ["Node a is lost"]);
+    // Cut off before anybody has missed it.
+    story.report(Report::Fenced { node: "b".into(), daemon: None, at: Moment(4) });
+    assert_eq!(story.told(), ["Node b is lost", "Start to fail-over from b: clone"]);
+}
+
+#[test]
+fn the_story_is_bounded_and_survives_a_snapshot() {
+    let mut story = Story::of(&["a"]);
+    for _ in 0..HAPPENINGS_MAX {
+        story.ends("start web on a");
+        story.ends("stop web on a");
+    }
+    let timeline = &story.state.timeline;
+    assert_eq!(timeline.after(0).count(), HAPPENINGS_MAX);
+    assert_eq!(timeline.last(), 2 * HAPPENINGS_MAX as u64 + 1);
+    let text = serde_json::to_string(&story.state).unwrap();
+    assert_eq!(serde_json::from_str::<ClusterState>(&text).unwrap(), story.state);
+    // Of a version that told no story.
+    let mut older: serde_json::Value = serde_json::from_str(&text).unwrap();
+    older.as_object_mut().unwrap().remove("timeline").unwrap();
+    assert_eq!(serde_json::from_value::<ClusterState>(older).unwrap().timeline, Timeline::default());
+}
+
+#[test]
+fn causes_lead_from_what_was_done_back_to_what_was_noticed() {
+    let mut story = Story::of(&["a", "b"]);
+    for call in ["start web on a", "monitor web on a: 7", "stop web on a", "start web on a", "stop web on a: 1"] {
+        story.ends(call);
+    }
+    story.follow(&Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(1), stage: Stage::Begun }));
+    story.report(lost("a"));
+    story.ends("start web on b");
+    story.ends("stop web on b");
+    let told = tell_with_causes(story.state.timeline.after(2), &str::to_owned);
+    let expected = [
+        "#3  web started on a",
+        "#4  web failed on a: monitor: not running",
+        "#5 <- #4  web stopped on a",
+        "#6 <- #4  web started on a",
+        "#7  web failed on a: stop: error",
+        "#8 <- #7  Fencing of a begins, by b",
+        "#9 <- #8  Node a is lost",
+        "#10 <- #9  Start to fail-over from a: web",
+        "#11 <- #10  web started on b",
+        "#12 <- #10  Fail-over from a succeeded: web",
+        "#13  web stopped on b",
+    ];
+    assert_eq!(told.into_iter().map(|(_, words)| words).collect::<Vec<_>>(), expected);
+}

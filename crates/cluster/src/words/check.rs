@@ -1,0 +1,311 @@
+//! Whether a configuration makes sense as a whole: every name is there once, nothing waits for itself.
+//!
+//! Commands cannot say most of this wrongly; configurations that come from elsewhere can.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use thiserror::Error;
+
+use super::draft::{all, find, names, parts, root};
+use super::spelling::duration;
+use super::{HIDDEN, level};
+use crate::configuration::{
+    Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
+};
+
+/// More services than that are no cluster of a few machines, and every decision looks at all pairs of them.
+const SERVICES_MAX: usize = 1000;
+
+/// What does not make sense.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Fault {
+    /// Something speaks of what is not there.
+    #[error("{by} speaks of {what} {name:?}, and there is none")]
+    Missing {
+        /// Who speaks of it.
+        by: String,
+        /// What it should be.
+        what: &'static str,
+        /// Its name.
+        name: String,
+    },
+    /// Two things with one name.
+    #[error("two things have the name {0:?}")]
+    Twice(String),
+    /// A group or domain without members.
+    #[error("{0} has nothing in it")]
+    Empty(String),
+    /// Something stands where it cannot.
+    #[error("{0} is in {1}, and cannot be")]
+    Nested(String, String),
+    /// Two operations that nobody could tell apart.
+    #[error("{service} has two operations {operation} with the interval {interval}")]
+    Operations {
+        /// Of which service.
+        service: String,
+        /// Its name.
+        operation: String,
+        /// Their interval.
+        interval: String,
+    },
+    /// An operation without time to do anything.
+    #[error("{0} has an operation {1} with no time to do it in (timeout=0s)")]
+    NoTime(String, String),
+    /// Everyone waits for the one before, and the first for the last.
+    #[error("these wait for each other: {}", .0.join(", then "))]
+    Circle(Vec<String>),
+    /// A secret that was not shown, and is not known from before.
+    #[error("{name} of {service} was hidden when it was shown, and nobody knows it any more; say it")]
+    Hidden {
+        /// Whose.
+        service: String,
+        /// Which parameter.
+        name: String,
+    },
+    /// The scheduler can plan numbered instances, and nobody could carry that out.
+    #[error("globally-unique=true: agents are called for one instance on a node; create a resource for each instance")]
+    Numbered,
+    /// Too many services.
+    #[error("there are {0} resources, and at most {SERVICES_MAX} are possible")]
+    Services(usize),
+}
+
+/// Finds the first fault.
+///
+/// # Errors
+/// If there is one.
+pub fn check(configuration: &Configuration) -> Result<(), Fault> {
+    let services = all(&configuration.services);
+    if services.len() > SERVICES_MAX {
+        return Err(Fault::Services(services.len()));
+    }
+    unique(names(configuration).into_iter())?;
+    unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
+    configuration.templates.iter().try_for_each(|template| check_operations(&template.id, &template.primitive))?;
+    services.iter().try_for_each(|service| check_service(service, configuration))?;
+    let metas = services.iter().map(|service| &service.meta).chain([&configuration.defaults]);
+    let metas = metas.chain(configuration.templates.iter().map(|template| &template.meta));
+    if metas.chain(configuration.meta_rules.iter().map(|rule| &rule.meta)).any(|meta| meta.is_unique == Some(true)) {
+        return Err(Fault::Numbered);
+    }
+    references(configuration)?;
+    circles(configuration)
+}
+
+fn unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Fault> {
+    let mut seen = BTreeSet::new();
+    for name in names {
+        if !seen.insert(name) {
+            return Err(Fault::Twice(name.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+fn check_service(service: &Service, configuration: &Configuration) -> Result<(), Fault> {
+    let nested = |inner: &Service| Err(Fault::Nested(inner.id.clone(), service.id.clone()));
+    match &service.kind {
+        ServiceKind::Group(members) => {
+            if members.is_empty() {
+                return Err(Fault::Empty(service.id.clone()));
+            }
+            if let Some(strange) = members.iter().find(|member| !matches!(member.kind, ServiceKind::Primitive(_))) {
+                return nested(strange);
+            }
+        }
+        ServiceKind::Clone(inner) if matches!(inner.kind, ServiceKind::Clone(_)) => return nested(inner),
+        ServiceKind::Clone(_) => {}
+        ServiceKind::Primitive(primitive) => {
+            let fits = |it: &Primitive| it.agent == primitive.agent && it.template.is_none() && !it.is_device();
+            if let Some(name) = &primitive.template
+                && !configuration.template(name).is_some_and(|template| fits(&template.primitive))
+            {
+                return Err(Fault::Missing { by: service.id.clone(), what: "the template", name: name.clone() });
+            }
+            check_operations(&service.id, &configuration.whole(primitive))?;
+        }
+    }
+    Ok(())
+}
+
+fn check_operations(id: &str, primitive: &Primitive) -> Result<(), Fault> {
+    let mut seen = BTreeSet::new();
+    for operation in &primitive.operations {
+        if operation.timeout.is_zero() {
+            return Err(Fault::NoTime(id.to_owned(), operation.name.clone()));
+        }
+        if !seen.insert((&operation.name, operation.interval)) {
+            let (operation, interval) = (operation.name.clone(), duration(operation.interval));
+            return Err(Fault::Operations { service: id.to_owned(), operation, interval });
+        }
+    }
+    Ok(())
+}
+
+fn references(configuration: &Configuration) -> Result<(), Fault> {
+    let missing = |by: &str, what, name: &str| Err(Fault::Missing { by: by.to_owned(), what, name: name.to_owned() });
+    let has_service = |id: &str| find(&configuration.services, id).is_some();
+    let has_node = |name: &str| configuration.nodes.iter().any(|node| node.name == name);
+    for location in &configuration.locations {
+        if !has_service(&location.service) {
+            return missing(&location.id, "the resource", &location.service);
+        }
+        if !has_node(&location.node) {
+            return missing(&location.id, "the node", &location.node);
+        }
+    }
+    let colocations = configuration.colocations.iter().map(|it| (&it.id, [&it.dependent, &it.primary]));
+    let orders = configuration.orders.iter().map(|it| (&it.id, [&it.first, &it.then]));
+    for (id, sides) in colocations.chain(orders) {
+        if let Some(name) = sides.into_iter().find(|name| !has_service(name)) {
+            return missing(id, "the resource", name);
+        }
+    }
+    let rules = configuration.location_rules.iter().map(|it| (&it.id, vec![&it.service]));
+    let colocation_sets = configuration
+        .colocation_sets
+        .iter()
+        .map(|it| (&it.id, it.sets.iter().flat_map(|(set, _)| &set.services).collect()));
+    let order_sets =
+        configuration.order_sets.iter().map(|it| (&it.id, it.sets.iter().flat_map(|it| &it.set.services).collect()));
+    for (id, services) in rules.chain(colocation_sets).chain(order_sets) {
+        if services.is_empty() {
+            return Err(Fault::Empty(id.clone()));
+        }
+        if let Some(name) = services.into_iter().find(|name| !has_service(name)) {
+            return missing(id, "the resource", name);
+        }
+    }
+    if let Some((what, name)) = level::missing(configuration) {
+        return missing("a level of fencing", what, name);
+    }
+    let of_metas = configuration.meta_rules.iter().filter_map(|it| it.service.as_ref());
+    let mut ruled = of_metas.chain(configuration.parameter_rules.iter().map(|it| &it.service));
+    if let Some(name) = ruled.find(|name| !has_service(name)) {
+        return missing("a rule", "the resource", name);
+    }
+    for domain in &configuration.domains {
+        if domain.members.is_empty() {
+            return Err(Fault::Empty(domain.id.clone()));
+        }
+        if let Some(name) = domain.members.keys().find(|name| !has_node(name)) {
+            return missing(&domain.id, "the node", name);
+        }
+    }
+    for (id, policy) in &configuration.policies {
+        let Some(service) = configuration.services.iter().find(|service| service.id == *id) else {
+            return missing("a policy", "the service", id);
+        };
+        let has_domain = |name: &String| configuration.domains.iter().any(|domain| domain.id == *name);
+        if let Some(name) = policy.domain.iter().find(|name| !has_domain(name)) {
+            return missing(id, "the domain", name);
+        }
+        let is_member = |name: &String| parts(service).iter().any(|member| member.id == *name);
+        let parents = policy.branches.values().filter_map(|branch| branch.parent.as_ref());
+        if let Some(name) = policy.branches.keys().chain(parents).find(|name| !is_member(name)) {
+            return missing(&format!("the tree of {id}"), "the member", name);
+        }
+    }
+    Ok(())
+}
+
+/// Who comes before whom when they start.
+fn circles(configuration: &Configuration) -> Result<(), Fault> {
+    let mut after: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
+    let outermost = |id: &'_ str| root(&configuration.services, id).map(|root| root.id.as_str());
+    for order in configuration.orders.iter().filter(|order| order.is_mandatory) {
+        let (Some(first), Some(then)) = (outermost(&order.first), outermost(&order.then)) else { continue };
+        match (is_up(order.first_action), is_up(order.then_action)) {
+            // Members of a group have the group's order besides; who orders them the same way says nothing new.
+            _ if first == then => {}
+            (true, true) => after.entry(first).or_default().push(then),
+            (false, false) if order.is_symmetric => after.entry(then).or_default().push(first),
+            _ => {}
+        }
+    }
+    for (first, then) in configuration.order_sets.iter().flat_map(neighbours) {
+        if let (Some(first), Some(then)) = (outermost(first), outermost(then))
+            && first != then
+        {
+            after.entry(first).or_default().push(then);
+        }
+    }
+    circle(&after)?;
+    for policy in configuration.policies.values() {
+        let mut children: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (child, branch) in &policy.branches {
+            branch.parent.iter().for_each(|parent| children.entry(parent).or_default().push(child));
+        }
+        circle(&children)?;
+    }
+    Ok(())
+}
+
+/// Who starts before whom in a set of orders, as far as they must.
+fn neighbours(order: &OrderSet) -> Vec<(&str, &str)> {
+    let mut found = Vec::new();
+    let is_up = |it: &OrderedSet| matches!(it.action, OrderedAction::Start | OrderedAction::Promote);
+    if order.kind != OrderKind::Mandatory || !order.sets.iter().all(is_up) {
+        return found;
+    }
+    for it in order.sets.iter().filter(|it| it.set.is_sequential) {
+        found.extend(it.set.services.windows(2).map(|pair| (pair[0].as_str(), pair[1].as_str())));
+    }
+    for pair in order.sets.windows(2) {
+        for first in &pair[0].set.services {
+            found.extend(pair[1].set.services.iter().map(|then| (first.as_str(), then.as_str())));
+        }
+    }
+    found
+}
+
+fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
+    fn walk<'a>(
+        at: &'a str,
+        after: &BTreeMap<&'a str, Vec<&'a str>>,
+        path: &mut Vec<&'a str>,
+        done: &mut BTreeSet<&'a str>,
+    ) -> Result<(), Fault> {
+        if let Some(begin) = path.iter().position(|id| *id == at) {
+            return Err(Fault::Circle(path[begin..].iter().chain([&at]).map(|id| (*id).to_owned()).collect()));
+        }
+        if done.contains(at) {
+            return Ok(());
+        }
+        path.push(at);
+        after.get(at).into_iter().flatten().try_for_each(|next| walk(next, after, path, done))?;
+        path.pop();
+        done.insert(at);
+        Ok(())
+    }
+    let (mut path, mut done) = (Vec::new(), BTreeSet::new());
+    after.keys().try_for_each(|id| walk(id, after, &mut path, &mut done))
+}
+
+/// Puts back secrets that were hidden when the configuration was shown.
+pub(super) fn uncover(configuration: &mut Configuration, before: &Configuration) -> Result<(), Fault> {
+    fn walk(service: &mut Service, before: &Configuration) -> Result<(), Fault> {
+        match &mut service.kind {
+            ServiceKind::Group(members) => members.iter_mut().try_for_each(|member| walk(member, before)),
+            ServiceKind::Clone(inner) => walk(inner, before),
+            ServiceKind::Primitive(primitive) => match find(&before.services, &service.id).map(|it| &it.kind) {
+                Some(ServiceKind::Primitive(known)) => put_back(&service.id, primitive, Some(&before.whole(known))),
+                _ => put_back(&service.id, primitive, None),
+            },
+        }
+    }
+    for template in &mut configuration.templates {
+        put_back(&template.id, &mut template.primitive, before.template(&template.id).map(|it| &it.primitive))?;
+    }
+    configuration.services.iter_mut().try_for_each(|service| walk(service, before))
+}
+
+fn put_back(id: &str, primitive: &mut Primitive, before: Option<&Primitive>) -> Result<(), Fault> {
+    for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+        let known = before.and_then(|before| before.parameters.get(name));
+        let hidden = || Fault::Hidden { service: id.to_owned(), name: name.clone() };
+        value.clone_from(known.filter(|known| *known != HIDDEN).ok_or_else(hidden)?);
+    }
+    Ok(())
+}

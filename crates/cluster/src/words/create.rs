@@ -1,0 +1,469 @@
+//! `resource create` and `stonith create`: a primitive with all that belongs to it, and where it stands.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Outcome;
+use super::constraint::{colocation_name, order_name, subject};
+use super::draft::{Draft, root};
+use super::error::{Unfit, WordError};
+use super::options::set_meta;
+use super::phrase::{Pair, Phrase, Word};
+use super::spelling::{Spelled, quoted};
+use crate::agent::catalogue::Description;
+use crate::agent::metadata::Advice;
+use crate::agent::{Name, Native};
+use crate::cib::values;
+use crate::configuration::{
+    Colocation, Configuration, Meta, Operation, Order, OrderedAction, Primitive, Role, Service, ServiceKind,
+    TIMEOUT_DEFAULT,
+};
+use crate::fencing::device::PROVIDES;
+use crate::score::Score;
+
+/// How often a resource is asked whether it runs if nobody says it: what nobody watches does not recover.
+const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The same for what fences: it is used rarely, and asked over the network.
+const DEVICE_MONITOR_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Promoted instances are asked at another interval, since two monitors cannot have the same.
+const PROMOTED_MONITOR_INTERVAL: Duration = Duration::from_secs(9);
+
+/// Whose agents can be run, and whether they have a provider.
+const CLASSES: [&str; 8] = ["ocf", "systemd", "lsb", "service", "nagios", "stonith", "exec", "shimai"];
+
+/// Words at which something else begins.
+const SECTIONS: [&str; 6] = ["op", "meta", "clone", "promotable", "master", "--group"];
+
+/// Operations that can be configured.
+const OPERATIONS: [&str; 9] =
+    ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
+
+/// How long an operation may take if nobody says it.
+pub(super) fn usual_timeout(configuration: &Configuration) -> Duration {
+    configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT)
+}
+
+/// How long the operations of an agent may take that do not say it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Timeouts {
+    usual: Duration,
+    advice: Vec<Advice>,
+}
+
+impl Timeouts {
+    /// What an operator has said about all operations goes before what an agent advises.
+    pub(super) fn new(draft: &Draft, agent: &str) -> Self {
+        let advice = match (draft.catalogue.get(agent), draft.configuration.operation_defaults.timeout) {
+            (Some(Description::Agent(metadata)), None) => metadata.operations.clone(),
+            _ => Vec::new(),
+        };
+        Self { usual: usual_timeout(&draft.configuration), advice }
+    }
+
+    /// Agents advise the least that they need.
+    fn of(&self, name: &str, depth: Option<&String>) -> Duration {
+        let meant =
+            self.advice.iter().filter(|it| it.name == name && (it.depth.is_none() || it.depth.as_ref() == depth));
+        meant.filter_map(|it| it.timeout).fold(self.usual, Duration::max)
+    }
+
+    /// Adds those of these operations that are not there, and need longer than usual.
+    fn complete(&self, operations: &mut Vec<Operation>, names: &[&str]) {
+        for name in names {
+            let timeout = self.of(name, None);
+            if timeout > self.usual && operations.iter().all(|said| said.name != *name) {
+                operations.push(Operation { timeout, ..Operation::new(*name, Duration::ZERO) });
+            }
+        }
+    }
+}
+
+/// The resource that a command is about, which `--force` takes whatever its agent says.
+pub(super) fn forcible<'a>(
+    draft: &mut Draft,
+    phrase: &mut Phrase<'a>,
+    what: &'static str,
+) -> Result<Word<'a>, WordError> {
+    let is_forced = phrase.flag("--force");
+    let id = phrase.next(what)?;
+    draft.forced.extend(is_forced.then(|| id.text.to_owned()));
+    Ok(id)
+}
+
+/// `resource create ID AGENT ...`
+pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = forcible(draft, phrase, "a name for the resource")?;
+    let name = draft.fresh(id)?;
+    let spelled = phrase.next("an agent")?;
+    let template =
+        spelled.text.strip_prefix('@').map(|text| draft.template(Word { text, ..spelled }).cloned()).transpose()?;
+    let agent = template.as_ref().map_or_else(|| agent(spelled), |template| Ok(template.primitive.agent.clone()))?;
+    let is_disabled = phrase.flag("--disabled");
+    let is_bare = phrase.flag("--no-default-ops");
+    let companion = phrase.option("--with", "a resource")?;
+    let place = Place::read(phrase)?;
+    let mut body = Body::new(draft, &agent);
+    body.take_program(spelled);
+    body.read(phrase)?;
+    if is_disabled {
+        body.meta.target_role = Some(Role::Stopped);
+    }
+    let around = clone_words(draft, phrase, &name)?;
+    let group = place.as_ref().map(|place| place.group.text);
+    if group == Some(&name) || around.as_ref().is_some_and(|(clone, _)| *clone == name) {
+        return Err(id.unfit(Unfit::IsItself));
+    }
+    let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
+    if !is_bare {
+        // What is usual a template has got when it was made; it could not know of a clone.
+        let inherited = template.as_ref().map_or(&[][..], |template| &template.primitive.operations);
+        match template {
+            None => body.add_usual(draft, &name, is_promotable),
+            Some(_) if is_promotable => body.watch_promoted(inherited),
+            Some(_) => {}
+        }
+        if around.is_some() {
+            let mut names = vec!["promote", "demote", "notify"];
+            names.retain(|name| inherited.iter().all(|said| said.name != *name));
+            body.timeouts.complete(&mut body.operations, &names);
+        }
+    }
+    let (meta, primitive) = body.finish(agent);
+    let primitive = Primitive { template: template.map(|template| template.id), ..primitive };
+    let service = Service { id: name.clone(), meta, kind: ServiceKind::Primitive(primitive) };
+    match (place, around) {
+        (Some(place), None) => place.put(draft, vec![service])?,
+        (Some(place), Some(_)) => return Err(place.group.unfit(Unfit::NotForGroups)),
+        (None, Some((id, meta))) => {
+            draft.configuration.services.push(Service { id, meta, kind: ServiceKind::Clone(Box::new(service)) });
+        }
+        (None, None) => draft.configuration.services.push(service),
+    }
+    if let Some(companion) = companion {
+        accompany(draft, &name, companion)?;
+    }
+    Ok(Outcome::Changed(format!("{name} is new")))
+}
+
+/// `--with ID`: what is new, or the group it is in, runs only where that runs, and after it; where it is promoted, if it can be. These
+/// are two constraints like any others.
+fn accompany(draft: &mut Draft, name: &str, companion: Word<'_>) -> Result<(), WordError> {
+    let dependent = root(&draft.configuration.services, name).expect("it was just made").id.clone();
+    let primary = subject(draft, companion, false)?;
+    if root(&draft.configuration.services, &primary).is_some_and(|root| root.id == dependent) {
+        return Err(companion.unfit(Unfit::IsItself));
+    }
+    let is_promotable = draft.service(Word { text: &primary, ..companion })?.meta.is_promotable == Some(true);
+    let primary_role = is_promotable.then_some(Role::Promoted);
+    let first_action = if is_promotable { OrderedAction::Promote } else { OrderedAction::Start };
+    let id = draft.unused(&colocation_name(&dependent, &primary, Score::ALWAYS));
+    let colocation =
+        Colocation { primary_role, ..Colocation::new(id, dependent.clone(), primary.clone(), Score::ALWAYS) };
+    draft.configuration.colocations.push(colocation);
+    let id = draft.unused(&order_name(&primary, &dependent, true));
+    draft.configuration.orders.push(Order { first_action, ..Order::new(id, primary, dependent) });
+    Ok(())
+}
+
+/// `stonith create ID AGENT ...`
+pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = forcible(draft, phrase, "a name for the device")?;
+    let name = draft.fresh(id)?;
+    let agent = phrase.next("a fence agent")?;
+    if agent.text.starts_with('@') {
+        return Err(agent.unfit(Unfit::DeviceFromTemplate));
+    }
+    let kind = agent.text.strip_prefix("stonith:").unwrap_or(agent.text);
+    agent.value(
+        "the agent",
+        (!kind.is_empty() && !kind.contains([':', '/'])).then_some(()),
+        "a program such as fence_ipmilan",
+    )?;
+    let (is_disabled, is_bare) = (phrase.flag("--disabled"), phrase.flag("--no-default-ops"));
+    let mut body = Body::new(draft, &format!("stonith:{kind}"));
+    body.read(phrase)?;
+    if is_disabled {
+        body.meta.target_role = Some(Role::Stopped);
+    }
+    let timeout = body.timeouts.usual;
+    if !is_bare && !is_watched(&body.operations) {
+        body.operations.push(Operation { timeout, ..Operation::new("monitor", DEVICE_MONITOR_INTERVAL) });
+    }
+    let primitive = Primitive {
+        agent: format!("stonith:{kind}"),
+        parameters: body.parameters,
+        operations: body.operations,
+        ..Primitive::default()
+    };
+    draft.configuration.services.push(Service {
+        id: name.clone(),
+        meta: body.meta,
+        kind: ServiceKind::Primitive(primitive),
+    });
+    Ok(Outcome::Changed(format!("the fencing device {name} is new")))
+}
+
+/// `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or the last part alone of what everybody has.
+pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
+    let parts: Vec<&str> = word.text.split(':').collect();
+    let class = parts[0];
+    if word.text.starts_with("fence_") {
+        return Err(word.unfit(Unfit::IsDevice));
+    }
+    let allowed = "ocf:PROVIDER:TYPE, systemd:UNIT, lsb:SCRIPT, service:NAME, exec:PROGRAM or nagios:PLUGIN";
+    let is_whole = parts.iter().all(|part| !part.is_empty() && !part.contains('/'));
+    match parts.len() {
+        _ if class == "exec" => Ok(class.to_owned()),
+        2 if class == "shimai" => match word.text.parse::<Name>() {
+            Ok(name) => Ok(name.to_string()),
+            Err(_) => Err(Word { text: parts[1], ..word }.unknown("built-in agent", Native::all().map(Native::name))),
+        },
+        _ if !is_whole => word.value("the agent", None, allowed),
+        // What is built in needs no class.
+        1 if class.parse::<Name>().is_ok() => Ok(class.to_owned()),
+        1 => Ok(format!("ocf:heartbeat:{class}")),
+        _ if !CLASSES.contains(&class) => Err(Word { text: class, ..word }.unknown("class of agents", CLASSES)),
+        3 if class == "ocf" => Ok(word.text.to_owned()),
+        // Names of units may have colons in them.
+        _ if class != "ocf" => Ok(word.text.to_owned()),
+        _ => word.value("the agent", None, allowed),
+    }
+}
+
+/// Whether one of them looks again and again whether it runs.
+pub(super) fn is_watched(operations: &[Operation]) -> bool {
+    operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
+}
+
+fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
+    if is_watched(&body.operations) {
+        return;
+    }
+    body.add_monitor(MONITOR_INTERVAL, None);
+    if is_promotable {
+        body.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
+    }
+    draft.hint(format!(
+        "{name} will be asked every {} whether it runs; `op monitor interval=...` says something else",
+        MONITOR_INTERVAL.show()
+    ));
+}
+
+/// Parameters, operations and options, as they follow each other.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Body {
+    pub(super) parameters: BTreeMap<String, String>,
+    /// Whether it changes what is there: then an empty value takes a parameter back.
+    pub(super) is_change: bool,
+    pub(super) operations: Vec<Operation>,
+    pub(super) meta: Meta,
+    /// How long an operation may take that does not say it.
+    pub(super) timeouts: Timeouts,
+    /// Whether it is about what fences.
+    pub(super) is_device: bool,
+}
+
+impl Body {
+    /// Nothing is said yet.
+    pub(super) fn new(draft: &Draft, agent: &str) -> Self {
+        Self { timeouts: Timeouts::new(draft, agent), is_device: agent.starts_with("stonith:"), ..Self::default() }
+    }
+
+    /// Reads as far as it goes; `meta` begins with what holds.
+    pub(super) fn read(&mut self, phrase: &mut Phrase<'_>) -> Result<(), WordError> {
+        self.take_parameters(&phrase.pairs())?;
+        loop {
+            if phrase.follows("op") {
+                self.operations.extend(operations(phrase, &self.timeouts)?);
+            } else if phrase.follows("meta") {
+                // Pcs has it among the options; here it is with all else that is said about a device.
+                let (provided, options): (Vec<_>, Vec<_>) =
+                    phrase.pairs().into_iter().partition(|pair| self.is_device && pair.name == PROVIDES);
+                self.take_parameters(&provided)?;
+                set_meta(&mut self.meta, &options)?;
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    /// `exec:PROGRAM` says three parameters.
+    pub(super) fn take_program(&mut self, agent: Word<'_>) {
+        if let Some(program) = agent.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
+            self.parameters
+                .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
+        }
+    }
+
+    /// Adds the operations that nobody has to say.
+    pub(super) fn add_usual(&mut self, draft: &mut Draft, name: &str, is_promotable: bool) {
+        watch(draft, self, name, is_promotable);
+        self.timeouts.complete(&mut self.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
+    }
+
+    /// All that was said.
+    pub(super) fn finish(self, agent: String) -> (Meta, Primitive) {
+        (
+            self.meta,
+            Primitive { agent, parameters: self.parameters, operations: self.operations, ..Primitive::default() },
+        )
+    }
+
+    /// A template's monitor does not look at a promoted instance unless it says so.
+    fn watch_promoted(&mut self, inherited: &[Operation]) {
+        let is_for_promoted = |said: &Operation| said.name == "monitor" && said.role == Some(Role::Promoted);
+        if !is_watched(&self.operations) && is_watched(inherited) && !inherited.iter().any(is_for_promoted) {
+            self.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
+        }
+    }
+
+    fn add_monitor(&mut self, interval: Duration, role: Option<Role>) {
+        let timeout = self.timeouts.of("monitor", None);
+        self.operations.push(Operation { role, timeout, ..Operation::new("monitor", interval) });
+    }
+
+    fn take_parameters(&mut self, pairs: &[Pair<'_>]) -> Result<(), WordError> {
+        for pair in pairs {
+            pair.read((!pair.name.is_empty()).then_some(()), "the value of something")?;
+            match pair.value {
+                "" if self.is_change => {
+                    self.parameters.remove(pair.name);
+                }
+                value => {
+                    self.parameters.insert(pair.name.to_owned(), value.to_owned());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `ACTION [NAME=VALUE]...`, once or several times.
+pub(super) fn operations(phrase: &mut Phrase<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, WordError> {
+    let mut found = Vec::new();
+    loop {
+        let name = phrase.next("an operation")?;
+        if !OPERATIONS.contains(&name.text) {
+            return Err(name.unknown("operation", OPERATIONS));
+        }
+        let is_monitor = name.text == "monitor";
+        let interval = if is_monitor { MONITOR_INTERVAL } else { Duration::ZERO };
+        let mut operation = Operation::new(name.text, interval);
+        let pairs = phrase.pairs();
+        for pair in &pairs {
+            set_operation(&mut operation, *pair)?;
+        }
+        if pairs.iter().all(|pair| pair.name != "timeout") {
+            operation.timeout = timeouts.of(name.text, operation.attributes.get("OCF_CHECK_LEVEL"));
+        }
+        found.push(operation);
+        let next = phrase.peek();
+        if next.is_none_or(|word| SECTIONS.contains(&word.text) || !OPERATIONS.contains(&word.text)) {
+            return Ok(found);
+        }
+    }
+}
+
+fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordError> {
+    match pair.name {
+        "interval" => operation.interval = pair.spelled()?,
+        "timeout" => operation.timeout = pair.spelled()?,
+        "on-fail" => operation.on_fail = Some(pair.spelled()?),
+        "enabled" => operation.is_enabled = pair.spelled()?,
+        "role" => {
+            let role = values::role(pair.value);
+            // What runs is Started, so that says nothing.
+            operation.role = Some(pair.read(role, Role::ALLOWED)?).filter(|role| *role != Role::Started);
+        }
+        "depth" => {
+            let depth: u32 = pair.read(pair.value.parse().ok(), "a number such as 0, 10 or 20")?;
+            operation.attributes.insert("OCF_CHECK_LEVEL".into(), depth.to_string());
+        }
+        // Agents are told how deeply to look, and the manager when to begin.
+        "OCF_CHECK_LEVEL" | "start-delay" => {
+            operation.attributes.insert(pair.name.to_owned(), pair.value.to_owned());
+        }
+        _ => {
+            let known =
+                ["interval", "timeout", "on-fail", "role", "enabled", "depth", "OCF_CHECK_LEVEL", "start-delay"];
+            return Err(pair.unknown("option of operations", known));
+        }
+    }
+    Ok(())
+}
+
+/// `clone [ID] [NAME=VALUE]...` after a resource: the clone's name and options.
+pub(super) fn clone_words(
+    draft: &Draft,
+    phrase: &mut Phrase<'_>,
+    inner: &str,
+) -> Result<Option<(String, Meta)>, WordError> {
+    let Some(is_promotable) = phrase.one_of(&[("clone", false), ("promotable", true), ("master", true)]) else {
+        return Ok(None);
+    };
+    clone_options(draft, phrase, inner, is_promotable).map(Some)
+}
+
+/// The same without its first word.
+pub(super) fn clone_options(
+    draft: &Draft,
+    phrase: &mut Phrase<'_>,
+    inner: &str,
+    is_promotable: bool,
+) -> Result<(String, Meta), WordError> {
+    let is_name = phrase.peek().is_some_and(|word| word.text != "meta" && !word.text.contains('='));
+    let id = if is_name { draft.fresh(phrase.next("a name")?)? } else { draft.unused(&format!("{inner}-clone")) };
+    let mut meta = Meta { is_promotable: is_promotable.then_some(true), ..Meta::default() };
+    phrase.follows("meta");
+    set_meta(&mut meta, &phrase.pairs())?;
+    Ok((id, meta))
+}
+
+/// Where in a group something goes.
+pub(super) struct Place<'a> {
+    pub(super) group: Word<'a>,
+    /// Before or after which member; at the end.
+    pub(super) beside: Option<(Word<'a>, bool)>,
+}
+
+impl<'a> Place<'a> {
+    /// `--group ID [--before ID | --after ID]`
+    pub(super) fn read(phrase: &mut Phrase<'a>) -> Result<Option<Self>, WordError> {
+        let group = phrase.option("--group", "a group")?;
+        let beside = Self::beside(phrase)?;
+        match (group, beside) {
+            (None, Some((word, _))) => Err(word.unfit(Unfit::Needs("--group"))),
+            (None, None) => Ok(None),
+            (Some(group), beside) => Ok(Some(Self { group, beside })),
+        }
+    }
+
+    pub(super) fn beside(phrase: &mut Phrase<'a>) -> Result<Option<(Word<'a>, bool)>, WordError> {
+        let before = phrase.option("--before", "a member of the group")?.map(|word| (word, false));
+        let after = phrase.option("--after", "a member of the group")?.map(|word| (word, true));
+        Ok(before.or(after))
+    }
+
+    /// Puts members there; a group that does not exist is made.
+    pub(super) fn put(&self, draft: &mut Draft, members: Vec<Service>) -> Result<(), WordError> {
+        if draft.service(self.group).is_err() {
+            let id = draft.fresh(self.group)?;
+            let meta = Meta::default();
+            draft.configuration.services.push(Service { id, meta, kind: ServiceKind::Group(Vec::new()) });
+        }
+        let group = draft.service_mut(self.group)?;
+        let ServiceKind::Group(existing) = &mut group.kind else { return Err(self.group.unfit(Unfit::IsNoGroup)) };
+        let place = match self.beside {
+            None => existing.len(),
+            Some((word, is_after)) => {
+                let known = existing.iter().position(|member| member.id == word.text);
+                let place = known.ok_or_else(|| word.unfit(Unfit::IsNotIn(self.group.text.to_owned())))?;
+                place + usize::from(is_after)
+            }
+        };
+        existing.splice(place..place, members);
+        Ok(())
+    }
+}

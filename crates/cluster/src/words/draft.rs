@@ -1,0 +1,334 @@
+//! A configuration that is being changed: finding, taking out and putting in services by name, wherever they stand.
+
+use std::collections::BTreeSet;
+
+use super::error::{Unfit, WordError};
+use super::level;
+use super::phrase::Word;
+use super::spelling::is_name;
+use crate::agent::catalogue::Catalogue;
+use crate::configuration::{Configuration, Meta, Primitive, Service, ServiceKind, ServiceSet};
+use crate::history::Report;
+use crate::template::Template;
+
+/// The next configuration, and what is to be said about it.
+#[derive(Clone, Debug)]
+pub(super) struct Draft {
+    pub(super) configuration: Configuration,
+    /// What an operator should know besides.
+    pub(super) hints: Vec<String>,
+    /// What has to be forgotten for the change to have an effect.
+    pub(super) reports: Vec<Report>,
+    /// Resources that are to be taken whatever their agents say.
+    pub(super) forced: BTreeSet<String>,
+    /// What agents advise.
+    pub(super) catalogue: Catalogue,
+}
+
+/// What a service has in it.
+pub(crate) fn parts(service: &Service) -> &[Service] {
+    match &service.kind {
+        ServiceKind::Primitive(_) => &[],
+        ServiceKind::Group(members) => members,
+        ServiceKind::Clone(inner) => std::slice::from_ref(inner),
+    }
+}
+
+fn parts_mut(service: &mut Service) -> &mut [Service] {
+    match &mut service.kind {
+        ServiceKind::Primitive(_) => &mut [],
+        ServiceKind::Group(members) => members,
+        ServiceKind::Clone(inner) => std::slice::from_mut(inner),
+    }
+}
+
+/// All services, what is in one after it.
+pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
+    services.iter().flat_map(|service| std::iter::once(service).chain(all(parts(service)))).collect()
+}
+
+/// The service of that name.
+pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+    all(services).into_iter().find(|service| service.id == id)
+}
+
+/// The outermost service that it is in, itself if it is in none.
+pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+    services.iter().find(|service| service.id == id || find(parts(service), id).is_some())
+}
+
+/// What it stands in directly.
+pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
+    all(services).into_iter().find(|service| parts(service).iter().any(|part| part.id == id))
+}
+
+/// The service of that name, to be changed.
+pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
+    for service in services {
+        if service.id == id {
+            return Some(service);
+        }
+        if let Some(found) = find_mut(parts_mut(service), id) {
+            return Some(found);
+        }
+    }
+    None
+}
+
+/// Changes all primitives, wherever they stand.
+pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnMut(&mut Primitive)) {
+    for service in services {
+        match &mut service.kind {
+            ServiceKind::Primitive(primitive) => change(primitive),
+            ServiceKind::Group(members) => for_each_primitive(members, change),
+            ServiceKind::Clone(inner) => for_each_primitive(std::slice::from_mut(inner), change),
+        }
+    }
+}
+
+/// Takes a service out of what it is in. A clone goes with what is in it.
+fn detach(services: &mut Vec<Service>, id: &str) -> Option<Service> {
+    let is_it =
+        |service: &Service| service.id == id || matches!(&service.kind, ServiceKind::Clone(inner) if inner.id == id);
+    if let Some(place) = services.iter().position(is_it) {
+        let found = services.remove(place);
+        return Some(match found.kind {
+            ServiceKind::Clone(inner) if inner.id == id => *inner,
+            kind => Service { kind, ..found },
+        });
+    }
+    services.iter_mut().find_map(|service| match &mut service.kind {
+        ServiceKind::Primitive(_) => None,
+        ServiceKind::Group(members) => detach(members, id),
+        ServiceKind::Clone(inner) => match &mut inner.kind {
+            ServiceKind::Group(members) => detach(members, id),
+            _ => None,
+        },
+    })
+}
+
+impl Draft {
+    pub(super) fn new(configuration: &Configuration) -> Self {
+        Self {
+            configuration: configuration.clone(),
+            hints: Vec::new(),
+            reports: Vec::new(),
+            forced: BTreeSet::new(),
+            catalogue: Catalogue::new(),
+        }
+    }
+
+    /// Something that an operator should know besides.
+    pub(super) fn hint(&mut self, sentence: impl Into<String>) {
+        self.hints.push(sentence.into());
+    }
+
+    /// Names of all services.
+    pub(super) fn services(&self) -> Vec<String> {
+        all(&self.configuration.services).into_iter().map(|service| service.id.clone()).collect()
+    }
+
+    /// Names of all nodes.
+    pub(super) fn nodes(&self) -> Vec<String> {
+        self.configuration.nodes.iter().map(|node| node.name.clone()).collect()
+    }
+
+    /// The service that a word names.
+    pub(super) fn service(&self, word: Word<'_>) -> Result<&Service, WordError> {
+        find(&self.configuration.services, word.text).ok_or_else(|| self.no_service(word))
+    }
+
+    /// The service that a word names, to be changed.
+    pub(super) fn service_mut(&mut self, word: Word<'_>) -> Result<&mut Service, WordError> {
+        let unknown = self.no_service(word);
+        find_mut(&mut self.configuration.services, word.text).ok_or(unknown)
+    }
+
+    fn no_service(&self, word: Word<'_>) -> WordError {
+        match self.configuration.template(word.text) {
+            Some(_) => word.unfit(Unfit::IsTemplate),
+            None => word.unknown("resource", self.services()),
+        }
+    }
+
+    /// The template that a word names.
+    pub(super) fn template(&self, word: Word<'_>) -> Result<&Template, WordError> {
+        let known = self.configuration.templates.iter().map(|template| template.id.clone());
+        self.configuration.template(word.text).ok_or_else(|| word.unknown("template", known))
+    }
+
+    /// The options of a service, and of all that it is in, the innermost first.
+    pub(super) fn metas_around(&mut self, id: &str) -> Vec<&mut Meta> {
+        let mut around: Vec<String> = vec![id.to_owned()];
+        while let Some(outer) = parent(&self.configuration.services, around.last().expect("it has one")) {
+            around.push(outer.id.clone());
+        }
+        fn collect<'a>(services: &'a mut [Service], around: &[String], into: &mut Vec<&'a mut Meta>) {
+            for service in services.iter_mut().filter(|service| around.contains(&service.id)) {
+                let Service { meta, kind, .. } = service;
+                match kind {
+                    ServiceKind::Primitive(_) => {}
+                    ServiceKind::Group(members) => collect(members, around, into),
+                    ServiceKind::Clone(inner) => collect(std::slice::from_mut(inner), around, into),
+                }
+                into.push(meta);
+            }
+        }
+        let mut found = Vec::new();
+        collect(&mut self.configuration.services, &around, &mut found);
+        found
+    }
+
+    /// A node that a word names.
+    pub(super) fn node(&self, word: Word<'_>) -> Result<String, WordError> {
+        let is_known = self.configuration.nodes.iter().any(|node| node.name == word.text);
+        if is_known { Ok(word.text.to_owned()) } else { Err(word.unknown("node", self.nodes())) }
+    }
+
+    /// The name of something new.
+    pub(super) fn fresh(&self, word: Word<'_>) -> Result<String, WordError> {
+        word.value("a name", is_name(word.text).then_some(()), "letters, digits, _ - and ., and a letter comes first")?;
+        match self.names().get(word.text) {
+            Some(_) if find(&self.configuration.services, word.text).is_some() => Err(word.taken("a resource")),
+            Some(_) if self.configuration.template(word.text).is_some() => Err(word.taken("a template")),
+            Some(_) => Err(word.taken("something")),
+            None => Ok(word.text.to_owned()),
+        }
+    }
+
+    /// A name that nothing has: this one, or with a number after it.
+    pub(super) fn unused(&self, wish: &str) -> String {
+        unused_name(&self.configuration, wish)
+    }
+
+    /// Names of all that has one. They stand side by side in a CIB, so they have to differ.
+    fn names(&self) -> BTreeSet<&str> {
+        names(&self.configuration).into_iter().collect()
+    }
+
+    /// Takes a service out of where it stands, and away what would be left empty.
+    pub(super) fn detach(&mut self, id: &str) -> Option<Service> {
+        let outer = parent(&self.configuration.services, id).map(|outer| outer.id.clone());
+        let found = detach(&mut self.configuration.services, id)?;
+        let was_clone = outer.as_ref().is_some_and(|outer| find(&self.configuration.services, outer).is_none());
+        if let Some(outer) = outer {
+            let is_empty = find(&self.configuration.services, &outer).is_some_and(|outer| parts(outer).is_empty());
+            if is_empty {
+                // What was in it is empty now, and a clone around it has nothing left, either.
+                let around = parent(&self.configuration.services, &outer).map(|around| around.id.clone());
+                detach(&mut self.configuration.services, around.as_deref().unwrap_or(&outer));
+                around.into_iter().for_each(|around| self.forget(&around));
+            }
+            if is_empty || was_clone {
+                self.forget(&outer);
+            }
+        }
+        Some(found)
+    }
+
+    /// What was said about one service is said about another one from now on. What was said between the two says nothing then.
+    pub(super) fn hand_over(&mut self, from: &str, to: &str) {
+        let configuration = &mut self.configuration;
+        let is_between = |one: &str, other: &str| (one == from && other == to) || (one == to && other == from);
+        configuration.colocations.retain(|it| !is_between(&it.dependent, &it.primary));
+        configuration.orders.retain(|it| !is_between(&it.first, &it.then));
+        let names_it = |set: &ServiceSet| set.services.iter().any(|service| service == to);
+        for it in &mut configuration.colocation_sets {
+            if it.sets.iter().any(|(set, _)| names_it(set)) {
+                it.sets.retain_mut(|(set, _)| leave_out(set, from));
+            }
+        }
+        for it in &mut configuration.order_sets {
+            if it.sets.iter().any(|it| names_it(&it.set)) {
+                it.sets.retain_mut(|it| leave_out(&mut it.set, from));
+            }
+        }
+        let locations = configuration.locations.iter_mut().map(|it| &mut it.service);
+        let colocations = configuration.colocations.iter_mut().flat_map(|it| [&mut it.dependent, &mut it.primary]);
+        let orders = configuration.orders.iter_mut().flat_map(|it| [&mut it.first, &mut it.then]);
+        let rules = configuration.location_rules.iter_mut().map(|it| &mut it.service);
+        let colocated = configuration.colocation_sets.iter_mut().flat_map(|it| &mut it.sets).map(|(set, _)| set);
+        let ordered = configuration.order_sets.iter_mut().flat_map(|it| &mut it.sets).map(|it| &mut it.set);
+        let sets = colocated.chain(ordered).flat_map(|set| &mut set.services);
+        let all = locations.chain(colocations).chain(orders).chain(rules).chain(sets);
+        for name in all.filter(|name| *name == from) {
+            to.clone_into(name);
+        }
+        if let Some(policy) = configuration.policies.remove(from) {
+            configuration.policies.insert(to.to_owned(), policy);
+        }
+    }
+
+    /// Removes what is said about a service that is not there any more, and tells of it.
+    pub(super) fn forget(&mut self, id: &str) {
+        let configuration = &mut self.configuration;
+        let mut gone: Vec<String> = Vec::new();
+        let mut keep = |constraint: &str, mentions: bool| {
+            if mentions {
+                gone.push(constraint.to_owned());
+            }
+            !mentions
+        };
+        configuration.locations.retain(|it| keep(&it.id, it.service == id));
+        configuration.colocations.retain(|it| keep(&it.id, it.dependent == id || it.primary == id));
+        configuration.orders.retain(|it| keep(&it.id, it.first == id || it.then == id));
+        configuration.location_rules.retain(|it| keep(&it.id, it.service == id));
+        for sets in configuration.colocation_sets.iter_mut().map(|it| &mut it.sets) {
+            sets.retain_mut(|(set, _)| leave_out(set, id));
+        }
+        for sets in configuration.order_sets.iter_mut().map(|it| &mut it.sets) {
+            sets.retain_mut(|it| leave_out(&mut it.set, id));
+        }
+        configuration.colocation_sets.retain(|it| keep(&it.id, it.sets.is_empty()));
+        configuration.order_sets.retain(|it| keep(&it.id, it.sets.is_empty()));
+        configuration.meta_rules.retain(|it| it.service.as_deref() != Some(id));
+        configuration.parameter_rules.retain(|it| it.service != id);
+        level::forget(&mut configuration.levels, id);
+        configuration.policies.remove(id);
+        for policy in configuration.policies.values_mut() {
+            let above = policy.branches.remove(id).and_then(|branch| branch.parent);
+            for branch in policy.branches.values_mut().filter(|branch| branch.parent.as_deref() == Some(id)) {
+                branch.parent.clone_from(&above);
+            }
+        }
+        if !gone.is_empty() {
+            self.hint(format!("with {id} went what was said about it: {}", gone.join(", ")));
+        }
+    }
+}
+
+/// Takes a service out of a set; whether anything is left.
+fn leave_out(set: &mut ServiceSet, id: &str) -> bool {
+    set.services.retain(|service| service != id);
+    !set.services.is_empty()
+}
+
+/// Names of constraints.
+pub(super) fn constraints(configuration: &Configuration) -> impl Iterator<Item = &String> {
+    let locations = configuration.locations.iter().map(|it| &it.id);
+    let rules = configuration.location_rules.iter().map(|it| &it.id);
+    let colocations = configuration.colocations.iter().map(|it| &it.id);
+    let colocation_sets = configuration.colocation_sets.iter().map(|it| &it.id);
+    let orders = configuration.orders.iter().map(|it| &it.id);
+    let order_sets = configuration.order_sets.iter().map(|it| &it.id);
+    locations.chain(rules).chain(colocations).chain(colocation_sets).chain(orders).chain(order_sets)
+}
+
+/// Names of all that has one, nodes apart.
+pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
+    let services = all(&configuration.services).into_iter().map(|it| it.id.as_str());
+    let templates = configuration.templates.iter().map(|it| it.id.as_str());
+    let constraints = constraints(configuration).map(String::as_str);
+    let domains = configuration.domains.iter().map(|it| it.id.as_str());
+    let alerts = configuration.alerts.iter().map(|it| it.id.as_str());
+    let recipients = configuration.alerts.iter().flat_map(|it| &it.recipients).map(|it| it.id.as_str());
+    services.chain(templates).chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
+}
+
+/// A name that nothing has: this one, or with a number after it.
+pub(crate) fn unused_name(configuration: &Configuration, wish: &str) -> String {
+    let names: BTreeSet<&str> = names(configuration).into_iter().collect();
+    let numbered = (1..).map(|number| format!("{wish}-{number}"));
+    let mut all = std::iter::once(wish.to_owned()).chain(numbered);
+    all.find(|name| !names.contains(name.as_str())).expect("there are more numbers than names")
+}

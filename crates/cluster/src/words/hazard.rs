@@ -1,0 +1,379 @@
+//! What a configuration says that is legal, and costs data or nights: each with a sentence and the command that cures it.
+//!
+//! Most of them stand in guides that people follow. Only what the configuration itself shows is here; what links, files or the
+//! replication's own configuration show is found elsewhere.
+
+use std::fmt;
+
+use super::draft::{all, find, parts, root};
+use crate::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
+use crate::effective;
+use crate::fencing::parameters::shown;
+use crate::score::Score;
+
+/// A danger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hazard {
+    /// Its name, by which it is found in the manual.
+    pub id: &'static str,
+    /// What can happen.
+    pub sentence: String,
+    /// What to type against it.
+    pub cure: String,
+    /// The option of the cluster that makes it, if it is one.
+    pub property: Option<&'static str>,
+}
+
+impl fmt::Display for Hazard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}\n  shimai {}", self.id, self.sentence, self.cure)
+    }
+}
+
+/// Types of addresses and of file systems.
+const ADDRESSES: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
+const FILES: [&str; 2] = ["mount", "Filesystem"];
+const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
+
+/// All dangers, the gravest first.
+#[must_use]
+pub fn hazards(written: &Configuration) -> Vec<Hazard> {
+    let configuration = &written.written_out();
+    let mut found = Vec::new();
+    fencing(configuration, &mut found);
+    kernel_peers(written, &mut found);
+    for service in &configuration.services {
+        address_first(service, &mut found);
+        single_primary(service, configuration, &mut found);
+    }
+    for service in all(&configuration.services) {
+        if let ServiceKind::Primitive(primitive) = &service.kind {
+            secret(service, primitive, &mut found);
+            unwatched(service, primitive, &mut found);
+            address_of_replicas(service, primitive, configuration, &mut found);
+        }
+    }
+    promoted(configuration, &mut found);
+    left_over(configuration, &mut found);
+    restless(configuration, &mut found);
+    found
+}
+
+fn hazard(id: &'static str, sentence: impl Into<String>, cure: impl Into<String>) -> Hazard {
+    Hazard { id, sentence: sentence.into(), cure: cure.into(), property: None }
+}
+
+fn kind(primitive: &Primitive) -> &str {
+    primitive.agent.rsplit(':').next().unwrap_or_default()
+}
+
+fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    let options = &configuration.options;
+    let is_device = |service: &&Service| matches!(&service.kind, ServiceKind::Primitive(it) if it.is_device());
+    let has_device = all(&configuration.services).iter().any(is_device);
+    match (options.fences, options.no_quorum) {
+        (false, NoQuorum::Ignore) => found.push(Hazard {
+            property: Some("no-quorum-policy"),
+            ..hazard(
+                "UNSAFE-2NODE",
+                "when the link breaks, every node starts everything: both write, and one side's writes are lost",
+                "property unset no-quorum-policy stonith-enabled",
+            )
+        }),
+        (true, NoQuorum::Ignore) => found.push(Hazard {
+            property: Some("no-quorum-policy"),
+            ..hazard(
+                "FENCE-RACE",
+                "when the link breaks, every node fences the others; an arbiter decides without that",
+                "property unset no-quorum-policy",
+            )
+        }),
+        (false, _) => found.push(Hazard {
+            property: Some("stonith-enabled"),
+            ..hazard(
+                "FENCE-NONE",
+                "a node that is lost and still runs keeps what it has, while others start the same; a resource that does not stop \
+                 waits for an operator",
+                "property unset stonith-enabled",
+            )
+        }),
+        (true, _) => {}
+    }
+    if options.fences && !has_device && !configuration.services.is_empty() {
+        found.push(Hazard {
+            property: Some("stonith-enabled"),
+            ..hazard(
+                "FENCE-NO-DEVICE",
+                "lost nodes are to be fenced, and nothing can do it: what ran there stays down",
+                "stonith create power fence_ipmilan ip=ADDRESS username=USER password_script=FILE",
+            )
+        });
+    }
+}
+
+/// A group that takes its address before what answers there is up sends clients to nobody.
+fn address_first(service: &Service, found: &mut Vec<Hazard>) {
+    let group = match &service.kind {
+        ServiceKind::Clone(inner) => inner,
+        _ => service,
+    };
+    let ServiceKind::Group(members) = &group.kind else { return };
+    let is_address =
+        |member: &Service| matches!(&member.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)));
+    let first = members.iter().position(is_address);
+    let last_other = members.iter().rposition(|member| !is_address(member));
+    if let (Some(first), Some(last)) = (first, last_other)
+        && first < last
+        // Some servers listen on the address alone, and need it: with files behind them it is clearly too early.
+        && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILES.contains(&kind(it))))
+    {
+        let (group, address, last) = (&group.id, &members[first].id, &members[last].id);
+        found.push(hazard(
+            "VIP-FIRST",
+            format!(
+                "{group} takes the address {address} before the files are there: clients reach a node that cannot serve"
+            ),
+            format!("resource group add {group} {address} --after {last}"),
+        ));
+    }
+}
+
+/// A file system of many nodes on data that one node may write.
+fn single_primary(service: &Service, configuration: &Configuration, found: &mut Vec<Hazard>) {
+    let ServiceKind::Clone(_) = &service.kind else { return };
+    let is_shared = |it: &&Service| match &it.kind {
+        ServiceKind::Primitive(it) => {
+            let is_cluster = it.parameters.get("fstype").is_some_and(|it| CLUSTER_FILE_SYSTEMS.contains(&it.as_str()));
+            let is_replicated = it.parameters.get("device").is_some_and(|device| device.contains("drbd"));
+            is_cluster && (is_replicated || it.parameters.contains_key("volume"))
+        }
+        _ => false,
+    };
+    let Some(files) = all(parts(service)).into_iter().find(is_shared) else { return };
+    let cure = |data: &Service| {
+        let has = |agent: fn(&Primitive) -> bool| {
+            parts(data).iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if agent(it)))
+        };
+        // Grants let one node write, however many may be promoted.
+        if has(effective::is_volume) {
+            return Some(format!("resource unclone {}", service.id));
+        }
+        let is_single = has(|it| ["drbd", "volume"].contains(&kind(it))) && data.meta.promoted_max.unwrap_or(1) < 2;
+        is_single.then(|| format!("resource meta {} promoted-max=2", data.id))
+    };
+    let mut promotable = configuration.services.iter().filter(|it| it.meta.is_promotable == Some(true));
+    if let Some((data, cure)) = promotable.find_map(|data| Some((data, cure(data)?))) {
+        found.push(hazard(
+            "DUAL-PRIMARY",
+            format!("{} mounts on several nodes what {} lets one node write", files.id, data.id),
+            cure,
+        ));
+    }
+}
+
+/// Parameters are seen by whoever sees the configuration.
+fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
+    let plain = primitive.parameters.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+    for (name, _) in plain.filter(|_| primitive.is_device()) {
+        let id = &service.id;
+        found.push(hazard(
+            "SECRET",
+            format!("{name} of {id} stands in the configuration and in its backups; a file can have it instead"),
+            format!("stonith update {id} {name}=@/FILE"),
+        ));
+    }
+}
+
+fn unwatched(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
+    let is_watching =
+        |it: &crate::configuration::Operation| it.name == "monitor" && !it.interval.is_zero() && it.is_enabled;
+    if !primitive.is_device() && !primitive.operations.iter().any(is_watching) {
+        let id = &service.id;
+        found.push(hazard(
+            "NOT-WATCHED",
+            format!("nobody looks whether {id} still runs, so it does not recover"),
+            format!("resource op add {id} monitor interval=10s"),
+        ));
+    }
+}
+
+/// Replicas that look for an address which comes only after they were promoted.
+fn address_of_replicas(
+    service: &Service,
+    primitive: &Primitive,
+    configuration: &Configuration,
+    found: &mut Vec<Hazard>,
+) {
+    let Some(address) = primitive.parameters.get("master_ip") else { return };
+    let holds = |it: &Primitive| {
+        ["ip", "address"]
+            .iter()
+            .filter_map(|name| it.parameters.get(*name))
+            .any(|said| said.split([',', ' ', '/']).any(|word| word == address))
+    };
+    let has_it =
+        |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)) && holds(it));
+    let Some(holder) = all(&configuration.services).into_iter().find(has_it) else { return };
+    let outermost = |id: &str| root(&configuration.services, id).map(|root| root.id.clone());
+    let (own, other) = (outermost(&service.id), outermost(&holder.id));
+    let is_later = |order: &&crate::configuration::Order| {
+        order.first_action == OrderedAction::Promote
+            && order.is_symmetric
+            && outermost(&order.first) == own
+            && outermost(&order.then) == other
+    };
+    if let Some(order) = configuration.orders.iter().find(is_later) {
+        found.push(hazard(
+            "VIP-OF-REPLICAS",
+            format!(
+                "replicas of {} look for {address}, which {} takes only after a promotion, and gives up before a demotion",
+                service.id, holder.id
+            ),
+            format!(
+                "constraint remove {} && shimai constraint order promote {} then start {} symmetrical=false",
+                order.id, order.first, order.then
+            ),
+        ));
+    }
+}
+
+/// What starts after a promotion, and may start on another node.
+fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    for order in configuration.orders.iter().filter(|order| order.first_action == OrderedAction::Promote) {
+        let is_tied = configuration.colocations.iter().any(|it| {
+            it.dependent == order.then
+                && it.primary == order.first
+                && it.primary_role == Some(Role::Promoted)
+                && it.score == Score::ALWAYS
+        });
+        if !is_tied {
+            let (first, then) = (&order.first, &order.then);
+            found.push(hazard(
+                "NOT-TOGETHER",
+                format!("{then} starts after {first} is promoted, and may do so on a node where it is not"),
+                format!("constraint colocation add {then} with Promoted {first} INFINITY"),
+            ));
+        }
+    }
+}
+
+fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    for service in effective::unprotected_volumes(configuration).into_keys() {
+        let template = find(&configuration.services, &service).and_then(|it| configuration.template_of(it));
+        let cure = match template.filter(|template| !effective::has_grants(&template.primitive.parameters)) {
+            // Others that use the template have peers of their own.
+            Some(_) => format!("resource update {service} peer-kind=shimai"),
+            None => format!("resource update {service} peer-kind="),
+        };
+        found.push(hazard(
+            "KERNEL-PEER",
+            format!("{service} is not protected: its peer knows no grants, and nobody is promoted by itself; once that runs shimai too:"),
+            cure,
+        ));
+    }
+}
+
+/// What somebody has banned once, and everybody has forgotten.
+fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    for location in configuration.locations.iter().filter(|it| !it.is_temporary) {
+        if location.id.starts_with("cli-ban-") || location.id.starts_with("cli-prefer-") {
+            let (service, node) = (&location.service, &location.node);
+            found.push(hazard(
+                "PINNED",
+                format!("{service} was moved by hand, and is still bound: {} on {node}", location.score),
+                format!("resource clear {service}"),
+            ));
+        }
+    }
+}
+
+/// Who does not stay wanders when a node comes back.
+fn restless(configuration: &Configuration, found: &mut Vec<Hazard>) {
+    let is_movable = |it: &&Service| {
+        let is_device = matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
+        !is_device && !matches!(it.kind, ServiceKind::Clone(_)) && it.meta.stickiness.is_none()
+    };
+    let has_say = configuration.defaults.stickiness.is_some();
+    if !has_say && configuration.services.iter().filter(is_movable).count() > 1 {
+        found.push(hazard(
+            "RESTLESS",
+            "resources move whenever that spreads them better, as when a node comes back; each move is an interruption",
+            "resource defaults resource-stickiness=1",
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::words::{load, replace};
+
+    /// Names of the dangers, and that none is left when all cures are typed.
+    fn check(text: &str, expected: &[&str]) {
+        let nodes = "node add a\nnode add b\nresource defaults resource-stickiness=1\nstonith create power fence_x\n";
+        let mut configuration = load(&Configuration::default(), &format!("{nodes}{text}")).unwrap().configuration;
+        let found = hazards(&configuration);
+        assert_eq!(found.iter().map(|hazard| hazard.id).collect::<Vec<_>>(), expected, "{text}");
+        for hazard in found {
+            for command in hazard.cure.split(" && shimai ") {
+                let change = load(&configuration, command).unwrap_or_else(|error| panic!("{command}: {error}"));
+                configuration = change.configuration;
+            }
+        }
+        assert_eq!(hazards(&configuration), [], "{text}");
+    }
+
+    #[test]
+    fn recipes_of_guides_are_dangerous_and_can_be_cured() {
+        check("resource create web Dummy", &[]);
+        check("stonith create ipmi fence_ipmilan password=@/etc/shimai/bmc", &[]);
+        check("stonith create pdu fence_apc_snmp community=private", &["SECRET"]);
+        check("resource create ip vip address=192.0.2.1 --group g\nresource create fs mount --group g", &["VIP-FIRST"]);
+        check(
+            "resource create pg pgsql master_ip=192.0.2.5 promotable\nresource create ip vip address=192.0.2.5/24 --with pg",
+            &["VIP-OF-REPLICAS"],
+        );
+        check("property set stonith-enabled=false no-quorum-policy=ignore", &["UNSAFE-2NODE"]);
+        check("property set stonith-enabled=false", &["FENCE-NONE"]);
+        check("property set no-quorum-policy=ignore", &["FENCE-RACE"]);
+        check(
+            "resource create vip IPaddr2 ip=192.0.2.1 --group web\nresource create fs Filesystem device=/dev/drbd0 --group web\n\
+             resource create www apache --group web",
+            &["VIP-FIRST"],
+        );
+        for (data, files, expected) in [
+            ("ocf:linbit:drbd drbd_resource=data promotable", "Filesystem device=/dev/drbd0", &["DUAL-PRIMARY"][..]),
+            ("ocf:shimai:volume drbd_resource=data promotable", "Filesystem device=/dev/drbd0", &["DUAL-PRIMARY"]),
+            ("volume promotable", "mount volume=data", &["DUAL-PRIMARY"]),
+            ("volume promotable promoted-max=2", "mount volume=data", &["DUAL-PRIMARY"]),
+            ("volume promotable", "mount device=/dev/san", &[]),
+        ] {
+            check(&format!("resource create data {data}\nresource create fs {files} fstype=gfs2 clone"), expected);
+        }
+        check("stonith create ipmi fence_ipmilan ipaddr=192.0.2.9 login=ha passwd=secret", &["SECRET"]);
+        check("resource create web Dummy --no-default-ops", &["NOT-WATCHED"]);
+        check("resource template create t Dummy\nresource create web @t", &[]);
+        check("resource template create t Dummy --no-default-ops\nresource create web @t", &["NOT-WATCHED"]);
+        check("resource template create t volume peer-kind=kernel\nresource create data @t", &["KERNEL-PEER"]);
+        check("resource create web Dummy\nresource ban web a", &["PINNED"]);
+        check(
+            "resource create data Stateful promotable\nresource create web Dummy\nconstraint order promote data-clone then start web",
+            &["NOT-TOGETHER"],
+        );
+        check(
+            "resource create pg pgsql master_ip=192.0.2.5 promotable\nresource create vip IPaddr2 ip=192.0.2.5\n\
+             constraint order promote pg-clone then start vip\nconstraint colocation add vip with Promoted pg-clone",
+            &["VIP-OF-REPLICAS"],
+        );
+        check(
+            "resource defaults resource-stickiness=\nresource create a1 Dummy\nresource create a2 Dummy",
+            &["RESTLESS"],
+        );
+    }
+
+    #[test]
+    fn without_a_device_nothing_can_be_fenced() {
+        let found = hazards(&replace(&Configuration::default(), "resource create web Dummy").unwrap().configuration);
+        assert_eq!(found[0].id, "FENCE-NO-DEVICE");
+    }
+}

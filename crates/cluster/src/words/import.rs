@@ -1,0 +1,279 @@
+//! `config load`: a file becomes the next configuration of a cluster that runs, whole or not at all.
+//!
+//! A CIB is turned into the commands that make it, so it is held to all that typed words are held to. Who is a member no file says.
+//!
+//! Not here: reading the file (`cli`), asking agents about it (`cluster::agent::catalogue`).
+
+use thiserror::Error;
+
+use super::draft::{Draft, all, find};
+use super::options::{self, PROPERTIES};
+use super::{Change, Fault, LineError, WordError, finish, follow_lines, hazards, render, table, text};
+use crate::cib::{self, CibError, Element};
+use crate::configuration::{Configuration, Node, Options};
+
+/// What the word begins with in which a file's text travels to the daemon.
+pub const TEXT: &str = "--text=";
+
+/// The devices may be the cluster's, and not in the file: so the reader of CIBs is not to miss them.
+const UNFENCED: &str = r#"<crm_config><cluster_property_set id="s">
+<nvpair id="p" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
+
+/// Why a file is not loaded.
+#[derive(Debug, Error)]
+pub enum ImportError {
+    /// A line is not followed.
+    #[error(transparent)]
+    Line(#[from] LineError),
+    /// The CIB is not understood.
+    #[error(transparent)]
+    Cib(#[from] CibError),
+    /// The CIB says what no command can.
+    #[error("{command}: {source}")]
+    Command {
+        /// How the command begins.
+        command: String,
+        /// Why it is not followed.
+        source: Box<WordError>,
+    },
+    /// The CIB says what only the scheduler understands: it would be lost on the way.
+    #[error("{id} has `{option}`, which a cluster cannot be told; take it out of the file")]
+    Unspeakable {
+        /// Who has it.
+        id: String,
+        /// Its name in the CIB.
+        option: &'static str,
+    },
+    /// What comes out makes no sense.
+    #[error(transparent)]
+    Fault(#[from] Fault),
+    /// It is about another cluster.
+    #[error("{0} is no node of this cluster: let it join first, or take it out of the file")]
+    Stranger(String),
+    /// With `--replace` it would stop everything, and is more likely a copy that has failed.
+    #[error("there is no command in it")]
+    Empty,
+}
+
+/// Adds what a text says, in commands or as a CIB, to a configuration; or puts it in its place.
+///
+/// # Errors
+/// If any part of it cannot be followed.
+pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Change, ImportError> {
+    let bare = |node: &Node| Node { name: node.name.clone(), id: node.id.clone(), ..Node::default() };
+    let empty = Configuration { nodes: before.nodes.iter().map(bare).collect(), ..Configuration::default() };
+    let mut draft = Draft::new(if replaces { &empty } else { before });
+    let text = text.trim_start_matches('\u{feff}');
+    if text.trim_start().starts_with('<') {
+        for words in commands_of_cib(text)?.into_iter().map(unnumbered) {
+            table::follow(&mut draft, &words).map_err(|source| ImportError::Command {
+                command: words[..words.len().min(3)].join(" "),
+                source: Box::new(source),
+            })?;
+        }
+    } else {
+        let lines: Vec<_> = text::commands(text)?.into_iter().map(|(line, words)| (line, unnumbered(words))).collect();
+        if lines.is_empty() {
+            return Err(ImportError::Empty);
+        }
+        follow_lines(&mut draft, &lines)?;
+    }
+    let is_stranger = |node: &&Node| before.nodes.iter().all(|known| known.name != node.name);
+    if let Some(node) = draft.configuration.nodes.iter().find(is_stranger) {
+        return Err(ImportError::Stranger(node.name.clone()));
+    }
+    // What single lines have remarked may have been cured by later ones.
+    draft.hints = consequences(before, &draft.configuration);
+    let sentence = if replaces { "the configuration is replaced" } else { "the file is loaded" };
+    Ok(finish(before, draft, sentence.into())?)
+}
+
+/// Members have the numbers that this cluster has given them.
+fn unnumbered(mut words: Vec<String>) -> Vec<String> {
+    if words.iter().take(2).eq(["node", "add"]) {
+        words.retain(|word| !word.starts_with("id="));
+    }
+    words
+}
+
+fn consequences(before: &Configuration, after: &Configuration) -> Vec<String> {
+    let gone = all(&before.services).into_iter().filter(|it| find(&after.services, &it.id).is_none());
+    let known = hazards(before);
+    let new = hazards(after).into_iter().filter(|hazard| !known.contains(hazard));
+    gone.map(|it| format!("{} is removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
+}
+
+pub(super) fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
+    let root = Element::parse(text)?;
+    let said =
+        if root.name == "configuration" { &root } else { root.child("configuration").ok_or(CibError::NoRoot)? };
+    let mut unfenced = said.clone();
+    unfenced.children.push(Element::parse(UNFENCED)?);
+    let configuration = Configuration { options: Options::default(), ..cib::read_configuration(&unfenced)? };
+    ensure_words(&configuration)?;
+    let lines = text::commands(&render(&configuration).join("\n"))?;
+    let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, words)| words).collect();
+    // The scheduler has no use for limits and alerts, and cannot tell a default from what was said.
+    let is_known =
+        |pair: &String| pair.split_once('=').is_some_and(|(name, _)| options::find(PROPERTIES, name).is_some());
+    commands.extend(
+        pairs(said, "crm_config").into_iter().filter(is_known).map(|pair| vec!["property".into(), "set".into(), pair]),
+    );
+    for alert in said.descendants("alert") {
+        commands.extend(commands_of_alert(alert)?);
+    }
+    Ok(commands)
+}
+
+fn ensure_words(configuration: &Configuration) -> Result<(), ImportError> {
+    let colocations = configuration.colocations.iter().flat_map(|it| {
+        let id = it.id.as_str();
+        [it.attribute.as_ref().map(|_| (id, "node-attribute")), it.has_say.map(|_| (id, "influence"))]
+    });
+    let metas = all(&configuration.services).into_iter().map(|it| (it.id.as_str(), &it.meta));
+    let metas = metas.chain(configuration.templates.iter().map(|it| (it.id.as_str(), &it.meta)));
+    let metas = metas.chain(configuration.meta_rules.iter().map(|it| ("a rule", &it.meta)));
+    let metas = metas.chain([("rsc_defaults", &configuration.defaults)]);
+    let loose = metas.filter(|(_, meta)| meta.is_together == Some(false)).map(|(id, _)| (id, "collocated"));
+    let first = colocations.flatten().chain(loose).next();
+    first.map_or(Ok(()), |(id, option)| Err(ImportError::Unspeakable { id: id.to_owned(), option }))
+}
+
+fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
+    let recipients = alert.descendants("recipient");
+    let finer = recipients.iter().flat_map(|recipient| &recipient.children);
+    if let Some(element) = finer.chain(alert.descendants("attribute")).chain(alert.descendants("rule")).next() {
+        return Err(CibError::Element { line: element.line, element: element.name.clone(), id: " in an alert".into() });
+    }
+    let said = |element: &Element, name: &str| format!("{name}={}", element.attribute(name).unwrap_or_default());
+    let mut meta = pairs(alert, "meta_attributes");
+    if let Some(select) = alert.child("select") {
+        let kinds: Vec<&str> = select.children.iter().map(|kind| kind.name.trim_start_matches("select_")).collect();
+        meta.push(format!("kinds={}", kinds.join(",")));
+    }
+    let mut create = vec!["alert".into(), "create".into(), said(alert, "path"), said(alert, "id")];
+    for (section, pairs) in [("options", pairs(alert, "instance_attributes")), ("meta", meta)] {
+        create.extend((!pairs.is_empty()).then(|| section.to_owned()));
+        create.extend(pairs);
+    }
+    let id = alert.attribute("id").unwrap_or_default();
+    let add = |it: &Element| {
+        ["alert", "recipient", "add", id, &said(it, "value"), &said(it, "id")].map(str::to_owned).to_vec()
+    };
+    Ok(std::iter::once(create).chain(recipients.into_iter().map(add)).collect())
+}
+
+/// `NAME=VALUE` of all that stands in the children with this name.
+fn pairs(element: &Element, name: &str) -> Vec<String> {
+    let found = element.children.iter().filter(|child| child.name == name).flat_map(|set| set.descendants("nvpair"));
+    found.filter_map(|pair| Some(format!("{}={}", pair.attribute("name")?, pair.attribute("value")?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::words::{difference, load, without_secret_words};
+
+    fn cluster() -> Configuration {
+        let text = "node add a id=7\nnode add b id=8\nnode add c id=9\nproperty set stonith-enabled=false\nresource create old Dummy";
+        load(&Configuration::default(), text).unwrap().configuration
+    }
+
+    #[test]
+    fn what_one_cluster_has_saved_replaces_what_another_one_has() {
+        let more = "domain remove west\nproperty set batch-limit=3\nalert update mail options a=b meta kinds=nodes";
+        let saved = load(&Configuration::default(), &format!("{}{more}", table::SAMPLE)).unwrap().configuration;
+        for text in [render(&saved).join("\n"), cib::write(&saved)] {
+            let change = import(&cluster(), &text, true).unwrap();
+            let expected = Configuration { nodes: cluster().nodes, ..saved.clone() };
+            assert_eq!(difference(&expected, &change.configuration), [""; 0]);
+            assert_eq!(change.hints[0], "old is removed");
+        }
+    }
+
+    #[test]
+    fn a_template_reaches_a_cluster_and_leaves_the_rest_alone() {
+        let text = r#"<configuration><resources><template id="t" class="ocf" provider="heartbeat" type="nginx"/>
+            <primitive id="web" template="t"/></resources></configuration>"#;
+        let added = difference(&cluster(), &import(&cluster(), text, false).unwrap().configuration);
+        let template = "+ shimai resource template create t ocf:heartbeat:nginx --no-default-ops";
+        assert_eq!(added, [template, "+ shimai resource create web @t"]);
+    }
+
+    #[test]
+    fn a_template_that_a_cluster_cannot_keep_is_written_out() {
+        let set = |rule: &str, value: &str| {
+            format!(
+                "<instance_attributes id='i'>{rule}<nvpair id='n' name='port' value='{value}'/></instance_attributes>"
+            )
+        };
+        let rule = "<rule id='r' score='1'><expression id='e' attribute='a' operation='defined'/></rule>";
+        let heir = "<primitive id='x' template='t'/>";
+        for (class, said, service, expected) in [
+            ("stonith", set("", "1"), heir.to_owned(), "stonith create x y port=1"),
+            ("lsb", set(rule, "1"), heir.to_owned(), "resource update x port=1 when"),
+            // What a group says becomes its members' own, and would count more than the template then.
+            ("lsb", set("", "1"), format!("<group id='g'>{}{heir}</group>", set("", "2")), "create x lsb:y port=1"),
+        ] {
+            let text = format!(
+                "<configuration><resources><template id='t' class='{class}' type='y'>{said}</template>{service}</resources></configuration>"
+            );
+            let shown = render(&import(&cluster(), &text, false).unwrap().configuration).join("\n");
+            assert!(shown.contains(expected) && !shown.contains('@'), "{shown}");
+        }
+    }
+
+    #[test]
+    fn templates_come_back_from_a_cib_but_for_resources_that_a_policy_has_changed() {
+        let text = "resource template create t Dummy a=1 op stop timeout=1min meta priority=1\nresource utilization t cpu=1\n\
+                    resource create x @t a=2 op monitor interval=3s --group g\nresource create y @t clone";
+        let saved = load(&cluster(), text).unwrap().configuration;
+        assert_eq!(import(&cluster(), &cib::write(&saved), true).unwrap().configuration, saved);
+        let saved = load(&saved, "service recovery g disable").unwrap().configuration;
+        let again = import(&cluster(), &cib::write(&saved), true).unwrap().configuration;
+        assert_eq!(again.heirs("t"), ["y"]);
+        assert_eq!(again.written_out(), crate::domain::compile(&saved));
+    }
+
+    #[test]
+    fn what_no_command_can_say_is_not_lost_in_silence() {
+        let loose = "<meta_attributes id='m'><nvpair id='n' name='collocated' value='false'/></meta_attributes>";
+        for (meta, tie, why) in [
+            (loose, "", "g has `collocated`"),
+            ("", "node-attribute='rack'", "t has `node-attribute`"),
+            ("", "influence='false'", "t has `influence`"),
+        ] {
+            let agent = "class='ocf' provider='heartbeat' type='Dummy'";
+            let text = format!(
+                "<configuration><resources><group id='g'>{meta}<primitive id='x' {agent}/></group><primitive id='y' {agent}/>\
+                 </resources><constraints><rsc_colocation id='t' rsc='y' with-rsc='g' score='1' {tie}/></constraints></configuration>"
+            );
+            let error = import(&cluster(), &text, false).unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_value_of_several_lines_comes_back() {
+        let saved = import(&cluster(), "resource create x exec monitor='true\nfalse'", false).unwrap().configuration;
+        assert_eq!(import(&cluster(), &render(&saved).join("\n"), true).unwrap().configuration, saved);
+    }
+
+    #[test]
+    fn what_cannot_be_loaded_says_why() {
+        for (text, why) in [
+            ("# nothing\n", "no command"),
+            ("node add z", "z is no node"),
+            ("node standby a\nconfig load x", "line 2"),
+            ("<cib/>", "`cib`"),
+        ] {
+            let error = import(&cluster(), text, true).unwrap_err().to_string();
+            assert!(error.contains(why), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_text_of_a_file_stands_in_no_history() {
+        assert_eq!(without_secret_words(&["load".into(), format!("{TEXT}a password=b")]), ["load"]);
+    }
+}

@@ -1,0 +1,456 @@
+//! What is done to resources that are there: changed, grouped, cloned, switched on and off, removed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::create::{Body, Place, Timeouts, clone_options, forcible, operations, usual_timeout};
+use super::draft::{self, Draft, find, for_each_primitive, parent, parts, root};
+use super::error::{Unfit, WordError};
+use super::options::set_meta;
+use super::phrase::{Pair, Phrase, Word};
+use super::spelling::Spelled;
+use super::{Outcome, rule};
+use crate::configuration::{
+    Balance, Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, Primitive, Role, Service,
+    ServiceKind,
+};
+use crate::template::replaces;
+
+/// The primitive or the template that a word names.
+fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), WordError> {
+    if let Some(place) = draft.configuration.templates.iter().position(|template| template.id == id.text) {
+        let template = &mut draft.configuration.templates[place];
+        return Ok((&mut template.meta, &mut template.primitive));
+    }
+    let service = draft.service_mut(id)?;
+    match &mut service.kind {
+        ServiceKind::Primitive(primitive) => Ok((&mut service.meta, primitive)),
+        _ => Err(id.unfit(Unfit::NoPrimitive)),
+    }
+}
+
+/// `resource update ID [NAME=VALUE]... [op ...] [meta ...]`
+pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = forcible(draft, phrase, "a resource")?;
+    change(draft, phrase, id)
+}
+
+/// The same after the name of a resource or a template.
+pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -> Result<Outcome, WordError> {
+    if phrase.peek().is_none() {
+        return Err(phrase.missing("what changes"));
+    }
+    if phrase.has("when") {
+        draft.service(id)?;
+        primitive(draft, id)?;
+        let pairs = phrase.pairs();
+        if pairs.is_empty() || !phrase.follows("when") {
+            return Err(phrase.missing("NAME=VALUE before `when`"));
+        }
+        let parameters = pairs.iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
+        let (service, rule) = (id.text.to_owned(), rule::condition(phrase)?);
+        draft.configuration.parameter_rules.push(ParameterRule { service, rule, parameters });
+        return Ok(Outcome::Changed(format!("{} is told something else as long as the condition holds", id.text)));
+    }
+    let agent = primitive(draft, id)?.1.agent.clone();
+    let (body, before) = (Body::new(draft, &agent), told(&draft.configuration, id.text));
+    let (meta, primitive) = primitive(draft, id)?;
+    let parameters = primitive.parameters.clone();
+    let mut body = Body { parameters, meta: meta.clone(), is_change: true, ..body };
+    body.read(phrase)?;
+    for operation in body.operations {
+        replace_operation(&mut primitive.operations, operation);
+    }
+    (primitive.parameters, *meta) = (body.parameters, body.meta);
+    for (service, _) in told(&draft.configuration, id.text).iter().filter(|now| !before.contains(now)) {
+        draft.hint(format!("where {service} runs it is restarted, or reloaded if its agent can take this so"));
+    }
+    Ok(Outcome::Changed(format!("{} is changed", id.text)))
+}
+
+/// What the agent of a resource is told, or that of each resource that uses a template.
+fn told(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String, String>)> {
+    let of = |service: &Service| match &service.kind {
+        ServiceKind::Primitive(it) if service.id == id || it.template.as_deref() == Some(id) => {
+            Some((service.id.clone(), configuration.whole(it).parameters))
+        }
+        _ => None,
+    };
+    draft::all(&configuration.services).into_iter().filter_map(of).collect()
+}
+
+/// The template of a resource, with only those operations that it has from there.
+fn inherited_operations(configuration: &Configuration, id: &str) -> Option<(String, Vec<Operation>)> {
+    let service = find(&configuration.services, id)?;
+    let ServiceKind::Primitive(own) = &service.kind else { return None };
+    configuration.template_of(service).map(|template| (template.id.clone(), template.beyond(own).operations))
+}
+
+/// An operation takes the place of the same one, or of the only one that has its name and role.
+fn replace_operation(all: &mut Vec<Operation>, new: Operation) {
+    let is_alike = |old: &Operation| old.name == new.name && old.role == new.role;
+    let same = all.iter().position(|old| old.name == new.name && old.interval == new.interval);
+    let alike: Vec<usize> = (0..all.len()).filter(|place| is_alike(&all[*place])).collect();
+    match (same, alike.as_slice()) {
+        (Some(place), _) => all[place] = new,
+        (None, [place]) => all[*place] = new,
+        _ => all.push(new),
+    }
+}
+
+/// `resource delete ID...`
+pub(super) fn delete(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let mut names = Vec::new();
+    for id in phrase.rest("a resource")? {
+        let gone: Vec<String> =
+            draft::all(std::slice::from_ref(draft.service(id)?)).iter().map(|it| it.id.clone()).collect();
+        draft.detach(id.text);
+        gone.iter().for_each(|id| draft.forget(id));
+        names.push(id.text);
+    }
+    Ok(Outcome::Changed(format!("{} is removed", names.join(", "))))
+}
+
+/// `resource group add GROUP ID... [--before ID | --after ID]`
+pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let beside = Place::beside(phrase)?;
+    let group = phrase.next("a group")?;
+    let ids = phrase.rest("a resource")?;
+    let mut members = Vec::new();
+    for (place, id) in ids.iter().enumerate() {
+        let service = draft.service(*id)?;
+        let ServiceKind::Primitive(primitive) = &service.kind else { return Err(id.unfit(Unfit::NotForGroups)) };
+        if primitive.is_device() {
+            return Err(id.unfit(Unfit::IsDevice));
+        }
+        if ids[..place].iter().any(|other| other.text == id.text)
+            || beside.is_some_and(|(word, _)| word.text == id.text)
+        {
+            return Err(id.unfit(Unfit::IsItself));
+        }
+        if let Some(outer) = parent(&draft.configuration.services, id.text)
+            && matches!(outer.kind, ServiceKind::Clone(_))
+        {
+            return Err(id.unfit(Unfit::IsIn(outer.id.clone())));
+        }
+    }
+    // A new group stands where its first member stood, so that nothing else changes its place.
+    let services = &draft.configuration.services;
+    if find(services, group.text).is_none() {
+        let first = services.iter().position(|service| service.id == ids[0].text);
+        let id = draft.fresh(group)?;
+        let new = Service { id, meta: Meta::default(), kind: ServiceKind::Group(Vec::new()) };
+        let place = first.unwrap_or(draft.configuration.services.len());
+        draft.configuration.services.insert(place, new);
+    } else if !matches!(draft.service(group)?.kind, ServiceKind::Group(_)) {
+        return Err(group.unfit(Unfit::IsNoGroup));
+    }
+    for id in &ids {
+        // What moves within the group would leave it empty for a moment if it is alone.
+        let is_alone = parent(&draft.configuration.services, id.text)
+            .is_some_and(|outer| outer.id == group.text && parts(outer).len() == 1);
+        if !is_alone {
+            members.extend(draft.detach(id.text));
+        }
+        if draft.configuration.policies.remove(id.text).is_some() {
+            draft.hint(format!("{} recovers as {} does from now on", id.text, group.text));
+        }
+    }
+    Place { group, beside }.put(draft, members)?;
+    let names: Vec<&str> = ids.iter().map(|id| id.text).collect();
+    Ok(Outcome::Changed(format!("{} is in the group {}", names.join(", "), group.text)))
+}
+
+/// `resource group remove GROUP [ID]...`: the members stand alone again.
+pub(super) fn group_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let group = phrase.next("a group")?;
+    let ServiceKind::Group(members) = &draft.service(group)?.kind else { return Err(group.unfit(Unfit::IsNoGroup)) };
+    let all: Vec<String> = members.iter().map(|member| member.id.clone()).collect();
+    let chosen = if phrase.peek().is_some() { phrase.rest("a resource")? } else { Vec::new() };
+    if let Some(stranger) = chosen.iter().find(|id| !all.iter().any(|member| member == id.text)) {
+        return Err(stranger.unfit(Unfit::IsNotIn(group.text.to_owned())));
+    }
+    let is_chosen = |id: &String| chosen.is_empty() || chosen.iter().any(|word| word.text == id);
+    let leaving: Vec<String> = all.into_iter().filter(is_chosen).collect();
+    let place_of = |draft: &Draft, root: &str| draft.configuration.services.iter().position(|it| it.id == root);
+    let outermost = root(&draft.configuration.services, group.text).map_or_else(String::new, |root| root.id.clone());
+    let before = place_of(draft, &outermost).unwrap_or(0);
+    let members: Vec<Service> = leaving.iter().filter_map(|id| draft.detach(id)).collect();
+    // Behind the group, or where it was if nothing is left of it.
+    let place = place_of(draft, &outermost).map_or(before, |place| place + 1);
+    draft.configuration.services.splice(place..place, members);
+    Ok(Outcome::Changed(format!("{} stands alone", leaving.join(", "))))
+}
+
+/// `resource clone ID [CLONE-ID] [NAME=VALUE]...`
+pub(super) fn clone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    into_clone(draft, phrase, false)
+}
+
+/// `resource promotable ID [CLONE-ID] [NAME=VALUE]...`
+pub(super) fn promotable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    into_clone(draft, phrase, true)
+}
+
+fn into_clone(draft: &mut Draft, phrase: &mut Phrase<'_>, is_promotable: bool) -> Result<Outcome, WordError> {
+    let id = phrase.next("a resource or a group")?;
+    let service = draft.service(id)?;
+    match &service.kind {
+        ServiceKind::Clone(_) => return Err(id.unfit(Unfit::IsEverywhere)),
+        ServiceKind::Primitive(primitive) if primitive.is_device() => return Err(id.unfit(Unfit::IsDevice)),
+        _ => {}
+    }
+    if let Some(outer) = parent(&draft.configuration.services, id.text) {
+        return Err(id.unfit(Unfit::IsIn(outer.id.clone())));
+    }
+    let (name, meta) = clone_options(draft, phrase, id.text, is_promotable)?;
+    let services = &mut draft.configuration.services;
+    let place = services.iter().position(|service| service.id == id.text).expect("it stands in nothing");
+    let inner = Box::new(services.remove(place));
+    services.insert(place, Service { id: name.clone(), meta, kind: ServiceKind::Clone(inner) });
+    draft.hand_over(id.text, &name);
+    Ok(Outcome::Changed(format!("{} runs on several nodes, as {name}", id.text)))
+}
+
+/// `resource unclone ID`, the clone's name or that of what is in it.
+pub(super) fn unclone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = phrase.next("a clone")?;
+    draft.service(id)?;
+    let is_it = |service: &Service| matches!(&service.kind, ServiceKind::Clone(inner) if service.id == id.text || inner.id == id.text);
+    let place = draft.configuration.services.iter().position(is_it).ok_or_else(|| id.unfit(Unfit::IsNoClone))?;
+    let clone = draft.configuration.services.remove(place);
+    let ServiceKind::Clone(inner) = clone.kind else { unreachable!("only clones were looked for") };
+    let name = inner.id.clone();
+    draft.configuration.services.insert(place, *inner);
+    draft.hand_over(&clone.id, &name);
+    draft.configuration.meta_rules.retain(|it| it.service.as_ref() != Some(&clone.id));
+    Ok(Outcome::Changed(format!("{name} runs on one node")))
+}
+
+/// `resource enable ID...`
+pub(super) fn enable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let ids = phrase.rest("a resource")?;
+    for id in &ids {
+        draft.service(*id)?;
+        for meta in draft.metas_around(id.text) {
+            meta.target_role = meta.target_role.filter(|role| *role != Role::Stopped);
+        }
+        if said_elsewhere(draft, *id)?.target_role == Some(Role::Stopped) {
+            draft.service_mut(*id)?.meta.target_role = Some(Role::Started);
+        }
+        let inner = draft::all(parts(draft.service(*id)?));
+        let stopped = inner.iter().filter(|part| draft.configuration.meta_of(part).target_role == Some(Role::Stopped));
+        let stopped: Vec<String> = stopped.map(|part| part.id.clone()).collect();
+        if !stopped.is_empty() {
+            draft.hint(format!("in {} there is still disabled: {}", id.text, stopped.join(", ")));
+        }
+    }
+    Ok(Outcome::Changed(format!("{} may run", list(&ids))))
+}
+
+/// What holds for a resource if neither it nor what it is in says anything.
+fn said_elsewhere(draft: &Draft, id: Word<'_>) -> Result<Meta, WordError> {
+    let Draft { configuration, .. } = draft;
+    let template = configuration.template_of(draft.service(id)?);
+    Ok(template.map_or_else(|| configuration.defaults.clone(), |template| template.meta.or(&configuration.defaults)))
+}
+
+/// `resource disable ID...`
+pub(super) fn disable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let ids = phrase.rest("a resource")?;
+    for id in &ids {
+        draft.service_mut(*id)?.meta.target_role = Some(Role::Stopped);
+    }
+    Ok(Outcome::Changed(format!("{} is to be stopped", list(&ids))))
+}
+
+/// `resource manage ID...`
+pub(super) fn manage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let ids = phrase.rest("a resource")?;
+    for id in &ids {
+        draft.service(*id)?;
+        draft.metas_around(id.text).into_iter().for_each(|meta| meta.is_managed = meta.is_managed.filter(|it| *it));
+        if said_elsewhere(draft, *id)?.is_managed == Some(false) {
+            draft.service_mut(*id)?.meta.is_managed = Some(true);
+        }
+    }
+    Ok(Outcome::Changed(format!("{} is managed", list(&ids))))
+}
+
+/// `resource unmanage ID...`
+pub(super) fn unmanage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let ids = phrase.rest("a resource")?;
+    for id in &ids {
+        draft.service_mut(*id)?.meta.is_managed = Some(false);
+    }
+    draft.hint("it is still watched, and its failures count; `maintenance=true` ends that, too");
+    Ok(Outcome::Changed(format!("{} is not started or stopped any more", list(&ids))))
+}
+
+/// `resource meta ID NAME=VALUE...`
+pub(super) fn meta(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = phrase.next("a resource")?;
+    let pairs = phrase.pairs();
+    if pairs.is_empty() {
+        return Err(phrase.missing("an option"));
+    }
+    if phrase.follows("when") {
+        let service = Some(draft.service(id)?.id.clone());
+        return meta_when(draft, phrase, service, &pairs);
+    }
+    set_meta(&mut draft.service_mut(id)?.meta, &pairs)?;
+    Ok(Outcome::Changed(format!("{} has other options", id.text)))
+}
+
+/// Options that hold as long as a condition does. It is about the time: they are those of the resource, wherever it runs.
+fn meta_when(
+    draft: &mut Draft,
+    phrase: &mut Phrase<'_>,
+    service: Option<String>,
+    pairs: &[Pair<'_>],
+) -> Result<Outcome, WordError> {
+    let mut meta = Meta::default();
+    set_meta(&mut meta, pairs)?;
+    if meta == Meta::default() {
+        return Err(phrase.missing("an option with a value"));
+    }
+    let rule = rule::condition(phrase)?;
+    draft.configuration.meta_rules.push(MetaRule { service, rule, meta });
+    Ok(Outcome::Changed("options hold as long as the condition does".into()))
+}
+
+/// `resource when clear [ID]`
+pub(super) fn clear_when(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let service = match phrase.peek() {
+        Some(_) => Some(draft.service(phrase.next("a resource")?)?.id.clone()),
+        None => None,
+    };
+    draft.configuration.meta_rules.retain(|it| it.service != service);
+    draft.configuration.parameter_rules.retain(|it| service.as_ref() != Some(&it.service));
+    Ok(Outcome::Changed("nothing depends on a condition any more".into()))
+}
+
+/// `resource defaults [update] [NAME=VALUE]...`
+pub(super) fn defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    phrase.follows("update");
+    let pairs = phrase.pairs();
+    if pairs.is_empty() {
+        let said: Vec<String> = super::options::said(super::options::META, &draft.configuration.defaults).collect();
+        return Ok(Outcome::Text(said.join("\n")));
+    }
+    if phrase.follows("when") {
+        return meta_when(draft, phrase, None, &pairs);
+    }
+    set_meta(&mut draft.configuration.defaults, &pairs)?;
+    Ok(Outcome::Changed("resources that do not say it themselves are treated otherwise".into()))
+}
+
+/// `resource op defaults [update] [timeout=TIME] [on-fail=...]`
+pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    phrase.follows("update");
+    let before = usual_timeout(&draft.configuration);
+    let pairs = phrase.pairs();
+    if pairs.is_empty() {
+        return Ok(Outcome::Text(operation_defaults_said(&draft.configuration.operation_defaults).join("\n")));
+    }
+    let defaults = &mut draft.configuration.operation_defaults;
+    for pair in pairs {
+        match (pair.name, pair.value) {
+            ("timeout", "") => defaults.timeout = None,
+            ("on-fail", "") => defaults.on_fail = None,
+            ("timeout", _) => defaults.timeout = Some(pair.spelled()?),
+            ("on-fail", _) => defaults.on_fail = Some(pair.spelled()?),
+            _ => return Err(pair.unknown("default of operations", ["timeout", "on-fail"])),
+        }
+    }
+    // Who had the old default has the new one.
+    let after = usual_timeout(&draft.configuration);
+    let mut follow = |primitive: &mut Primitive| {
+        let usual = primitive.operations.iter_mut().filter(|operation| operation.timeout == before);
+        usual.for_each(|operation| operation.timeout = after);
+    };
+    for_each_primitive(&mut draft.configuration.services, &mut follow);
+    draft.configuration.templates.iter_mut().for_each(|template| follow(&mut template.primitive));
+    Ok(Outcome::Changed("operations that do not say it themselves are treated otherwise".into()))
+}
+
+/// What is said about all operations.
+pub(super) fn operation_defaults_said(defaults: &OperationDefaults) -> Vec<String> {
+    let timeout = defaults.timeout.map(|timeout| format!("timeout={}", timeout.show()));
+    let on_fail = defaults.on_fail.map(|on_fail| format!("on-fail={}", on_fail.show()));
+    timeout.into_iter().chain(on_fail).collect()
+}
+
+/// `resource utilization ID NAME=NUMBER...`
+pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = phrase.next("a resource")?;
+    let pairs = phrase.pairs();
+    if pairs.is_empty() {
+        return Err(phrase.missing("NAME=NUMBER"));
+    }
+    let (_, primitive) = primitive(draft, id)?;
+    pairs.into_iter().try_for_each(|pair| set_amount(&mut primitive.needs, pair))?;
+    if draft.configuration.options.balance == Balance::Number {
+        draft.hint(
+            "nobody looks at it until `shimai property set placement-strategy=balanced`, or another one than `default`",
+        );
+    }
+    Ok(Outcome::Changed(format!("{} needs other amounts", id.text)))
+}
+
+/// Says how much there is of something, or how much is needed.
+pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) -> Result<(), WordError> {
+    if pair.value.is_empty() {
+        amounts.remove(pair.name);
+        return Ok(());
+    }
+    let amount = pair.value.parse().ok().filter(|amount| *amount >= 0 && !pair.name.is_empty());
+    amounts.insert(pair.name.to_owned(), pair.read(amount, "a number from 0")?);
+    Ok(())
+}
+
+/// `resource op add ID ACTION [NAME=VALUE]...`
+pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = phrase.next("a resource")?;
+    let agent = primitive(draft, id)?.1.agent.clone();
+    let new = operations(phrase, &Timeouts::new(draft, &agent))?;
+    let (_, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
+    for Operation { name, .. } in new.iter().filter(|new| inherited.iter().any(|said| replaces(new, said))) {
+        draft.hint(format!(
+            "{} has no {name} of its template any more; `resource op add` gives it another one of its own",
+            id.text
+        ));
+    }
+    let (_, primitive) = primitive(draft, id)?;
+    primitive.operations.extend(new);
+    Ok(Outcome::Changed(format!("{} has another operation", id.text)))
+}
+
+/// `resource op remove ID ACTION [interval=TIME]`
+pub(super) fn operation_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let id = phrase.next("a resource")?;
+    let name = phrase.next("an operation")?;
+    let pairs = phrase.pairs();
+    let interval: Option<Duration> = match pairs.as_slice() {
+        [] => None,
+        [pair] if pair.name == "interval" => Some(pair.spelled()?),
+        [pair, ..] => return Err(pair.unknown("option here", ["interval"])),
+    };
+    let (template, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
+    let (_, primitive) = primitive(draft, id)?;
+    let is_meant =
+        |operation: &Operation| operation.name == name.text && interval.is_none_or(|it| it == operation.interval);
+    if !primitive.operations.iter().any(is_meant) {
+        if inherited.iter().any(is_meant) {
+            return Err(name.unfit(Unfit::IsInherited(template)));
+        }
+        return Err(name.unknown("operation of it", primitive.operations.iter().map(|it| it.name.clone())));
+    }
+    primitive.operations.retain(|operation| !is_meant(operation));
+    Ok(Outcome::Changed(format!("{} has no {} of that kind any more", id.text, name.text)))
+}
+
+/// The names of words.
+pub(super) fn list(words: &[Word<'_>]) -> String {
+    words.iter().map(|word| word.text).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,311 @@
+//! Conditions in words: `pingd lt 1 or not_defined pingd`, `date-spec hours=9-16 weekdays=1-5`.
+//!
+//! ```text
+//! condition   part { and part } | part { or part }         `and` binds closer; a list of one part is one of `and`
+//! part        ( condition )
+//!             defined NAME | not_defined NAME
+//!             NAME lt|lte|eq|ne|gte|gt [string|integer|number|version] VALUE
+//!             date gt DATE | date lt DATE | date in_range [DATE] to [DATE] | date in_range DATE to duration UNIT=NUMBER...
+//!             date-spec FIELD=FROM-TO...
+//! ```
+
+use super::Outcome;
+use super::constraint::{role, subject};
+use super::draft::Draft;
+use super::error::WordError;
+use super::phrase::{Pair, Phrase, Word};
+use crate::cib::Element;
+use crate::cib::rules::{FIELDS, KINDS, RELATIONS, after, usual_kind};
+use crate::configuration::{Discovery, LocationRule, Role, Worth};
+use crate::date::Date;
+use crate::rule::{Field, Range, Relation, Rule};
+use crate::score::Score;
+use crate::status::Moment;
+
+/// Conditions within conditions, so that no input can exhaust the stack.
+const DEPTH_MAX: usize = 32;
+
+/// `constraint location ID rule [NAME=VALUE]... CONDITION`
+pub(super) fn location_rule(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+    let is_literal = phrase.flag("--force");
+    let service = subject(draft, phrase.next("a resource")?, is_literal)?;
+    phrase.follows("rule");
+    let (mut id, mut worth) = (None, Worth::Score(Score::ALWAYS));
+    let (mut is_for_promoted, mut discovery) = (false, Discovery::Always);
+    for pair in phrase.pairs() {
+        match pair.name {
+            "id" => id = Some(draft.fresh(Word { at: pair.at, text: pair.value })?),
+            "score" => worth = Worth::Score(pair.spelled()?),
+            "score-attribute" => worth = Worth::Attribute(pair.value.to_owned()),
+            "role" => is_for_promoted = role(pair)? == Some(Role::Promoted),
+            "resource-discovery" => discovery = pair.spelled()?,
+            _ => {
+                let known = ["id", "score", "score-attribute", "role", "resource-discovery"];
+                return Err(pair.unknown("option of rules", known));
+            }
+        }
+    }
+    let rule = condition(phrase)?;
+    let id = id.unwrap_or_else(|| draft.unused(&format!("location-{service}-rule")));
+    let sentence = format!("{id} says where {service} likes to run");
+    draft.configuration.location_rules.push(LocationRule { id, service, rule, worth, is_for_promoted, discovery });
+    Ok(Outcome::Changed(sentence))
+}
+
+/// All words that are left, as a condition.
+pub(super) fn condition(phrase: &mut Phrase<'_>) -> Result<Rule, WordError> {
+    let words = phrase.rest("a condition")?;
+    // A condition that was typed as one word, in quotes.
+    let single = match words.as_slice() {
+        [word] => word.text.replace('(', " ( ").replace(')', " ) "),
+        _ => String::new(),
+    };
+    let at = words[0].at;
+    let words = match single.contains(' ') {
+        true => single.split_whitespace().map(|text| Word { at, text }).collect(),
+        false => words,
+    };
+    Reader { words: &words, phrase, depth: 0 }.whole()
+}
+
+struct Reader<'a, 'b> {
+    words: &'b [Word<'a>],
+    /// Knows how to say that something is missing.
+    phrase: &'b Phrase<'a>,
+    depth: usize,
+}
+
+impl<'a> Reader<'a, '_> {
+    fn whole(&mut self) -> Result<Rule, WordError> {
+        let rule = self.condition()?;
+        match self.words.first() {
+            None => Ok(rule),
+            Some(word) => Err(word.unknown("word between conditions", ["and", "or"])),
+        }
+    }
+
+    fn peek(&self) -> Option<&'a str> {
+        self.words.first().map(|word| word.text)
+    }
+
+    fn next(&mut self, what: &'static str) -> Result<Word<'a>, WordError> {
+        let (first, rest) = self.words.split_first().ok_or_else(|| self.phrase.missing(what))?;
+        self.words = rest;
+        Ok(*first)
+    }
+
+    fn follows(&mut self, expected: &str) -> bool {
+        let is_next = self.peek() == Some(expected);
+        if is_next {
+            self.words = &self.words[1..];
+        }
+        is_next
+    }
+
+    fn condition(&mut self) -> Result<Rule, WordError> {
+        // A list of `or` that has one part or none is told by its first word.
+        if self.follows("or") {
+            let part = (self.peek().is_some_and(|word| word != ")")).then(|| self.part()).transpose()?;
+            return Ok(Rule::Any(part.into_iter().collect()));
+        }
+        if self.follows("and") {
+            return Ok(Rule::All(Vec::new()));
+        }
+        let mut choices = vec![self.all()?];
+        while self.follows("or") {
+            choices.push(self.all()?);
+        }
+        if choices.len() == 1 {
+            return Ok(Rule::All(choices.swap_remove(0)));
+        }
+        let alone = |mut parts: Vec<Rule>| if parts.len() == 1 { parts.swap_remove(0) } else { Rule::All(parts) };
+        Ok(Rule::Any(choices.into_iter().map(alone).collect()))
+    }
+
+    fn all(&mut self) -> Result<Vec<Rule>, WordError> {
+        let mut parts = vec![self.part()?];
+        while self.follows("and") {
+            parts.push(self.part()?);
+        }
+        Ok(parts)
+    }
+
+    fn part(&mut self) -> Result<Rule, WordError> {
+        let word = self.next("a condition")?;
+        match word.text {
+            "(" => {
+                self.depth += 1;
+                word.value("the depth", (self.depth <= DEPTH_MAX).then_some(()), "32 parentheses in each other")?;
+                let inner = self.condition()?;
+                self.depth -= 1;
+                if self.follows(")") { Ok(inner) } else { Err(self.phrase.missing("the word `)`")) }
+            }
+            "defined" | "not_defined" => {
+                let attribute = self.next("an attribute of nodes")?.text.to_owned();
+                Ok(Rule::Defined { attribute, is_defined: word.text == "defined" })
+            }
+            "date" => self.date(),
+            "date-spec" => self.calendar(),
+            attribute => self.comparison(attribute),
+        }
+    }
+
+    fn comparison(&mut self, attribute: &str) -> Result<Rule, WordError> {
+        let word = self.next("a comparison")?;
+        let relation = RELATIONS.iter().find(|(name, _)| *name == word.text).map(|(_, relation)| *relation);
+        let relation = relation.ok_or_else(|| word.unknown("comparison", RELATIONS.iter().map(|(name, _)| *name)))?;
+        let value = self.next("a value")?.text;
+        // The name of a kind is one only if a value follows.
+        let kind = KINDS.iter().find(|(name, _)| *name == value).map(|(_, kind)| *kind);
+        let ends = [None, Some("and"), Some("or"), Some(")")];
+        let (kind, value) = match kind.filter(|_| !ends.contains(&self.peek())) {
+            Some(kind) => (kind, self.next("a value")?.text),
+            None => (usual_kind(relation, value), value),
+        };
+        Ok(Rule::Attribute { attribute: attribute.to_owned(), relation, value: value.to_owned(), kind })
+    }
+
+    fn moment(&mut self) -> Result<Moment, WordError> {
+        let word = self.next("a date")?;
+        word.value("the date", Date::parse(word.text), "such as 2026-12-24 or 2026-12-24T18:00:00Z")
+    }
+
+    fn date(&mut self) -> Result<Rule, WordError> {
+        let word = self.next("gt, lt or in_range")?;
+        match word.text {
+            // "After" and "before" leave the moment itself out.
+            "gt" => Ok(Rule::Between(Some(Moment(self.moment()?.0.saturating_add(1))), None)),
+            "lt" => Ok(Rule::Between(None, Some(Moment(self.moment()?.0.saturating_sub(1))))),
+            "in_range" => {
+                let start = if self.peek() == Some("to") { None } else { Some(self.moment()?) };
+                if !self.follows("to") {
+                    return Err(self.phrase.missing("the word `to`"));
+                }
+                let end = match (self.peek(), start) {
+                    (None | Some("and" | "or" | ")"), _) => None,
+                    (Some("duration"), Some(start)) => Some(self.duration(start)?),
+                    _ => Some(self.moment()?),
+                };
+                Ok(Rule::Between(start, end))
+            }
+            _ => Err(word.unknown("word about dates", ["gt", "lt", "in_range"])),
+        }
+    }
+
+    fn pairs(&mut self) -> Vec<Pair<'a>> {
+        let mut found = Vec::new();
+        while let Some((name, value)) = self.peek().and_then(|word| word.split_once('=')) {
+            found.push(Pair { at: self.words[0].at, name, value });
+            self.words = &self.words[1..];
+        }
+        found
+    }
+
+    /// What begins at `start` ends after so many units.
+    fn duration(&mut self, start: Moment) -> Result<Moment, WordError> {
+        let word = self.next("duration")?;
+        let attributes = self.pairs().iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
+        let element = Element { attributes, ..Element::default() };
+        word.value("the duration", after(start, &element).ok(), "such as hours=2 or days=1")
+    }
+
+    fn calendar(&mut self) -> Result<Rule, WordError> {
+        let mut fields = Vec::new();
+        for pair in self.pairs() {
+            let field = FIELDS.iter().find(|(name, _)| *name == pair.name).map(|(_, field)| *field);
+            let field = field.ok_or_else(|| pair.unknown("field of dates", FIELDS.iter().map(|(name, _)| *name)))?;
+            fields.push((field, pair.read(range(pair.value), "a number, 9-16, or 9- without an end")?));
+        }
+        if fields.is_empty() {
+            Err(self.phrase.missing("a field such as hours=9-16"))
+        } else {
+            Ok(Rule::Calendar(fields))
+        }
+    }
+}
+
+/// `9`, `9-16` or `9-`.
+fn range(text: &str) -> Option<Range> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let last = if last.is_empty() { None } else { Some(last.parse().ok()?) };
+    Some(Range { first: first.parse().ok()?, last })
+}
+
+/// The words of a condition.
+pub(super) fn words(rule: &Rule) -> Vec<String> {
+    let (list, link, leads) = match rule {
+        Rule::All(list) => (list, "and", list.is_empty()),
+        Rule::Any(list) => (list, "or", list.len() < 2),
+        single => return part(single),
+    };
+    let mut words: Vec<String> = leads.then(|| link.to_owned()).into_iter().collect();
+    for (place, rule) in list.iter().enumerate() {
+        words.extend((place > 0).then(|| link.to_owned()));
+        words.extend(part(rule));
+    }
+    words
+}
+
+fn part(rule: &Rule) -> Vec<String> {
+    let named =
+        |name: &str, words: &[&str]| std::iter::once(name).chain(words.iter().copied()).map(str::to_owned).collect();
+    match rule {
+        Rule::All(_) | Rule::Any(_) => {
+            let mut inner = words(rule);
+            inner.insert(0, "(".into());
+            inner.push(")".into());
+            inner
+        }
+        Rule::Defined { attribute, is_defined } => {
+            named(if *is_defined { "defined" } else { "not_defined" }, &[attribute])
+        }
+        Rule::Attribute { attribute, relation, value, kind } => {
+            let relation_name = relation_name(*relation);
+            let kind_name = KINDS.iter().find(|(_, known)| known == kind).map_or("string", |(name, _)| *name);
+            let is_usual = *kind == usual_kind(*relation, value) && KINDS.iter().all(|(name, _)| name != value);
+            match is_usual {
+                true => named(attribute, &[relation_name, value]),
+                false => named(attribute, &[relation_name, kind_name, value]),
+            }
+        }
+        Rule::Between(start, end) => {
+            let shown = |moment: &Option<Moment>| moment.map(shown_moment);
+            let (start, end) = (shown(start), shown(end));
+            let mut words = vec!["date".to_owned(), "in_range".to_owned()];
+            words.extend(start);
+            words.push("to".into());
+            words.extend(end);
+            words
+        }
+        Rule::Calendar(fields) => {
+            let fields: Vec<String> =
+                fields.iter().map(|(field, range)| format!("{}={}", field_name(*field), shown_range(*range))).collect();
+            std::iter::once("date-spec".to_owned()).chain(fields).collect()
+        }
+    }
+}
+
+/// As a rule names it.
+pub(crate) fn relation_name(relation: Relation) -> &'static str {
+    RELATIONS.iter().find(|(_, known)| *known == relation).map(|(name, _)| *name).expect("the table has them all")
+}
+
+/// As a rule names it.
+pub(crate) fn field_name(field: Field) -> &'static str {
+    FIELDS.iter().find(|(_, known)| *known == field).map(|(name, _)| *name).expect("the table has them all")
+}
+
+/// A range as a rule says it.
+pub(crate) fn shown_range(Range { first, last }: Range) -> String {
+    match last {
+        Some(last) if last == first => first.to_string(),
+        Some(last) => format!("{first}-{last}"),
+        None => format!("{first}-"),
+    }
+}
+
+/// A moment as a date that is read again.
+pub(crate) fn shown_moment(moment: Moment) -> String {
+    let Date { year, month, day, hour, minute, second } = Date::from(moment);
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")
+}

@@ -1,0 +1,286 @@
+//! How values are written; how they are read stands in `cib::values`, since Pacemaker's spellings are ours.
+
+use core::net::IpAddr;
+use std::time::Duration;
+
+use crate::cib::values;
+use crate::configuration::{
+    AbsolutePath, AlertKind, Balance, Discovery, MultipleActive, NoQuorum, OnFail, OrderedAction, Requirement, Role,
+};
+use crate::score::Score;
+
+/// A value with a spelling.
+pub(crate) trait Spelled: Sized {
+    /// What a message says that it can be.
+    const ALLOWED: &'static str;
+
+    /// What a text means.
+    fn read(text: &str) -> Option<Self>;
+
+    /// How it is written.
+    fn show(&self) -> String;
+}
+
+impl Spelled for Duration {
+    const ALLOWED: &'static str = "a time (30, 30s, 5min, 500ms)";
+
+    fn read(text: &str) -> Option<Self> {
+        values::duration(text)
+    }
+
+    fn show(&self) -> String {
+        duration(*self)
+    }
+}
+
+impl Spelled for bool {
+    const ALLOWED: &'static str = "true or false";
+
+    fn read(text: &str) -> Option<Self> {
+        values::boolean(text)
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl Spelled for Score {
+    const ALLOWED: &'static str = "an integer, INFINITY or -INFINITY";
+
+    fn read(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl Spelled for usize {
+    const ALLOWED: &'static str = "a number from 0";
+
+    fn read(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl Spelled for Option<AbsolutePath> {
+    const ALLOWED: &'static str = "a path that begins with /, or none";
+
+    fn read(text: &str) -> Option<Self> {
+        if text == "none" { Some(None) } else { text.starts_with('/').then(|| Some(AbsolutePath(text.to_owned()))) }
+    }
+
+    fn show(&self) -> String {
+        self.as_ref().map_or("none", |path| &path.0).to_owned()
+    }
+}
+
+impl Spelled for Vec<IpAddr> {
+    const ALLOWED: &'static str = "IP addresses with commas between them, or none";
+
+    fn read(text: &str) -> Option<Self> {
+        if text == "none" { Some(Vec::new()) } else { text.split(',').map(|word| word.trim().parse().ok()).collect() }
+    }
+
+    fn show(&self) -> String {
+        let words: Vec<String> = self.iter().map(ToString::to_string).collect();
+        if words.is_empty() { "none".into() } else { words.join(",") }
+    }
+}
+
+impl Spelled for Role {
+    const ALLOWED: &'static str = "Stopped, Started, Unpromoted or Promoted";
+
+    fn read(text: &str) -> Option<Self> {
+        values::role(text)
+    }
+
+    fn show(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl Spelled for OnFail {
+    const ALLOWED: &'static str = "ignore, demote, restart, migrate, block, stop, standby or fence";
+
+    fn read(text: &str) -> Option<Self> {
+        values::on_fail(text)
+    }
+
+    fn show(&self) -> String {
+        on_fail(*self).to_owned()
+    }
+}
+
+/// Values that are names: each stands once, for reading and for writing.
+macro_rules! named {
+    ($type:ty, $allowed:literal, $($name:literal => $value:path,)*) => {
+        impl Spelled for $type {
+            const ALLOWED: &'static str = $allowed;
+
+            fn read(text: &str) -> Option<Self> {
+                match text {
+                    $($name => Some($value),)*
+                    _ => None,
+                }
+            }
+
+            fn show(&self) -> String {
+                let name = match self {
+                    $($value => $name,)*
+                };
+                name.to_owned()
+            }
+        }
+    };
+}
+
+named! { NoQuorum, "stop, freeze, ignore, demote or suicide",
+    "stop" => NoQuorum::Stop,
+    "freeze" => NoQuorum::Freeze,
+    "ignore" => NoQuorum::Ignore,
+    "demote" => NoQuorum::Demote,
+    "suicide" => NoQuorum::Suicide,
+}
+
+named! { Balance, "default, utilization, balanced or minimal",
+    "default" => Balance::Number,
+    "utilization" => Balance::Room,
+    "balanced" => Balance::Free,
+    "minimal" => Balance::Few,
+}
+
+named! { MultipleActive, "stop_start, stop_only, block or stop_unexpected",
+    "stop_start" => MultipleActive::Restart,
+    "stop_only" => MultipleActive::Stop,
+    "block" => MultipleActive::Block,
+    "stop_unexpected" => MultipleActive::StopUnexpected,
+}
+
+named! { Discovery, "always, never or exclusive",
+    "always" => Discovery::Always,
+    "never" => Discovery::Never,
+    "exclusive" => Discovery::Exclusive,
+}
+
+named! { Requirement, "nothing, quorum or fencing",
+    "nothing" => Requirement::Nothing,
+    "quorum" => Requirement::Quorum,
+    "fencing" => Requirement::Fencing,
+}
+
+/// In the largest unit that needs no fraction.
+pub(crate) fn duration(value: Duration) -> String {
+    if !value.as_micros().is_multiple_of(1000) {
+        return format!("{}us", value.as_micros());
+    }
+    let milliseconds = value.as_millis();
+    let units = [(3_600_000, "h"), (60_000, "min"), (1000, "s")];
+    match units.into_iter().find(|(size, _)| milliseconds > 0 && milliseconds.is_multiple_of(*size)) {
+        Some((size, unit)) => format!("{}{unit}", milliseconds / size),
+        None if milliseconds == 0 => "0s".into(),
+        None => format!("{milliseconds}ms"),
+    }
+}
+
+/// As a configuration says it.
+pub(crate) const fn on_fail(value: OnFail) -> &'static str {
+    match value {
+        OnFail::Ignore => "ignore",
+        OnFail::Demote => "demote",
+        OnFail::Restart => "restart",
+        OnFail::Migrate => "migrate",
+        OnFail::Block => "block",
+        OnFail::Stop => "stop",
+        OnFail::Standby => "standby",
+        OnFail::Fence => "fence",
+    }
+}
+
+/// As a configuration says it.
+pub(crate) const fn action(value: OrderedAction) -> &'static str {
+    match value {
+        OrderedAction::Start => "start",
+        OrderedAction::Stop => "stop",
+        OrderedAction::Promote => "promote",
+        OrderedAction::Demote => "demote",
+    }
+}
+
+/// What an alert is about, by its name in commands.
+pub(super) const ALERT_KINDS: [(&str, AlertKind); 4] = [
+    ("nodes", AlertKind::Nodes),
+    ("fencing", AlertKind::Fencing),
+    ("resources", AlertKind::Resources),
+    ("attributes", AlertKind::Attributes),
+];
+
+/// Roles that words in constraints can mean, old names among them.
+pub(super) const ROLES: [(&str, Role); 8] = [
+    ("Promoted", Role::Promoted),
+    ("Master", Role::Promoted),
+    ("promoted", Role::Promoted),
+    ("master", Role::Promoted),
+    ("Unpromoted", Role::Unpromoted),
+    ("Slave", Role::Unpromoted),
+    ("Started", Role::Started),
+    ("started", Role::Started),
+];
+
+/// Whether it can be the name of something: CIBs have names in them that XML allows.
+pub(super) fn is_name(text: &str) -> bool {
+    let mut characters = text.chars();
+    let begins = characters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
+    begins && characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
+}
+
+/// A word as a shell has to be told it.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/=+,@%".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    // The name of an option is easier to read without.
+    match word.split_once('=') {
+        Some((name, value)) if !name.is_empty() && name.chars().all(is_plain) => format!("{name}={}", quote(value)),
+        _ => quote(word),
+    }
+}
+
+fn quote(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_they_are_written() {
+        for (milliseconds, text) in [(0, "0s"), (1, "1ms"), (1500, "1500ms"), (90_000, "90s"), (7_200_000, "2h")] {
+            let value = Duration::from_millis(milliseconds);
+            assert_eq!((duration(value).as_str(), values::duration(text)), (text, Some(value)));
+        }
+        assert_eq!(duration(Duration::from_micros(1001)), "1001us");
+    }
+
+    #[test]
+    fn words_are_quoted_only_where_a_shell_would_read_more_into_them() {
+        let cases = [
+            ("ip=192.0.2.1", "ip=192.0.2.1"),
+            ("options=a b", "options='a b'"),
+            ("it's", r"'it'\''s'"),
+            ("", "''"),
+            ("a=$HOME", "a='$HOME'"),
+        ];
+        for (word, expected) in cases {
+            assert_eq!(quoted(word), expected);
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! What words do, as tables one can read.
+
+use super::table::SAMPLE;
+use super::*;
+use crate::configuration::Role;
+
+fn sample() -> Configuration {
+    load(&Configuration::default(), SAMPLE).unwrap().configuration
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Lines that differ after a command, and what is said about it.
+fn check(line: &str, expected: &[&str]) {
+    let before = sample();
+    let change = edit(&before, &words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+    let changed: Vec<String> =
+        difference(&before, &change.configuration).iter().map(|line| line.replace("shimai ", "")).collect();
+    assert_eq!(changed, expected, "{line}");
+}
+
+fn refused(line: &str, expected: &str) {
+    let error = read(&sample(), &words(line)).expect_err(line);
+    assert_eq!(error.to_string(), expected, "{line}");
+}
+
+#[test]
+fn every_example_of_the_table_works() {
+    for verb in VERBS {
+        let line = format!("{} {}", verb.path, verb.example);
+        let command = read(&sample(), &words(&line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+        if let Command::Edit(change) = command {
+            let is_lock = ["service unlock", "property unset no-quorum-policy", "service update"];
+            let is_same = change.configuration == sample();
+            let may_be_same = is_lock.iter().any(|path| line.starts_with(path))
+                || line.contains(" un")
+                || line.contains(" enable")
+                || line.contains(" manage")
+                || line.contains(" clear");
+            assert!(!is_same || may_be_same, "{line} changes nothing");
+            assert!(!change.sentence.is_empty(), "{line}");
+        }
+        assert!(help(&words(verb.path)).contains(verb.sentence), "{line}");
+    }
+}
+
+#[test]
+fn other_words_name_commands_that_exist() {
+    for (alias, path) in table::ALIASES.iter().chain(table::ALONE) {
+        assert!(VERBS.iter().any(|verb| verb.path == *path), "{alias} -> {path}");
+        assert!(VERBS.iter().all(|verb| verb.path != *alias), "{alias} is a command itself");
+    }
+}
+
+#[test]
+fn the_manual_is_what_the_program_says() {
+    let page = include_str!("../../../../docs/cluster-commands.md");
+    assert_eq!(page, manual(), "write it anew: shimai help --page > docs/cluster-commands.md");
+}
+
+#[test]
+fn resources_are_made_with_all_that_belongs_to_them() {
+    check(
+        "resource create vip IPaddr2 ip=192.0.2.1 op monitor interval=30s meta migration-threshold=3 --group shop",
+        &[
+            "+ resource create vip ocf:heartbeat:IPaddr2 ip=192.0.2.1 op monitor interval=30s meta migration-threshold=3 --group shop",
+        ],
+    );
+    // Old words, several operations after one `op`, and a role that says nothing.
+    check(
+        "resource create db ocf:heartbeat:pgsql op monitor interval=4s timeout=30 monitor interval=3 role=Master start timeout=2min \
+         role=Started master master-max=1 clone-max=2",
+        &[
+            "+ resource create db ocf:heartbeat:pgsql op monitor interval=4s timeout=30s op monitor interval=3s role=Promoted \
+           op start timeout=2min promotable db-clone clone-max=2 promoted-max=1",
+        ],
+    );
+    check(
+        "resource create x systemd:x promotable --disabled",
+        &[
+            "+ resource create x systemd:x op monitor interval=10s op monitor interval=9s role=Promoted meta target-role=Stopped \
+           promotable x-clone",
+        ],
+    );
+    check(
+        "resource create first Dummy --no-default-ops --group shop --before files",
+        &["+ resource create first ocf:heartbeat:Dummy --no-default-ops --group shop"],
+    );
+    check(
+        "stonith create power fence_ipmilan ip=192.0.2.9",
+        &["+ stonith create power fence_ipmilan ip=192.0.2.9 op monitor interval=1min"],
+    );
+}
+
+#[test]
+fn a_resource_is_made_with_what_it_needs() {
+    check(
+        "resource create x systemd:x --no-default-ops --with data",
+        &[
+            "+ resource create x systemd:x --no-default-ops",
+            "+ constraint colocation add x with Promoted data-clone INFINITY",
+            "+ constraint order promote data-clone then start x",
+        ],
+    );
+    // Of a group all members go with it.
+    check(
+        "resource create x systemd:x --no-default-ops --group site --with web",
+        &[
+            "+ resource create x systemd:x --no-default-ops --group site",
+            "+ constraint colocation add site with web INFINITY",
+            "+ constraint order web then site",
+        ],
+    );
+    refused(
+        "resource defaults globally-unique=true",
+        "globally-unique=true: agents are called for one instance on a node; create a resource for each instance",
+    );
+    refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
+}
+
+#[test]
+fn resources_are_changed_where_they_stand() {
+    check(
+        "resource update web port=80 op monitor interval=5s meta priority=2",
+        &[
+            "- resource create web systemd:nginx op monitor interval=10s",
+            "+ resource create web systemd:nginx port=80 op monitor interval=5s meta priority=2",
+        ],
+    );
+    check(
+        "resource group add shop address --before files",
+        &[
+            "- resource create files ocf:heartbeat:Filesystem device=/dev/nbd0 directory=/srv fstype=ext4 op monitor interval=20s --group shop",
+            "+ resource create files ocf:heartbeat:Filesystem device=/dev/nbd0 directory=/srv fstype=ext4 op monitor interval=20s --group shop",
+        ],
+    );
+    check(
+        "resource group remove shop address",
+        &[
+            "- resource create address ocf:heartbeat:IPaddr2 ip=192.0.2.3 op monitor interval=10s --group shop",
+            "+ resource create address ocf:heartbeat:IPaddr2 ip=192.0.2.3 op monitor interval=10s",
+        ],
+    );
+    check(
+        "resource master web",
+        &[
+            "- resource create web systemd:nginx op monitor interval=10s",
+            "+ resource create web systemd:nginx op monitor interval=10s promotable web-clone",
+            "- constraint location web prefers a=50",
+            "+ constraint location add location-web-a-50 web-clone a 50",
+        ],
+    );
+    check(
+        "resource unclone data",
+        &[
+            "- resource create data ocf:shimai:volume resource=data op monitor interval=20s op monitor interval=19s role=Promoted \
+             promotable data-clone",
+            "+ resource create data ocf:shimai:volume resource=data op monitor interval=20s op monitor interval=19s role=Promoted",
+        ],
+    );
+    check(
+        "resource delete web",
+        &[
+            "- resource create web systemd:nginx op monitor interval=10s",
+            "- resource meta web resource-stickiness=5 when date-spec hours=9-16",
+            "- constraint location web prefers a=50",
+        ],
+    );
+}
+
+#[test]
+fn constraints_are_said_as_pcs_says_them() {
+    let cases = [
+        (
+            "constraint location web prefers a=70 b",
+            vec![
+                "- constraint location web prefers a=50",
+                "+ constraint location web prefers a=70",
+                "+ constraint location web prefers b=INFINITY",
+            ],
+        ),
+        ("constraint location shop avoids c=20", vec!["+ constraint location shop avoids c=20"]),
+        (
+            "constraint colocation add web with master data",
+            vec!["+ constraint colocation add web with Promoted data-clone INFINITY"],
+        ),
+        (
+            "constraint colocation add web with data-clone 5 with-rsc-role=Master",
+            vec!["+ constraint colocation add web with Promoted data-clone 5"],
+        ),
+        ("constraint colocation web with shop -INFINITY", vec!["+ constraint colocation add web with shop -INFINITY"]),
+        (
+            "constraint order promote data then start shop",
+            vec!["+ constraint order promote data-clone then start shop"],
+        ),
+        (
+            "constraint order web then shop kind=Optional symmetrical=no",
+            vec!["+ constraint order web then shop kind=Optional symmetrical=false"],
+        ),
+        ("constraint order stop web then shop", vec!["+ constraint order stop web then start shop"]),
+        ("constraint location remove location-web-a-50", vec!["- constraint location web prefers a=50"]),
+        ("resource move web b", vec!["+ constraint location add cli-prefer-web web b INFINITY temporary"]),
+        ("resource move address c", vec!["+ constraint location add cli-prefer-shop shop c INFINITY temporary"]),
+        (
+            "resource move data-clone c",
+            vec!["+ constraint location add cli-prefer-data-clone data-clone c INFINITY role=Promoted temporary"],
+        ),
+        ("resource ban web a", vec!["+ constraint location add cli-ban-web-on-a web a -INFINITY"]),
+    ];
+    for (line, expected) in cases {
+        check(line, &expected);
+    }
+}
+
+#[test]
+fn conditions_are_said_as_pcs_says_them() {
+    let rule = |line: &str, expected: &str| {
+        let line = format!("constraint location web rule {line}");
+        check(&line, &[&format!("+ constraint location web rule id=location-web-rule {expected}")]);
+    };
+    rule("score=-INFINITY pingd lt 1 or not_defined pingd", "score=-INFINITY pingd lt 1 or not_defined pingd");
+    rule(
+        "role=Master a eq 1 and b gt version 1.2 or c ne x",
+        "score=INFINITY role=Promoted '(' a eq 1 and b gt version 1.2 ')' or c ne x",
+    );
+    rule(
+        "( a eq 1 or defined b ) and date-spec hours=9-16",
+        "score=INFINITY '(' a eq 1 or defined b ')' and date-spec hours=9-16",
+    );
+    rule(
+        "date in_range 2026-12-24 to duration days=2",
+        "score=INFINITY date in_range 2026-12-24T00:00:00Z to 2026-12-26T00:00:00Z",
+    );
+    refused(
+        "constraint location web rule pingd less 1",
+        "\"less\" is no comparison; there is lt, lte, eq, ne, gte, gt",
+    );
+    refused("constraint location web rule a eq 1 b", "\"b\" is no word between conditions; there is and, or");
+}
+
+#[test]
+fn many_resources_are_bound_at_once() {
+    check(
+        "constraint order set data action=promote set web shop sequential=false require-all=false setoptions kind=Optional",
+        &[
+            "+ constraint order set data-clone action=promote set web shop sequential=false require-all=false setoptions \
+           kind=Optional id=order-set",
+        ],
+    );
+    check(
+        "constraint colocation set web shop set data role=Master",
+        &[
+            "+ constraint colocation set web shop set data-clone role=Promoted setoptions score=INFINITY id=colocation-set",
+        ],
+    );
+    check(
+        "constraint order web then shop kind=Serialize",
+        &["+ constraint order set web set shop setoptions kind=Serialize id=order-web-shop-optional"],
+    );
+    refused("constraint order set web set web", "web: it is named twice");
+}
+
+#[test]
+fn levels_of_fencing_name_nodes_and_devices() {
+    check("stonith level add 2 regexp%^a switch", &["+ stonith level add 2 'regexp%^a' switch"]);
+    check(
+        "stonith delete switch",
+        &[
+            "- stonith create switch fence_apc_snmp ip=192.0.2.7 pcmk_host_list=a,b,c op monitor interval=1min",
+            "- stonith level add 1 b switch",
+        ],
+    );
+    refused("stonith level add 10 a switch", "the level cannot be \"10\", only a number from 1 to 9");
+    refused("stonith level add 1 a web", "web: it is no fencing device (resource)");
+    refused("stonith level add 1 b switch", "there is a level of this node with the number \"1\" already");
+}
+
+#[test]
+fn who_never_leaves_by_itself_is_moved_by_bans() {
+    let stays = edit(&sample(), &words("resource meta web resource-stickiness=INFINITY")).unwrap().configuration;
+    let moved = edit(&stays, &words("resource move web b")).unwrap().configuration;
+    let new: Vec<String> = moved.locations[1..].iter().map(|it| format!("{} {}", it.node, it.score)).collect();
+    assert_eq!(new, ["a -INFINITY", "c -INFINITY"]);
+    assert_eq!(edit(&moved, &words("resource clear web")).unwrap().configuration, stays);
+}
+
+#[test]
+fn a_ban_says_how_long_it_lasts() {
+    let change = edit(&sample(), &words("resource ban web a")).unwrap();
+    assert_eq!(change.hints, ["cli-ban-web-on-a stays until `shimai resource clear web`"]);
+    assert_eq!(edit(&change.configuration, &words("resource clear web")).unwrap().configuration, sample());
+}
+
+#[test]
+fn the_rest_is_said_in_its_own_words() {
+    let cases = [
+        (
+            "property set no-quorum-policy=freeze batch-limit=5",
+            vec!["+ property set no-quorum-policy=freeze", "+ property set batch-limit=5"],
+        ),
+        ("property set no-quorum-policy=stop", vec![]),
+        ("resource defaults update resource-stickiness=1", vec!["+ resource defaults resource-stickiness=1"]),
+        ("node standby a b", vec!["+ node attribute a standby=on", "+ node attribute b standby=on"]),
+        (
+            "alert update mail meta kinds=fencing enabled=false",
+            vec![
+                "- alert create path=/usr/local/bin/mail id=mail",
+                "+ alert create path=/usr/local/bin/mail id=mail meta enabled=false kinds=fencing",
+            ],
+        ),
+        ("domain create d ordered a:2 b:1", vec!["+ domain create d ordered nofailback a:2 b"]),
+        (
+            "service recovery web restart max-restarts=3 per=300",
+            vec!["+ service update web recovery=restart max-restarts=3 per=5min"],
+        ),
+        ("service tree shop address files", vec!["+ service tree shop files address"]),
+        ("service lock", vec!["+ property set service-lock=true"]),
+    ];
+    for (line, expected) in cases {
+        check(line, &expected);
+    }
+}
+
+#[test]
+fn what_is_to_be_done_is_a_wish() {
+    let wish = |line: &str| match read(&sample(), &words(line)) {
+        Ok(Command::Wish(wish)) => wish,
+        other => panic!("{line}: {other:?}"),
+    };
+    let services = vec!["files".to_owned(), "address".to_owned()];
+    assert_eq!(
+        wish("resource cleanup shop --node a"),
+        Wish::Cleanup { services, node: Some("a".into()), is_whole: false }
+    );
+    assert_eq!(wish("fence c --off"), Wish::Fence { node: "c".into(), stays_off: true });
+    assert_eq!(
+        wish("resource move web"),
+        Wish::Leave { service: "web".into(), is_lasting: false, is_for_promoted: false }
+    );
+    assert_eq!(wish("resource"), Wish::Status { words: Vec::new() });
+}
+
+#[test]
+fn several_lines_are_one_change_or_none() {
+    let text = "pcs property set stonith-enabled=false\n\nresource create x Dummy \\\n  op monitor interval=5s\nresource delete y\n";
+    let error = load(&Configuration::default(), text).unwrap_err();
+    assert_eq!(error.to_string(), "line 5: \"y\" is no resource; there is x");
+    assert_eq!(load(&sample(), "status").unwrap_err().source, LineFault::NoChange);
+    let circle = "constraint order web then shop\nconstraint order shop then web\n";
+    assert_eq!(
+        load(&sample(), circle).unwrap_err().to_string(),
+        "line 2: these wait for each other: shop, then web, then shop"
+    );
+}
+
+#[test]
+fn secrets_are_hidden_and_known_again() {
+    let secret = edit(&sample(), &words("stonith update switch passwd=x passwd_script=/y")).unwrap().configuration;
+    let Ok(Command::Show(text)) = read(&secret, &words("config show")) else { panic!("it shows") };
+    assert!(text.contains("'passwd=********'") || text.contains("passwd='********'"), "{text}");
+    assert!(text.contains("passwd_script=/y"), "{text}");
+    assert_eq!(replace(&secret, &text).unwrap().configuration, secret);
+    let fault = replace(&sample(), &text).unwrap_err().to_string();
+    assert!(
+        fault.ends_with("passwd of switch was hidden when it was shown, and nobody knows it any more; say it"),
+        "{fault}"
+    );
+}
+
+#[test]
+fn errors_name_the_word_and_what_could_stand_there() {
+    let cases = [
+        ("resuorce create x y", "\"resuorce\" is no command; did you mean \"resource\"?"),
+        ("resource craete x y", "\"craete\" is no command; did you mean \"create\"?"),
+        ("resource delete wbe", "\"wbe\" is no resource; did you mean \"web\"?"),
+        ("resource create x Dummy clone x", "x: it is named twice"),
+        ("resource create x Dummy --group x", "x: it is named twice"),
+        ("resource create web Dummy", "there is a resource \"web\" already"),
+        (
+            "resource create x foo:y",
+            "\"foo\" is no class of agents; there is ocf, systemd, lsb, service, nagios, stonith, exec, shimai",
+        ),
+        ("resource create x fence_ipmilan", "fence_ipmilan: it is a fencing device, and any node can use it (stonith)"),
+        (
+            "resource create x Dummy op monitor interval=soon",
+            "interval cannot be \"soon\", only a time (30, 30s, 5min, 500ms)",
+        ),
+        ("resource meta web interleav=1", "\"interleav\" is no option of resources; did you mean \"interleave\"?"),
+        ("resource move data-clone nowhere", "\"nowhere\" is no node; there is a, b, c"),
+        ("resource update shop ip=1", "shop: it consists of other resources, and has options only (resource meta)"),
+        ("resource enable", "a resource is missing; it goes: resource enable ID..."),
+        ("service unlock now", "\"now\" has no place here; it goes: service unlock "),
+        (
+            "property set no-quorum-policy=none",
+            "no-quorum-policy cannot be \"none\", only stop, freeze, ignore, demote or suicide",
+        ),
+        ("property set dc-version=7", "dc-version: the cluster finds it out itself"),
+        ("constraint colocation add web with web", "web: it is named twice"),
+        ("service recovery web restart max-restarts=3", "max-restarts: it needs per=TIME as well"),
+        ("service recovery web relocate per=3", "per: it needs the recovery `restart` as well"),
+        ("domain create d a:0", "a cannot be \"0\", only a place from 1 (the best) to 100"),
+        ("service update files exclusive=true", "files: it is in shop already"),
+        ("resource op add web monitor interval=10s", "web has two operations monitor with the interval 10s"),
+    ];
+    for (line, expected) in cases {
+        refused(line, expected);
+    }
+    assert_eq!(read(&sample(), &words("resource delete wbe")).unwrap_err().place(), Some(2));
+}
+
+#[test]
+fn enabling_lets_run_what_is_disabled_around_it() {
+    let off = edit(&sample(), &words("resource disable shop")).unwrap().configuration;
+    assert_eq!(draft::find(&off.services, "shop").unwrap().meta.target_role, Some(Role::Stopped));
+    let on = edit(&off, &words("resource enable files")).unwrap().configuration;
+    assert_eq!(on, sample());
+}

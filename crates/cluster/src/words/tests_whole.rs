@@ -1,0 +1,462 @@
+//! Any configuration at all: written down and read again it is the same, whatever was done to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::cib::{self, Cib};
+use crate::configuration::*;
+use crate::domain::{Bond, Branch, Domain, Policy, Recovery, Restarts};
+use crate::fencing::topology::Level;
+use crate::rule::{Field, Range, Relation, Rule, ValueKind};
+use crate::score::Score;
+use crate::status::Moment;
+use crate::template::Template;
+
+/// Numbers from which choices are made, one after the other; when they are used up, the first choice is taken.
+struct Choices(Vec<u32>);
+
+impl Choices {
+    fn below(&mut self, count: usize) -> usize {
+        self.0.pop().map_or(0, |number| number as usize % count)
+    }
+
+    fn one<T: Clone>(&mut self, of: &[T]) -> T {
+        of[self.below(of.len())].clone()
+    }
+
+    fn yes(&mut self) -> bool {
+        self.below(2) == 1
+    }
+
+    fn maybe<T>(&mut self, make: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.yes().then(|| make(self))
+    }
+
+    fn score(&mut self) -> Score {
+        self.one(&[Score::ALWAYS, Score::NEVER, Score::new(7), Score::new(-50), Score::ZERO])
+    }
+
+    fn duration(&mut self) -> Duration {
+        Duration::from_millis(self.one(&[1000, 10_000, 90_000, 1, 3_600_000]))
+    }
+
+    fn pairs(&mut self) -> BTreeMap<String, String> {
+        let names = ["ip", "options", "a-b"].into_iter().map(str::to_owned);
+        let values = ["1", "a b", "it's", "x=y", "\"", "\u{e4}\u{f6}", "$HOME", "#"];
+        names.filter_map(|name| self.maybe(|it| (name, it.one(&values).to_owned()))).collect()
+    }
+
+    fn amounts(&mut self) -> BTreeMap<String, i64> {
+        ["cpu", "memory"].into_iter().filter_map(|name| self.maybe(|it| (name.to_owned(), it.one(&[0, 5])))).collect()
+    }
+
+    fn rule(&mut self, depth: usize) -> Rule {
+        let name = |it: &mut Self| it.one(&["pingd", "#uname", "site"]).to_owned();
+        match self.below(if depth == 0 { 5 } else { 7 }) {
+            0 => Rule::Defined { attribute: name(self), is_defined: self.yes() },
+            1 | 2 => Rule::Attribute {
+                attribute: "pingd".into(),
+                relation: self.one(&[Relation::Less, Relation::Equal, Relation::GreaterOrEqual]),
+                value: self.one(&["1", "1.5", "a b", "integer"]).into(),
+                kind: self.one(&[ValueKind::Text, ValueKind::Integer, ValueKind::Number, ValueKind::Version]),
+            },
+            3 => {
+                let (start, end) = (self.one(&[1, 1_797_970_530]), 1_800_000_000);
+                let both = (Some(Moment(start)), Some(Moment(end)));
+                let (start, end) = self.one(&[both, (None, both.1), (both.0, None)]);
+                Rule::Between(start, end)
+            }
+            4 => {
+                let ranges = [
+                    Range { first: 9, last: Some(16) },
+                    Range { first: 3, last: None },
+                    Range { first: 5, last: Some(5) },
+                ];
+                let hours = (Field::Hours, self.one(&ranges));
+                Rule::Calendar(self.maybe(|it| (Field::WeekDays, it.one(&ranges))).into_iter().fold(
+                    vec![hours],
+                    |mut all, one| {
+                        all.push(one);
+                        all
+                    },
+                ))
+            }
+            _ => self.rules(depth - 1),
+        }
+    }
+
+    fn rules(&mut self, depth: usize) -> Rule {
+        let rules = (0..=self.below(3)).map(|_| self.rule(depth)).collect();
+        if self.yes() { Rule::All(rules) } else { Rule::Any(rules) }
+    }
+
+    /// Each service in one place at most, and in their order, so that nothing waits for itself.
+    fn sets(&mut self, names: &[String]) -> Vec<ServiceSet> {
+        let mut sets: Vec<ServiceSet> = Vec::new();
+        for name in names {
+            match self.below(4) {
+                0 => {}
+                1 if !sets.is_empty() => sets.last_mut().unwrap().services.push(name.clone()),
+                _ => sets.push(ServiceSet { services: vec![name.clone()], is_sequential: self.yes() }),
+            }
+        }
+        sets
+    }
+
+    fn meta(&mut self) -> Meta {
+        let mut meta = Meta::default();
+        for row in META {
+            if self.below(4) == 1 {
+                let value = ["3", "true", "10s", "Stopped", "block", "quorum"]
+                    .into_iter()
+                    .find(|value| (row.set)(&mut meta, value).is_some());
+                assert!(value.is_some(), "{} takes none of these", row.name);
+            }
+        }
+        Meta { is_unique: meta.is_unique.and(Some(false)), ..meta }
+    }
+
+    fn operation(&mut self, name: &str, seconds: u64) -> Operation {
+        let roles = [Role::Promoted, Role::Unpromoted];
+        let on_fail = [OnFail::Ignore, OnFail::Restart, OnFail::Block, OnFail::Stop, OnFail::Standby, OnFail::Fence];
+        Operation {
+            timeout: self.duration(),
+            role: self.maybe(|it| it.one(&roles)),
+            on_fail: self.maybe(|it| it.one(&on_fail)),
+            is_enabled: self.yes(),
+            attributes: self.maybe(|_| ("OCF_CHECK_LEVEL".to_owned(), "10".to_owned())).into_iter().collect(),
+            ..Operation::new(name, Duration::from_secs(seconds))
+        }
+    }
+
+    fn primitive(&mut self, id: String, agents: &[&str]) -> Service {
+        let names = [("monitor", 10), ("monitor", 9), ("monitor", 0), ("start", 0), ("stop", 0)];
+        let operations = names.into_iter().filter_map(|(name, seconds)| self.maybe(|it| it.operation(name, seconds)));
+        let operations = operations.collect();
+        let primitive = Primitive {
+            agent: self.one(agents).into(),
+            parameters: self.pairs(),
+            operations,
+            needs: self.amounts(),
+            template: None,
+        };
+        Service { id, meta: self.meta(), kind: ServiceKind::Primitive(primitive) }
+    }
+
+    fn group(&mut self, id: String) -> Service {
+        let members = (0..=self.below(3)).map(|number| self.primitive(format!("{id}-{number}"), AGENTS)).collect();
+        Service { id, meta: self.meta(), kind: ServiceKind::Group(members) }
+    }
+
+    fn service(&mut self, number: usize) -> Service {
+        let id = format!("r{number}");
+        match self.below(5) {
+            0 => self.primitive(id, AGENTS),
+            1 => self.primitive(id, &["stonith:fence_ipmilan"]),
+            2 => self.group(id),
+            kind => {
+                let inner = if kind == 3 { self.group(id.clone()) } else { self.primitive(id.clone(), AGENTS) };
+                let name = if self.yes() { format!("{id}-clone") } else { format!("c{number}") };
+                Service { id: name, meta: self.meta(), kind: ServiceKind::Clone(Box::new(inner)) }
+            }
+        }
+    }
+
+    fn configuration(&mut self) -> Configuration {
+        let mut configuration = Configuration::default();
+        for row in PROPERTIES {
+            if self.below(6) == 1 {
+                let values = ["freeze", "false", "off", "7s", "3", "balanced", "/bin/test -e up", "192.0.2.1,::1"];
+                assert!(values.into_iter().any(|value| (row.set)(&mut configuration, value).is_some()), "{}", row.name);
+            }
+        }
+        for number in 1..=1 + self.below(3) {
+            configuration.nodes.push(Node {
+                name: format!("n{number}"),
+                id: (10 * number).to_string(),
+                attributes: self.pairs(),
+                capacity: self.amounts(),
+            });
+        }
+        configuration.defaults = self.meta();
+        configuration.operation_defaults = OperationDefaults {
+            timeout: self.maybe(Self::duration),
+            on_fail: self.maybe(|it| it.one(&[OnFail::Ignore, OnFail::Restart])),
+        };
+        for number in 0..self.below(6) {
+            let service = self.service(number);
+            configuration.services.push(service);
+        }
+        self.constraints(&mut configuration);
+        self.rest(&mut configuration);
+        self.templates(&mut configuration);
+        configuration
+    }
+
+    fn templates(&mut self, configuration: &mut Configuration) {
+        for number in 0..self.below(3) {
+            let Service { id, meta, kind } = self.primitive(format!("p{number}"), AGENTS);
+            let ServiceKind::Primitive(primitive) = kind else { unreachable!("that is what was asked for") };
+            let template = Template { id, meta, primitive };
+            draft::for_each_primitive(&mut configuration.services, &mut |own| {
+                let inherited = template.beyond(own).operations;
+                let clashes = |it: &Operation| {
+                    inherited.iter().any(|other| (&it.name, it.interval) == (&other.name, other.interval))
+                };
+                if !own.is_device() && !own.operations.iter().any(clashes) && !self.yes() {
+                    (own.agent, own.template) = (template.primitive.agent.clone(), Some(template.id.clone()));
+                }
+            });
+            configuration.templates.push(template);
+        }
+    }
+
+    fn constraints(&mut self, configuration: &mut Configuration) {
+        let all = draft::all(&configuration.services);
+        let names: Vec<String> = all.iter().map(|service| service.id.clone()).collect();
+        if names.is_empty() {
+            return;
+        }
+        for number in 0..self.below(5) {
+            let (service, node) = (self.one(&names), self.one(&configuration.nodes).name);
+            let score = self.score();
+            let id = if self.yes() { format!("l{number}") } else { format!("location-{service}-{node}-{score}") };
+            let location = Location::new(id, service, node, score);
+            configuration.locations.push(Location {
+                is_for_promoted: self.yes(),
+                is_temporary: self.yes(),
+                ..location
+            });
+        }
+        for number in 0..self.below(8) {
+            // The lower name comes first, so that nothing waits for itself.
+            let (mut one, mut other) = (self.below(names.len()), self.below(names.len()));
+            (one, other) = (one.min(other), one.max(other));
+            let (first, then) = (&names[one], &names[other]);
+            if first == then {
+                continue;
+            }
+            let roles = [Role::Promoted, Role::Unpromoted];
+            if self.yes() {
+                let actions = [OrderedAction::Start, OrderedAction::Promote];
+                let name = if self.yes() { format!("o{number}") } else { format!("order-{first}-{then}-mandatory") };
+                configuration.orders.push(Order {
+                    first_action: self.one(&actions),
+                    then_action: self.one(&actions),
+                    is_mandatory: self.yes(),
+                    is_symmetric: self.yes(),
+                    ..Order::new(name, first, then)
+                });
+            } else {
+                let score = self.score();
+                let name = if self.yes() { format!("k{number}") } else { format!("colocation-{first}-{then}-{score}") };
+                let colocation = Colocation::new(name, first, then, score);
+                let (dependent_role, primary_role) = (self.maybe(|it| it.one(&roles)), self.maybe(|it| it.one(&roles)));
+                configuration.colocations.push(Colocation { dependent_role, primary_role, ..colocation });
+            }
+        }
+        for number in 0..self.below(3) {
+            let worths = [Worth::Score(self.score()), Worth::Attribute("pingd".into())];
+            configuration.location_rules.push(LocationRule {
+                id: format!("u{number}"),
+                service: self.one(&names),
+                rule: self.rules(2),
+                worth: self.one(&worths),
+                is_for_promoted: self.yes(),
+                discovery: self.one(&[Discovery::Always, Discovery::Never, Discovery::Exclusive]),
+            });
+        }
+        let outermost: Vec<String> = configuration.services.iter().map(|service| service.id.clone()).collect();
+        for number in 0..self.below(3) {
+            let roles = [None, Some(Role::Promoted)];
+            let sets: Vec<_> = self.sets(&outermost).into_iter().map(|set| (set, self.one(&roles))).collect();
+            if !sets.is_empty() {
+                configuration.colocation_sets.push(ColocationSet {
+                    id: format!("s{number}"),
+                    score: self.score(),
+                    sets,
+                });
+            }
+            let actions = [OrderedAction::Start, OrderedAction::Promote];
+            let ordered = |it: &mut Self, set| OrderedSet { set, action: it.one(&actions), needs_all: it.yes() };
+            let sets: Vec<_> = self.sets(&outermost).into_iter().map(|set| ordered(self, set)).collect();
+            if !sets.is_empty() {
+                let kind = self.one(&[OrderKind::Mandatory, OrderKind::Optional, OrderKind::Serialize]);
+                configuration.order_sets.push(OrderSet {
+                    id: format!("t{number}"),
+                    kind,
+                    is_symmetric: self.yes(),
+                    sets,
+                });
+            }
+        }
+        for _ in 0..self.below(3) {
+            let service = self.maybe(|it| it.one(&names));
+            let mut meta = self.meta();
+            meta.priority = Some(Score::new(3));
+            configuration.meta_rules.push(MetaRule { service, rule: self.rules(1), meta });
+        }
+        let is_primitive = |it: &&Service| matches!(it.kind, ServiceKind::Primitive(_));
+        if let Some(service) = draft::all(&configuration.services).into_iter().find(is_primitive).filter(|_| self.yes())
+        {
+            let parameters = BTreeMap::from([("ip".to_owned(), "a b".to_owned())]);
+            let rule = ParameterRule { service: service.id.clone(), rule: self.rules(1), parameters };
+            configuration.parameter_rules.push(rule);
+        }
+        let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
+        let devices: Vec<String> = configuration.services.iter().filter(is_device).map(|it| it.id.clone()).collect();
+        for index in 1..=self.below(3) {
+            let target = self.one(&["n1", "regexp%^n[12]$", "attrib%rack=3"]);
+            configuration.levels.extend(Level::read(&index.to_string(), target, &devices).ok());
+        }
+        let mut seen = BTreeSet::new();
+        configuration.locations.retain(|it| seen.insert(it.id.clone()));
+        configuration.colocations.retain(|it| seen.insert(it.id.clone()));
+        configuration.orders.retain(|it| seen.insert(it.id.clone()));
+    }
+
+    fn rest(&mut self, configuration: &mut Configuration) {
+        let nodes: Vec<String> = configuration.nodes.iter().map(|node| node.name.clone()).collect();
+        for number in 0..self.below(3) {
+            let members = nodes[..=self.below(nodes.len())].iter().map(|node| (node.clone(), self.one(&[1, 2, 100])));
+            configuration.domains.push(Domain {
+                id: format!("d{number}"),
+                members: members.collect(),
+                is_ordered: self.yes(),
+                is_restricted: self.yes(),
+                fails_back: self.yes(),
+            });
+        }
+        let limit = Restarts { count_max: 3, per: Duration::from_secs(300) };
+        let recoveries = [
+            Recovery::Restart(None),
+            Recovery::Restart(Some(limit)),
+            Recovery::Relocate,
+            Recovery::RestartDisable,
+            Recovery::Disable,
+        ];
+        for service in &configuration.services {
+            let is_device = matches!(&service.kind, ServiceKind::Primitive(it) if it.is_device());
+            let mut policy = Policy {
+                domain: configuration.domains.first().map(|domain| domain.id.clone()).filter(|_| self.yes()),
+                recovery: self.maybe(|it| it.one(&recoveries)),
+                is_exclusive: self.yes(),
+                starts_itself: self.maybe(Self::yes),
+                is_paused: self.yes(),
+                frozen_on: self.maybe(|it| nodes[..it.below(nodes.len() + 1)].to_vec()),
+                branches: BTreeMap::new(),
+            };
+            if let ServiceKind::Group(members) = &service.kind {
+                for (place, member) in members.iter().enumerate() {
+                    let parent = members[..place].last().map(|it| it.id.clone()).filter(|_| self.yes());
+                    let bond = self.one(&[Bond::Whole, Bond::Independent, Bond::NonCritical]);
+                    policy.branches.insert(member.id.clone(), Branch { parent, bond });
+                }
+            }
+            if !is_device && self.yes() && policy != Policy::default() {
+                configuration.policies.insert(service.id.clone(), policy);
+            }
+        }
+        for number in 0..self.below(3) {
+            let kinds = [AlertKind::Nodes, AlertKind::Attributes, AlertKind::Fencing];
+            let mut alert = Alert { id: format!("a{number}"), path: "/bin/a b".into(), ..Alert::default() };
+            (alert.variables, alert.is_enabled, alert.timeout) = (self.pairs(), self.yes(), self.duration());
+            if self.yes() {
+                alert.kinds = kinds[..=self.below(3)].iter().copied().collect();
+            }
+            if self.yes() {
+                alert.recipients.push(Recipient { id: format!("a{number}-r"), value: "#ops night".into() });
+            }
+            configuration.alerts.push(alert);
+        }
+    }
+}
+
+const AGENTS: &[&str] = &["ocf:heartbeat:IPaddr2", "systemd:nginx", "lsb:old"];
+
+fn choices() -> impl Strategy<Value = Choices> {
+    proptest::collection::vec(any::<u32>(), 0..400).prop_map(Choices)
+}
+
+impl std::fmt::Debug for Choices {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        writeln!(f, "{}", render(&Choices(self.0.clone()).configuration()).join("\n"))
+    }
+}
+
+/// Words that mean something somewhere, put together without sense.
+fn nonsense(choices: &mut Choices, configuration: &Configuration) -> Vec<String> {
+    let verb = &VERBS[choices.below(VERBS.len())];
+    let mut words: Vec<String> = verb.path.split(' ').map(str::to_owned).collect();
+    let mut names: Vec<String> = draft::names(configuration).into_iter().map(str::to_owned).collect();
+    names.extend(configuration.nodes.iter().map(|node| node.name.clone()));
+    let others = "new then with prefers avoids op monitor meta clone promotable Promoted restart relocate INFINITY 5 ordered when --group set setoptions rule ( ) and or pingd lt defined sequential=false score=5 \
+                  --before --after --force --all interval=10s role=Promoted target-role=Stopped is-managed=false clone-max=2 id=x \
+                  n1=5 n1:2 domain=d0 exclusive=true max-restarts=3 per=1min a=b a= path=/x value=y kinds=nodes options frozen=n1 \
+                  IPaddr2 @p0 stonith-enabled=false";
+    names.extend(others.split_whitespace().map(str::to_owned));
+    (0..choices.below(7)).for_each(|_| words.push(choices.one(&names)));
+    words
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+
+    #[test]
+    fn a_configuration_is_read_as_it_was_written(mut choices in choices()) {
+        let configuration = choices.configuration();
+        prop_assert_eq!(check(&configuration), Ok(()));
+        let text = render(&configuration).join("\n");
+        let again = load(&Configuration::default(), &text);
+        prop_assert_eq!(again.map(|change| change.configuration), Ok(configuration.clone()), "{}", text);
+        prop_assert_eq!(difference(&configuration, &configuration), Vec::<String>::new());
+    }
+
+    #[test]
+    fn whatever_is_typed_the_configuration_makes_sense(mut choices in choices()) {
+        let mut configuration = choices.configuration();
+        for _ in 0..12 {
+            let words = nonsense(&mut choices, &configuration);
+            let Ok(change) = edit(&configuration, &words) else { continue };
+            configuration = change.configuration;
+            prop_assert_eq!(check(&configuration), Ok(()), "{:?}", words);
+            let again = load(&Configuration::default(), &render(&configuration).join("\n"));
+            prop_assert_eq!(again.map(|change| change.configuration), Ok(configuration.clone()), "{:?}", words);
+        }
+    }
+
+    #[test]
+    fn a_cib_says_what_the_configuration_says(mut choices in choices()) {
+        let mut configuration = choices.configuration();
+        // What a CIB has no words for, and what the import does not look at.
+        (configuration.domains, configuration.policies) = (Vec::new(), BTreeMap::new());
+        (configuration.alerts, configuration.pace) = (Vec::new(), Pace::default());
+        (configuration.options.is_locked, configuration.options.fences) = (false, false);
+        configuration.options.policy = None;
+        configuration.tiebreakers = Configuration::default().tiebreakers;
+        configuration.locations.iter_mut().for_each(|location| location.is_temporary = false);
+        fn plain(service: &mut Service) {
+            (service.meta.is_unique, service.meta.clone_node_max) = (None, None);
+            match &mut service.kind {
+                ServiceKind::Group(members) => members.iter_mut().for_each(plain),
+                ServiceKind::Clone(inner) => plain(inner),
+                ServiceKind::Primitive(_) => {}
+            }
+        }
+        configuration.services.iter_mut().for_each(plain);
+        (configuration.defaults.is_unique, configuration.defaults.clone_node_max) = (None, None);
+        let metas = configuration.meta_rules.iter_mut().map(|it| &mut it.meta);
+        metas.for_each(|meta| (meta.is_unique, meta.clone_node_max) = (None, None));
+        // They stand with what they are about.
+        configuration.meta_rules.sort_by(|one, other| one.service.cmp(&other.service));
+        let text = cib::write(&configuration);
+        let again = Cib::parse(&text).map_err(|error| error.to_string()).map(|mut cib| {
+            cib.configuration.meta_rules.sort_by(|one, other| one.service.cmp(&other.service));
+            cib.configuration
+        });
+        prop_assert_eq!(again, Ok(configuration.written_out()), "{}", text);
+    }
+}

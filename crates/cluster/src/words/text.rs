@@ -1,0 +1,117 @@
+//! Commands in a text: a line each, as in a shell script, with its quotes, comments and long lines.
+
+use thiserror::Error;
+
+use super::error::WordError;
+
+/// A line that is not followed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("line {line}: {source}")]
+pub struct LineError {
+    /// Which, from 1.
+    pub line: usize,
+    /// Why.
+    #[source]
+    pub source: LineFault,
+}
+
+/// What is wrong with a line.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum LineFault {
+    /// The words mean nothing, or the wrong thing.
+    #[error(transparent)]
+    Word(#[from] WordError),
+    /// A quote has no end.
+    #[error("the quote {0} has no end")]
+    Quote(char),
+    /// Only what holds can be written down.
+    #[error("this does something, and says nothing about the configuration")]
+    NoChange,
+}
+
+/// Names by which the program is called in front of its words; who moves from Pacemaker brings lines of `pcs`.
+const PROGRAMS: [&str; 3] = ["sudo", "shimai", "pcs"];
+
+/// Lines of a command with an open quote: room for a key or a small script. It is read anew with each.
+const QUOTED_LINES_MAX: usize = 200;
+
+/// The words of each command, with the line where it begins.
+pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineError> {
+    let mut found = Vec::new();
+    let mut lines = text.lines().enumerate();
+    while let Some((number, line)) = lines.next() {
+        let mut whole = line.to_owned();
+        let line = number + 1;
+        let mut words = loop {
+            while whole.ends_with('\\') {
+                whole.pop();
+                whole.push_str(lines.next().map_or("", |(_, more)| more));
+            }
+            match words(&whole) {
+                Ok(words) => break words,
+                // A quote goes on in the next line.
+                Err(source) => {
+                    let more = lines.next().filter(|(next, _)| next - number < QUOTED_LINES_MAX);
+                    whole.extend(["\n", more.ok_or(LineError { line, source })?.1]);
+                }
+            }
+        };
+        let named = words.iter().take_while(|word| PROGRAMS.contains(&word.as_str())).count();
+        words.drain(..named);
+        if !words.is_empty() {
+            found.push((line, words));
+        }
+    }
+    Ok(found)
+}
+
+/// The words of a line, as a shell would see them that has no variables.
+fn words(line: &str) -> Result<Vec<String>, LineFault> {
+    let (mut words, mut word): (Vec<String>, Option<String>) = (Vec::new(), None);
+    let mut characters = line.chars().peekable();
+    while let Some(character) = characters.next() {
+        match character {
+            '#' if word.is_none() => break,
+            c if c.is_whitespace() => words.extend(word.take()),
+            '\\' => word.get_or_insert_default().extend(characters.next()),
+            quote @ ('\'' | '"') => {
+                let word = word.get_or_insert_default();
+                loop {
+                    match characters.next().ok_or(LineFault::Quote(quote))? {
+                        end if end == quote => break,
+                        '\\' if quote == '"' && matches!(characters.peek(), Some('"' | '\\' | '$' | '`')) => {
+                            word.extend(characters.next());
+                        }
+                        inner => word.push(inner),
+                    }
+                }
+            }
+            plain => word.get_or_insert_default().push(plain),
+        }
+    }
+    words.extend(word);
+    Ok(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::words::spelling::quoted;
+
+    #[test]
+    fn lines_are_read_as_a_shell_reads_them() {
+        let text = "# a comment\n\nsudo pcs resource create x \\\n  a='b c' d=\"e \\\"f\\\"\" # more\nshimai node add a\\ b ''\n";
+        let found = commands(text).unwrap();
+        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
+        assert_eq!(found[0], (3, words(&["resource", "create", "x", "a=b c", "d=e \"f\""])));
+        assert_eq!(found[1], (5, words(&["node", "add", "a b", ""])));
+        assert_eq!(commands("a\nb 'c").unwrap_err().to_string(), "line 2: the quote ' has no end");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn every_word_survives_its_quotes(word in "[ -~\u{e4}]{0,12}") {
+            proptest::prop_assert_eq!(super::words(&quoted(&word)), Ok(vec![word]));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! A timer of the kernel's, for tasks that wake again and again as long as the daemon runs.
+//!
+//! The runtime's own timers wake a thread twice for a wait of more than 64 ms, and a second thread whenever they are set. Being woken is
+//! all that an idle daemon costs.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::time::Duration;
+
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use tokio::io::unix::AsyncFd;
+
+use super::clock;
+use shimai_model::time::Instant;
+
+/// A deadline that has passed is waited for so long: who keeps asking for it lets others run.
+const WAIT_LEAST: Duration = Duration::from_millis(1);
+
+/// The timer. It goes by [`clock::now`].
+#[derive(Debug)]
+pub struct Alarm {
+    timer: AsyncFd<Timer>,
+    /// What was asked for, and when the timer rings for that.
+    set: Option<(Instant, Instant)>,
+}
+
+#[derive(Debug)]
+struct Timer(TimerFd);
+
+impl AsRawFd for Timer {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_fd().as_raw_fd()
+    }
+}
+
+impl Alarm {
+    /// One that is not set.
+    ///
+    /// # Errors
+    /// The system has no descriptor left.
+    ///
+    /// # Panics
+    /// Outside of a runtime with I/O.
+    pub fn new() -> io::Result<Self> {
+        let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
+        Ok(Self { timer: awaited(Timer(timer))?, set: None })
+    }
+
+    /// Waits until then. It may be given up at any time, and asking for the same instant again costs nothing.
+    pub async fn at(&mut self, deadline: Instant) {
+        let end = match self.set {
+            Some((asked, end)) if asked == deadline => end,
+            _ => self.wind(deadline),
+        };
+        while clock::now() < end {
+            match self.timer.readable().await {
+                Ok(mut ready) => ready.clear_ready(),
+                // The runtime is ending, and this task with it.
+                Err(_) => std::future::pending().await,
+            }
+        }
+        self.set = None;
+    }
+
+    fn wind(&mut self, deadline: Instant) -> Instant {
+        let now = clock::now();
+        let wait = deadline.since(now).max(WAIT_LEAST);
+        let set = self.timer.get_ref().0.set(Expiration::OneShot(wait.into()), TimerSetTimeFlags::empty());
+        set.expect("an open timer takes any duration");
+        self.set = Some((deadline, now + wait));
+        now + wait
+    }
+}
+
+/// A descriptor that a task can wait for.
+///
+/// # Errors
+/// The runtime cannot watch it.
+pub fn awaited<S: AsRawFd>(owner: S) -> io::Result<AsyncFd<S>> {
+    #[allow(deprecated, reason = "newer versions want a promise that the descriptor stays the same; ours are owned")]
+    AsyncFd::new(owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn it_rings_for_the_last_instant_that_was_asked_for_and_never_before() {
+        let mut alarm = Alarm::new().unwrap();
+        let soon = |milliseconds| clock::now() + Duration::from_millis(milliseconds);
+        for (given_up, wanted) in [(3_600_000, 5), (1, 30), (0, 0)] {
+            let _ = tokio::time::timeout(Duration::ZERO, alarm.at(soon(given_up))).await;
+            let deadline = soon(wanted);
+            alarm.at(deadline).await;
+            assert!(clock::now() >= deadline);
+        }
+    }
+}

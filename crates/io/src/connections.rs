@@ -1,0 +1,170 @@
+//! TCP connections that this host holds, found and ended through the kernel's socket diagnosis (`sock_diag(7)`).
+//!
+//! Whoever talks to an address that is about to leave should hear of it: a reset tells the other end at once, while silence costs it
+//! its own time-out.
+
+use std::io;
+use std::net::{IpAddr, Ipv6Addr};
+
+use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_SOCK_DIAG};
+
+/// Kinds of messages: a question about sockets, and the wish to end one. The answer to a question is of the first kind.
+const BY_FAMILY: u16 = 20;
+const DESTROY: u16 = 21;
+const ERROR: u16 = 2;
+const DONE: u16 = 3;
+
+const REQUEST: u16 = 1;
+const ACK: u16 = 4;
+const DUMP: u16 = 0x300;
+
+/// Of the states of a connection all that somebody may still talk over: not those that listen, and none that is over.
+const LIVING: u32 = 1 << 1 | 1 << 2 | 1 << 3 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11;
+
+/// Bytes of a message's header.
+const HEADER: usize = 16;
+/// Of what tells sockets apart: ports, addresses, interface, and a number that no other socket gets.
+const IDENTITY: usize = 48;
+
+/// A socket, as the kernel names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Connection {
+    family: u8,
+    identity: [u8; IDENTITY],
+}
+
+impl Connection {
+    /// The address of this host's end.
+    fn own(&self) -> IpAddr {
+        let mut bytes = [0; 16];
+        bytes.copy_from_slice(&self.identity[4..20]);
+        if i32::from(self.family) == libc::AF_INET {
+            return IpAddr::from([bytes[0], bytes[1], bytes[2], bytes[3]]);
+        }
+        // Who listens at all addresses of both kinds has these, too.
+        Ipv6Addr::from(bytes).to_canonical()
+    }
+}
+
+/// Ends all TCP connections from and to an address of this host, in the network namespace of the calling thread. The other ends
+/// get a reset, as long as the address is here. Returns how many there were.
+///
+/// # Errors
+/// The kernel does not tell, no right to do it, or a kernel without `CONFIG_INET_DIAG_DESTROY`.
+pub fn reset(address: IpAddr) -> io::Result<usize> {
+    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    socket.bind_auto()?;
+    socket.connect(&SocketAddr::new(0, 0))?;
+    let mut count = 0;
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let family = u8::try_from(family).expect("families are small numbers");
+        let blank = Connection { family, identity: [0; IDENTITY] };
+        for found in ask(&socket, BY_FAMILY, DUMP, &blank)? {
+            if found.own() != address {
+                continue;
+            }
+            match ask(&socket, DESTROY, ACK, &found) {
+                Ok(_) => count += 1,
+                // It has ended by itself meanwhile.
+                Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok(count)
+}
+
+fn ask(socket: &Socket, kind: u16, flags: u16, about: &Connection) -> io::Result<Vec<Connection>> {
+    socket.send(&question(kind, flags, about), 0)?;
+    let mut found = Vec::new();
+    loop {
+        let (packet, _) = socket.recv_from_full()?;
+        if read(&packet, &mut found)? {
+            return Ok(found);
+        }
+    }
+}
+
+fn question(kind: u16, flags: u16, about: &Connection) -> Vec<u8> {
+    let mut bytes = vec![0; 4];
+    bytes.extend(kind.to_ne_bytes());
+    bytes.extend((REQUEST | flags).to_ne_bytes());
+    bytes.extend([0; 8]);
+    bytes.extend([about.family, libc::IPPROTO_TCP as u8, 0, 0]);
+    bytes.extend(LIVING.to_ne_bytes());
+    bytes.extend(about.identity);
+    let length = u32::try_from(bytes.len()).expect("it is a short message");
+    bytes[..4].copy_from_slice(&length.to_ne_bytes());
+    bytes
+}
+
+/// Takes the messages of a packet; whether the last one was among them.
+fn read(packet: &[u8], found: &mut Vec<Connection>) -> io::Result<bool> {
+    let broken = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer about sockets is cut short");
+    let mut rest = packet;
+    while !rest.is_empty() {
+        let header = rest.first_chunk::<HEADER>().ok_or_else(broken)?;
+        let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
+        let body = rest.get(HEADER..length).ok_or_else(broken)?;
+        match u16::from_ne_bytes([header[4], header[5]]) {
+            DONE => return Ok(true),
+            ERROR => {
+                let code = i32::from_ne_bytes(*body.first_chunk().ok_or_else(broken)?);
+                return if code == 0 { Ok(true) } else { Err(io::Error::from_raw_os_error(-code)) };
+            }
+            BY_FAMILY => {
+                let identity = body.get(4..).and_then(|rest| rest.first_chunk()).ok_or_else(broken)?;
+                found.push(Connection { family: body[0], identity: *identity });
+            }
+            _ => {}
+        }
+        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{TcpListener, TcpStream};
+
+    /// Nobody else uses this address.
+    const OWN: &str = "127.83.0.7";
+
+    #[test]
+    fn connections_of_an_address_are_reset_and_others_stay() {
+        // One that listens at all addresses of both kinds has its connections among those of IPv6.
+        for listening in [OWN, "[::]"] {
+            let listener = TcpListener::bind(format!("{listening}:0")).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let pair = |address: &str| {
+                let ours = TcpStream::connect((address, port)).unwrap();
+                (ours, listener.accept().unwrap().0)
+            };
+            let (mut lost, _theirs) = pair(OWN);
+            match reset(OWN.parse().unwrap()) {
+                Ok(count) => assert!(count > 0),
+                Err(error) => return assert_eq!(error.raw_os_error(), Some(libc::EPERM), "{error}"),
+            }
+            let error = io::Read::read(&mut lost, &mut [0]).unwrap_err();
+            assert!(
+                [io::ErrorKind::ConnectionReset, io::ErrorKind::ConnectionAborted].contains(&error.kind()),
+                "{error}"
+            );
+            let (mut next, mut theirs) = pair(OWN);
+            assert_eq!(reset("127.83.0.8".parse().unwrap()).unwrap(), 0);
+            io::Write::write_all(&mut theirs, &[1]).unwrap();
+            io::Read::read_exact(&mut next, &mut [0]).expect("who listens still does, and others are left alone");
+        }
+    }
+
+    #[test]
+    fn an_answer_that_is_cut_short_is_refused() {
+        let about = Connection { family: 2, identity: [1; IDENTITY] };
+        let answer = question(BY_FAMILY, 0, &about);
+        for length in 1..answer.len() {
+            assert!(read(&answer[..length], &mut Vec::new()).is_err(), "{length}");
+        }
+        assert!(!read(&answer, &mut Vec::new()).unwrap());
+    }
+}

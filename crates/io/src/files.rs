@@ -1,0 +1,141 @@
+//! Small text files by name: read, replace, find by pattern, one name for each. Never on the data path.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use shimai_model::wildcard;
+
+/// More than any configuration has; a pipe or a device that never ends is not read for ever.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// The bytes of a file.
+///
+/// # Errors
+/// It cannot be read, or has more than 16 MiB.
+pub fn read(path: &str) -> io::Result<Vec<u8>> {
+    read_all(fs::File::open(path)?)
+}
+
+/// What comes from standard input.
+///
+/// # Errors
+/// It cannot be read, or has more than 16 MiB.
+pub fn read_standard_input() -> io::Result<Vec<u8>> {
+    read_all(io::stdin().lock())
+}
+
+fn read_all(from: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    from.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes)
+}
+
+/// Puts a file with these bytes in the place of whatever has that name: after a crash either the old or the new one is there,
+/// whole. Durable when it returns.
+///
+/// # Errors
+/// The file system's.
+pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(".new");
+    let new = folder.join(name);
+    let mut file = fs::File::create(&new)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&new, path)?;
+    fs::File::open(folder)?.sync_all()
+}
+
+/// As [`replace`], for secrets: at no moment can anybody but the owner read them, whatever was there before.
+///
+/// # Errors
+/// The file system's; or the name is that of something else than a file.
+pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it is no regular file"));
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let new = folder.join(format!(".shimai-{:016x}", super::random::random_u64()?));
+    let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&new, path));
+    written.inspect_err(|_| drop(fs::remove_file(&new)))?;
+    fs::File::open(folder)?.sync_all()
+}
+
+/// Bytes that the file system with this file or folder has left for everybody.
+///
+/// # Errors
+/// There is no such file, or its file system does not say.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let found = nix::sys::statvfs::statvfs(path)?;
+    Ok(found.blocks_available().saturating_mul(found.fragment_size()))
+}
+
+/// One absolute name for a file, however it was reached; the path itself where there is no such file.
+#[must_use]
+pub fn canonical(path: &str) -> String {
+    fs::canonicalize(path).map_or_else(|_| path.to_owned(), |path| path.to_string_lossy().into_owned())
+}
+
+/// Paths that match a shell pattern (`*`, `?`, `[a-z]`, none of which crosses a slash), sorted.
+#[must_use]
+pub fn glob(pattern: &str) -> Vec<String> {
+    let (start, rest) = match pattern.strip_prefix('/') {
+        Some(rest) => ("/", rest),
+        None => ("", pattern),
+    };
+    let mut found = vec![start.to_owned()];
+    for part in rest.split('/').filter(|part| !part.is_empty()) {
+        found = found.iter().flat_map(|folder| below(folder, part)).collect();
+    }
+    found.retain(|path| !path.is_empty() && Path::new(path).exists());
+    found.sort();
+    found
+}
+
+/// What `part` of a pattern matches in a folder.
+fn below(folder: &str, part: &str) -> Vec<String> {
+    let join = |name: &str| match folder {
+        "" => name.to_owned(),
+        folder if folder.ends_with('/') => format!("{folder}{name}"),
+        folder => format!("{folder}/{name}"),
+    };
+    if !part.contains(['*', '?', '[']) {
+        return vec![join(part)];
+    }
+    let Ok(entries) = fs::read_dir(if folder.is_empty() { "." } else { folder }) else { return Vec::new() };
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    // As in a shell, what is hidden is not meant by a star.
+    let is_meant = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && wildcard::matches(part, name);
+    names.filter(is_meant).map(|name| join(&name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_finds_what_a_shell_would_find() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().to_str().unwrap();
+        fs::create_dir(folder.path().join("conf.d")).unwrap();
+        for name in ["b.res", "a.res", ".hidden.res", "a.cfg"] {
+            fs::write(folder.path().join("conf.d").join(name), name).unwrap();
+        }
+        let found = |pattern: &str| -> Vec<String> {
+            glob(&format!("{root}/{pattern}")).iter().map(|path| path[root.len() + 1..].to_owned()).collect()
+        };
+        assert_eq!(found("conf.d/*.res"), ["conf.d/a.res", "conf.d/b.res"]);
+        assert_eq!(found("c*/[!a].res"), ["conf.d/b.res"]);
+        assert_eq!(found("conf.d/?.[a-d]?g"), ["conf.d/a.cfg"]);
+        assert_eq!(found("conf.d/none.res"), [""; 0]);
+        assert_eq!(read(&format!("{root}/conf.d/b.res")).unwrap(), b"b.res");
+        assert!(read(root).is_err());
+    }
+}

@@ -1,0 +1,160 @@
+//! A device of the kernel's NBD driver, set up over generic netlink. The numbers are those of `linux/nbd-netlink.h`.
+//!
+//! The driver takes a socket on which an export is open already. It never connects by itself, but lets requests wait for the next socket.
+
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::Duration;
+use std::{fs, io};
+
+use netlink_packet_core::{
+    DefaultNla, Emitable, NLA_F_NESTED, NLM_F_ACK, NetlinkDeserializable, NetlinkHeader, NetlinkSerializable,
+    NlasIterator,
+};
+use netlink_sys::protocols::NETLINK_GENERIC;
+
+use super::netlink::Netlink;
+
+const CONNECT: u8 = 1;
+const RECONFIGURE: u8 = 3;
+
+const INDEX: u16 = 1;
+const SIZE_BYTES: u16 = 2;
+const BLOCK_SIZE_BYTES: u16 = 3;
+const TIMEOUT: u16 = 4;
+const SERVER_FLAGS: u16 = 5;
+const SOCKETS: u16 = 7 | NLA_F_NESTED;
+const DEAD_CONN_TIMEOUT: u16 = 8;
+const BACKEND_IDENTIFIER: u16 = 10;
+const SOCK_ITEM: u16 = 1 | NLA_F_NESTED;
+const SOCK_FD: u16 = 1;
+
+/// Of the device, and the unit of its size in sysfs.
+const SECTOR_BYTES: u64 = 512;
+/// Command, version, and two bytes that are not used.
+const HEADER_BYTES: usize = 4;
+/// Of `linux/prctl.h`.
+const PR_SET_IO_FLUSHER: libc::c_int = 57;
+
+/// A connection whose negotiation is over, with simple replies.
+#[derive(Debug)]
+pub struct Opened {
+    /// Nothing was asked on it yet.
+    pub socket: OwnedFd,
+    /// Size of the export.
+    pub bytes: u64,
+    /// Its transmission flags.
+    pub flags: u16,
+}
+
+/// `/dev/nbdN`, as it is to be.
+#[derive(Debug)]
+pub struct NbdDevice {
+    /// N.
+    pub index: u32,
+    /// What it is a device of. The driver takes no socket from who names something else (since Linux 5.14).
+    pub backend: String,
+    /// A request that has no answer for so long is sent again, on a new connection. Whole seconds, at least one.
+    pub io_timeout: Duration,
+    /// A request that has waited so long for a connection fails. Likewise.
+    pub reconnect_delay: Duration,
+}
+
+impl NbdDevice {
+    /// Its size, if it is set up, and for this backend.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        let read = |name| fs::read_to_string(format!("/sys/block/nbd{}/{name}", self.index)).ok();
+        read("backend").filter(|it| it.strip_suffix('\n') == Some(&self.backend))?;
+        Some(read("size")?.trim().parse::<u64>().ok()? * SECTOR_BYTES)
+    }
+
+    /// Sets it up.
+    ///
+    /// # Errors
+    /// `NotFound`: there is no driver. `ResourceBusy`: it is set up already. `PermissionDenied`: it takes `CAP_SYS_ADMIN`.
+    pub fn connect(&self, opened: &Opened) -> io::Result<()> {
+        let facts = [(SIZE_BYTES, opened.bytes), (BLOCK_SIZE_BYTES, SECTOR_BYTES), (SERVER_FLAGS, opened.flags.into())];
+        self.tell(CONNECT, opened, &facts)
+    }
+
+    /// The driver takes the connection if it knows its own to be dead, and does not say whether it has.
+    ///
+    /// # Errors
+    /// The device is not set up, or for another backend.
+    pub fn offer(&self, opened: &Opened) -> io::Result<()> {
+        self.tell(RECONFIGURE, opened, &[])
+    }
+
+    fn tell(&self, command: u8, opened: &Opened, facts: &[(u16, u64)]) -> io::Result<()> {
+        let socket = attribute(SOCK_FD, &opened.socket.as_raw_fd().to_ne_bytes());
+        let mut attributes = [
+            attribute(INDEX, &self.index.to_ne_bytes()),
+            attribute(BACKEND_IDENTIFIER, &[self.backend.as_bytes(), &[0]].concat()),
+            attribute(SOCKETS, &attribute(SOCK_ITEM, &socket)),
+        ]
+        .concat();
+        let times = [(TIMEOUT, self.io_timeout.as_secs()), (DEAD_CONN_TIMEOUT, self.reconnect_delay.as_secs())];
+        attributes.extend(times.iter().chain(facts).flat_map(|(kind, value)| attribute(*kind, &value.to_ne_bytes())));
+        let mut netlink = Netlink::of(NETLINK_GENERIC)?;
+        let family = family(&mut netlink)?;
+        netlink.ask(Message { family, command, attributes }, NLM_F_ACK).map(drop)
+    }
+}
+
+/// From now on the calling thread does not wait for writeback when it needs memory: that may be waiting for it. Does nothing without
+/// `CAP_SYS_RESOURCE`.
+#[expect(unsafe_code, reason = "nix does not have this call")]
+pub fn become_io_flusher() {
+    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
+    // SAFETY: it takes numbers and touches no memory.
+    unsafe { libc::prctl(PR_SET_IO_FLUSHER, on, unused, unused, unused) };
+}
+
+/// The driver's number among the families. Asking for it loads the module.
+fn family(netlink: &mut Netlink) -> io::Result<u16> {
+    let attributes = attribute(libc::CTRL_ATTR_FAMILY_NAME as u16, c"nbd".to_bytes_with_nul());
+    let question = Message { family: libc::GENL_ID_CTRL as u16, command: libc::CTRL_CMD_GETFAMILY as u8, attributes };
+    let answers = netlink.ask(question, NLM_F_ACK)?;
+    let mut told = answers.iter().flat_map(|answer| NlasIterator::new(&answer.attributes)).flatten();
+    let number =
+        told.find(|it| it.kind() == libc::CTRL_ATTR_FAMILY_ID as u16).and_then(|it| it.value().try_into().ok());
+    number.map(u16::from_ne_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
+}
+
+fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let attribute = DefaultNla::new(kind, value.into());
+    let mut bytes = vec![0; attribute.buffer_len()];
+    attribute.emit(&mut bytes);
+    bytes
+}
+
+/// Of any family, in version 1.
+struct Message {
+    family: u16,
+    command: u8,
+    attributes: Vec<u8>,
+}
+
+impl NetlinkSerializable for Message {
+    fn message_type(&self) -> u16 {
+        self.family
+    }
+
+    fn buffer_len(&self) -> usize {
+        HEADER_BYTES + self.attributes.len()
+    }
+
+    fn serialize(&self, buffer: &mut [u8]) {
+        buffer.copy_from_slice(&[&[self.command, 1, 0, 0], &self.attributes[..]].concat());
+    }
+}
+
+impl NetlinkDeserializable for Message {
+    type Error = io::Error;
+
+    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> io::Result<Self> {
+        let ([command, ..], attributes) =
+            payload.split_first_chunk::<HEADER_BYTES>().ok_or(io::ErrorKind::InvalidData)?;
+        Ok(Self { family: header.message_type, command: *command, attributes: attributes.into() })
+    }
+}

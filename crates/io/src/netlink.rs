@@ -1,0 +1,339 @@
+//! The kernel's tables of addresses and interfaces, read and changed over netlink.
+//!
+//! The kernel does what it is asked while the message is being sent, and its answer lies ready when that returns; so these calls are
+//! plain calls, and a runtime would win nothing by waiting for them.
+//!
+//! An address can carry a number that says who has set it up (since Linux 5.18), and a time after which the kernel removes it.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::{AsRawFd, RawFd};
+
+use netlink_packet_core::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkDeserializable,
+    NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
+};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+
+/// How the kernel writes "for ever".
+const FOREVER: u32 = u32::MAX;
+
+/// The group of messages about interfaces.
+const LINK_GROUP: u32 = 1;
+
+/// The hardware type of Ethernet and all that looks like it.
+const ETHERNET: u16 = 1;
+
+/// An interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Interface {
+    /// Its name.
+    pub name: String,
+    /// Its number.
+    pub index: u32,
+    /// Its hardware address, if it is Ethernet.
+    pub hardware: Option<[u8; 6]>,
+    /// Whether it is switched on.
+    pub is_on: bool,
+    /// Whether packets can pass.
+    pub is_running: bool,
+}
+
+/// An address on an interface.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    /// The address.
+    pub address: IpAddr,
+    /// The length of its prefix.
+    pub prefix: u8,
+    /// The interface's number.
+    pub index: u32,
+    /// What `ip address` shows behind it; IPv4 only.
+    pub label: Option<String>,
+    /// The broadcast address.
+    pub broadcast: Option<Ipv4Addr>,
+    /// The number of who has set it up; 0 if he has not said.
+    pub owner: u8,
+    /// For how many seconds the kernel keeps it; `None` is for good.
+    pub seconds: Option<u32>,
+    /// Whether connections from here may come from it.
+    pub is_source: bool,
+    /// Whether the kernel adds a route to its network.
+    pub has_route: bool,
+}
+
+impl Address {
+    /// One for good, that nobody has put his number on.
+    #[must_use]
+    pub const fn lasting(address: IpAddr, prefix: u8, index: u32) -> Self {
+        let (label, broadcast, seconds) = (None, None, None);
+        Self { address, prefix, index, label, broadcast, owner: 0, seconds, is_source: true, has_route: true }
+    }
+}
+
+/// The interfaces, in the kernel's order.
+///
+/// # Errors
+/// The kernel does not say.
+pub fn interfaces() -> io::Result<Vec<Interface>> {
+    let found = getifaddrs()?.filter_map(|entry| {
+        let address = entry.address?;
+        let link = address.as_link_addr()?;
+        Some(Interface {
+            index: u32::try_from(link.ifindex()).ok()?,
+            hardware: link.addr().filter(|_| link.hatype() == ETHERNET && link.halen() == 6),
+            is_on: entry.flags.contains(InterfaceFlags::IFF_UP),
+            is_running: entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING),
+            name: entry.interface_name,
+        })
+    });
+    Ok(found.collect())
+}
+
+/// A way to ask the kernel.
+pub struct Netlink {
+    socket: Socket,
+    sequence: u32,
+}
+
+impl Netlink {
+    /// Opens one, into the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn open() -> io::Result<Self> {
+        Self::of(NETLINK_ROUTE)
+    }
+
+    pub(super) fn of(protocol: isize) -> io::Result<Self> {
+        let mut socket = Socket::new(protocol)?;
+        socket.bind_auto()?;
+        socket.connect(&SocketAddr::new(0, 0))?;
+        Ok(Self { socket, sequence: 0 })
+    }
+
+    /// All addresses of this host.
+    ///
+    /// # Errors
+    /// The kernel does not say.
+    pub fn addresses(&mut self) -> io::Result<Vec<Address>> {
+        let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
+        let answers = self.ask(request, NLM_F_DUMP)?;
+        let addresses = answers.into_iter().filter_map(|answer| match answer {
+            RouteNetlinkMessage::NewAddress(message) => read(&message),
+            _ => None,
+        });
+        Ok(addresses.collect())
+    }
+
+    /// Sets an address up; if `is_new`, only if its interface does not have it.
+    ///
+    /// # Errors
+    /// The kernel refused: the address exists, its interface does not, no right to do it.
+    pub fn put(&mut self, address: &Address, is_new: bool) -> io::Result<()> {
+        let how = if is_new { NLM_F_CREATE | NLM_F_EXCL } else { NLM_F_CREATE | NLM_F_REPLACE };
+        self.ask(RouteNetlinkMessage::NewAddress(write(address)), NLM_F_ACK | how).map(drop)
+    }
+
+    /// Removes an address. That it is not there is no error.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn remove(&mut self, address: &Address) -> io::Result<()> {
+        match self.ask(RouteNetlinkMessage::DelAddress(write(address)), NLM_F_ACK) {
+            Err(error) if [Some(libc::EADDRNOTAVAIL), Some(libc::ENODEV)].contains(&error.raw_os_error()) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    pub(super) fn ask<M: NetlinkSerializable + NetlinkDeserializable>(
+        &mut self,
+        request: M,
+        flags: u16,
+    ) -> io::Result<Vec<M>> {
+        self.sequence = self.sequence.wrapping_add(1);
+        let mut message = NetlinkMessage::new(NetlinkHeader::default(), NetlinkPayload::InnerMessage(request));
+        message.header.flags = NLM_F_REQUEST | flags;
+        message.header.sequence_number = self.sequence;
+        message.finalize();
+        let mut bytes = vec![0; message.buffer_len()];
+        message.serialize(&mut bytes);
+        self.socket.send(&bytes, 0)?;
+        let mut answers = Vec::new();
+        loop {
+            let (packet, _) = self.socket.recv_from_full()?;
+            if self.read(&packet, &mut answers)? {
+                return Ok(answers);
+            }
+        }
+    }
+
+    /// Takes the messages of a packet; whether the last one was among them.
+    fn read<M: NetlinkDeserializable>(&self, packet: &[u8], answers: &mut Vec<M>) -> io::Result<bool> {
+        let broken = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+        let mut rest = packet;
+        while !rest.is_empty() {
+            let message = NetlinkMessage::<M>::deserialize(rest).map_err(|error| broken(error.to_string()))?;
+            let length = usize::try_from(message.header.length).unwrap_or(usize::MAX).next_multiple_of(4);
+            rest = rest.get(length..).unwrap_or_default();
+            // What is left of a question that failed half way.
+            if message.header.sequence_number != self.sequence {
+                continue;
+            }
+            match message.payload {
+                NetlinkPayload::Done(_) => return Ok(true),
+                NetlinkPayload::Error(error) if error.code.is_none() => return Ok(true),
+                NetlinkPayload::Error(error) => return Err(error.to_io()),
+                NetlinkPayload::InnerMessage(answer) => answers.push(answer),
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Becomes readable whenever an interface has changed in some way.
+pub struct InterfaceChanges {
+    socket: Socket,
+}
+
+impl InterfaceChanges {
+    /// Begins to listen, in the network namespace of the calling thread.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn open() -> io::Result<Self> {
+        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        socket.bind(&SocketAddr::new(0, LINK_GROUP))?;
+        socket.set_non_blocking(true)?;
+        Ok(Self { socket })
+    }
+
+    /// Takes what has come. What it says is of no interest: who wants to know looks at [`interfaces`].
+    ///
+    /// # Errors
+    /// `WouldBlock` if nothing has come.
+    pub fn take(&self) -> io::Result<()> {
+        match self.socket.recv(&mut Vec::with_capacity(1), 0) {
+            // So much has changed that the kernel did not keep it all.
+            Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+}
+
+impl AsRawFd for InterfaceChanges {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+}
+
+fn read(message: &AddressMessage) -> Option<Address> {
+    let unknown = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+    let mut address = Address::lasting(unknown, message.header.prefix_len, message.header.index);
+    let (mut local, mut other) = (None, None);
+    for attribute in &message.attributes {
+        match attribute {
+            AddressAttribute::Local(ip) => local = Some(*ip),
+            // On a line between two hosts that is the other end.
+            AddressAttribute::Address(ip) => other = Some(*ip),
+            AddressAttribute::Label(label) => address.label = Some(label.clone()),
+            AddressAttribute::Broadcast(ip) => address.broadcast = Some(*ip),
+            AddressAttribute::Protocol(owner) => address.owner = (*owner).into(),
+            AddressAttribute::Flags(flags) => address.has_route = !flags.contains(AddressFlags::Noprefixroute),
+            AddressAttribute::CacheInfo(times) => {
+                address.seconds = Some(times.ifa_valid).filter(|seconds| *seconds != FOREVER);
+                address.is_source = times.ifa_preferred != 0;
+            }
+            _ => {}
+        }
+    }
+    address.address = local.or(other)?;
+    Some(address)
+}
+
+fn write(address: &Address) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = if address.address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    message.header.prefix_len = address.prefix;
+    message.header.index = address.index;
+    message.header.scope = scope(address.address);
+    // The kernel's own search for duplicates takes a second and does not say who it was.
+    message.header.flags =
+        if address.address.is_ipv6() { AddressHeaderFlags::Nodad } else { AddressHeaderFlags::empty() };
+    let mut flags = AddressFlags::from_bits_retain(message.header.flags.bits().into());
+    flags.set(AddressFlags::Noprefixroute, !address.has_route);
+    let mut times = CacheInfo::default();
+    times.ifa_valid = address.seconds.unwrap_or(FOREVER);
+    times.ifa_preferred = if address.is_source { times.ifa_valid } else { 0 };
+    message.attributes = vec![
+        AddressAttribute::Local(address.address),
+        AddressAttribute::Address(address.address),
+        AddressAttribute::Flags(flags),
+        AddressAttribute::CacheInfo(times),
+        AddressAttribute::Protocol(AddressProtocol::from(address.owner)),
+    ];
+    message.attributes.extend(address.label.clone().map(AddressAttribute::Label));
+    message.attributes.extend(address.broadcast.map(AddressAttribute::Broadcast));
+    message
+}
+
+fn scope(address: IpAddr) -> AddressScope {
+    match address {
+        IpAddr::V4(four) if four.is_loopback() => AddressScope::Host,
+        IpAddr::V6(six) if six.is_unicast_link_local() => AddressScope::Link,
+        _ => AddressScope::Universe,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_is_there_with_its_address() {
+        let interfaces = interfaces().unwrap();
+        let loopback = interfaces.iter().find(|interface| interface.name == "lo").unwrap();
+        assert_eq!((loopback.index, loopback.hardware), (1, None));
+        let mut netlink = Netlink::open().unwrap();
+        for _ in 0..2 {
+            let addresses = netlink.addresses().unwrap();
+            let own = addresses.iter().find(|address| address.address == IpAddr::from([127, 0, 0, 1])).unwrap();
+            assert_eq!((own.prefix, own.index, own.seconds, own.label.as_deref()), (8, 1, None, Some("lo")));
+        }
+    }
+
+    #[test]
+    fn a_refusal_has_the_kernels_reason() {
+        let mut netlink = Netlink::open().unwrap();
+        let known = netlink.addresses().unwrap().remove(0);
+        // Without the right to do it that is the reason; nothing is changed in either case.
+        let error = netlink.put(&Address { index: 1 << 30, ..known }, true).unwrap_err();
+        assert!([Some(libc::ENODEV), Some(libc::EPERM)].contains(&error.raw_os_error()), "{error}");
+        assert!(!netlink.addresses().unwrap().is_empty(), "the next question is answered");
+    }
+
+    #[test]
+    fn what_is_written_is_what_is_read() {
+        for text in ["192.0.2.10", "2001:db8::10", "fe80::10"] {
+            let address = Address {
+                address: text.parse().unwrap(),
+                prefix: 24,
+                index: 7,
+                label: Some("eth0:web".into()),
+                broadcast: Some(Ipv4Addr::new(192, 0, 2, 255)),
+                owner: 83,
+                seconds: Some(1),
+                is_source: false,
+                has_route: false,
+            };
+            assert_eq!(read(&write(&address)), Some(address));
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Copies between our memory and the page cache, many in one system call.
+//!
+//! io_uring gives each of them to a thread, and one `pwrite` for each spends a quarter of its time on the way into the kernel and back. The
+//! older `io_submit(2)` does what goes through the page cache before it returns, which is what is wanted here.
+//!
+//! Invariant: when [`Copier::copy`] returns, the kernel has none of the buffers.
+
+use std::os::fd::AsRawFd;
+
+use bytes::Bytes;
+use nix::errno::Errno;
+use nix::sys::uio::{pread, pwrite};
+
+use super::buffer::AlignedBuffer;
+use super::descriptor::Descriptor;
+
+/// Copies in one call.
+const BATCH_MAX: usize = 64;
+/// Fewer are cheaper one by one: a batch is two calls.
+const BATCH_MIN: usize = 4;
+
+/// `IOCB_CMD_PREAD` and `IOCB_CMD_PWRITE` of linux/aio_abi.h.
+const READ: u16 = 0;
+const WRITE: u16 = 1;
+
+/// `struct iocb` of the same. The two fields whose order depends on that of bytes are 0.
+#[repr(C)]
+#[derive(Default)]
+struct ControlBlock {
+    data: u64,
+    key_and_flags: u64,
+    opcode: u16,
+    priority: i16,
+    descriptor: i32,
+    buffer: u64,
+    bytes: u64,
+    offset: u64,
+    unused: [u64; 2],
+}
+
+/// `struct io_event`.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Ended {
+    data: u64,
+    block: u64,
+    result: i64,
+    unused: i64,
+}
+
+/// Our side of a copy.
+#[derive(Debug)]
+pub enum Direction {
+    /// To be filled.
+    Read(AlignedBuffer),
+    /// To be written.
+    Write(Bytes),
+}
+
+/// One copy.
+#[derive(Debug)]
+pub struct Transfer {
+    /// Not opened with O_DIRECT.
+    pub file: Descriptor,
+    /// First byte in the file.
+    pub offset: u64,
+    /// Which way, and how much.
+    pub direction: Direction,
+    /// All bytes were copied. Else some may have been; who wants to know why asks again by other means.
+    pub is_done: bool,
+}
+
+impl Transfer {
+    fn copy_alone(&mut self) {
+        let (file, offset) = (&self.file, self.offset.cast_signed());
+        self.is_done = match &mut self.direction {
+            Direction::Read(buffer) => pread(file, buffer, offset) == Ok(buffer.len()),
+            Direction::Write(payload) => pwrite(file, payload, offset) == Ok(payload.len()),
+        };
+    }
+
+    fn block(&mut self, data: u64) -> ControlBlock {
+        let (opcode, buffer, bytes) = match &mut self.direction {
+            Direction::Read(buffer) => (READ, buffer.as_mut_ptr() as u64, buffer.len() as u64),
+            Direction::Write(payload) => (WRITE, payload.as_ptr() as u64, payload.len() as u64),
+        };
+        let (descriptor, offset) = (self.file.as_raw_fd(), self.offset);
+        ControlBlock { data, opcode, descriptor, buffer, bytes, offset, ..ControlBlock::default() }
+    }
+}
+
+/// Takes nothing of the kernel before the first batch.
+#[derive(Debug, Default)]
+pub struct Copier {
+    context: Option<nix::Result<Context>>,
+}
+
+impl Copier {
+    /// Does them in order; one by one where the kernel has no `io_submit`, or `fs.aio-max-nr` is used up.
+    pub fn copy(&mut self, transfers: &mut [Transfer]) {
+        for batch in transfers.chunks_mut(BATCH_MAX) {
+            let mut tried = 0;
+            if batch.len() >= BATCH_MIN
+                && let Ok(context) = self.context.get_or_insert_with(Context::new)
+            {
+                tried = context.copy(batch);
+            }
+            batch[tried..].iter_mut().for_each(Transfer::copy_alone);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Context(libc::c_ulong);
+
+impl Context {
+    fn new() -> nix::Result<Self> {
+        let mut id: libc::c_ulong = 0;
+        // SAFETY: the kernel writes one number to a place that outlives the call.
+        Errno::result(unsafe { libc::syscall(libc::SYS_io_setup, BATCH_MAX, &raw mut id) }).map(|_| Self(id))
+    }
+
+    /// How many of them, from the first on, the kernel has taken.
+    fn copy(&mut self, batch: &mut [Transfer]) -> usize {
+        let mut blocks: Vec<_> = batch.iter_mut().zip(0..).map(|(transfer, index)| transfer.block(index)).collect();
+        let pointers: Vec<_> = blocks.iter_mut().map(std::ptr::from_mut).collect();
+        // SAFETY: the blocks name memory of the transfers, which stay borrowed until all that were taken have ended, below.
+        let taken = unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) };
+        let mut ended = vec![Ended::default(); usize::try_from(taken).unwrap_or(0)];
+        let mut rest = &mut ended[..];
+        while !rest.is_empty() {
+            let (wanted, no_limit) = (rest.len(), std::ptr::null::<libc::timespec>());
+            // SAFETY: there is room for as many as are asked for.
+            let count =
+                unsafe { libc::syscall(libc::SYS_io_getevents, self.0, wanted, wanted, rest.as_mut_ptr(), no_limit) };
+            match usize::try_from(count) {
+                Ok(count) => rest = &mut rest[count..],
+                Err(_) => assert_eq!(Errno::last(), Errno::EINTR, "context and room are ours"),
+            }
+        }
+        for Ended { data, result, .. } in &ended {
+            batch[*data as usize].is_done = u64::try_from(*result) == Ok(blocks[*data as usize].bytes);
+        }
+        ended.len()
+    }
+}
+
+impl Drop for Context {
+    fn drop(&mut self) {
+        // SAFETY: it is ours, and nothing is in flight.
+        unsafe { libc::syscall(libc::SYS_io_destroy, self.0) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::buffer::BufferPool;
+
+    #[test]
+    fn each_copy_has_its_own_result_in_a_batch_and_without() {
+        for context in [None, Some(Err(Errno::ENOSYS))] {
+            let file = Descriptor::from(tempfile::tempfile().unwrap());
+            let at = |offset, direction| Transfer { file: file.clone(), offset, direction, is_done: false };
+            let write = |number: u8| at(u64::from(number) * 10, Direction::Write(vec![number; 10].into()));
+            let read = |offset| at(offset, Direction::Read(BufferPool::new().take(4)));
+            let mut all: Vec<_> = (0..100).map(write).chain([read(998), read(58), read(8)]).collect();
+            // The kernel takes nothing behind this one.
+            all[5].file = std::fs::File::open("/dev/null").unwrap().into();
+            Copier { context }.copy(&mut all);
+            assert_eq!((0..all.len()).filter(|index| !all[*index].is_done).collect::<Vec<_>>(), [5, 100]);
+            for (transfer, expected) in all[101..].iter().zip([[0, 0, 6, 6], [0, 0, 1, 1]]) {
+                assert!(matches!(&transfer.direction, Direction::Read(buffer) if buffer[..] == expected));
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! A thread for the few requests that only exist as a blocking system call.
+//!
+//! It is started by the first such request.
+
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::sync::mpsc;
+use std::thread::JoinHandle;
+
+use super::operation::{OpKey, Outcome};
+use crate::descriptor::{Descriptor, checked};
+use crate::holes;
+use crate::wake::{Mailbox, Waker};
+
+/// `_IO(0x12, 119)` of linux/fs.h.
+const BLKDISCARD: libc::Ioctl = 0x1277;
+
+/// What the thread can do.
+pub(super) enum Job {
+    Discard { file: Descriptor, offset: u64, len: u64 },
+    FindHoles { file: Descriptor, range: Range<u64>, holes_max: usize },
+}
+
+pub(super) struct Helper {
+    /// Taken when the helper is dropped, which ends the thread.
+    jobs: Option<mpsc::Sender<(OpKey, Job)>>,
+    answers: Mailbox<(OpKey, io::Result<Outcome>)>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Helper {
+    pub(super) fn start(capacity: usize) -> io::Result<Self> {
+        let answers = Mailbox::new(capacity)?;
+        let (jobs, queue) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("ring-helper".into()).spawn({
+            let answers = answers.clone();
+            move || serve(&queue, &answers)
+        })?;
+        Ok(Self { jobs: Some(jobs), answers, thread: Some(thread) })
+    }
+
+    pub(super) fn waker(&self) -> &Waker {
+        self.answers.waker()
+    }
+
+    pub(super) fn submit(&self, key: OpKey, job: Job) -> io::Result<()> {
+        let jobs = self.jobs.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
+        jobs.send((key, job)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    pub(super) fn drain(&self, into: &mut Vec<(OpKey, io::Result<Outcome>)>) {
+        self.answers.drain(into);
+    }
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        self.jobs = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic there has been reported by the thread itself.
+            let _ = thread.join();
+        }
+    }
+}
+
+fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, answers: &Mailbox<(OpKey, io::Result<Outcome>)>) {
+    while let Ok((key, job)) = queue.recv() {
+        let result = match job {
+            Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
+            Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
+        };
+        let posted = answers.post((key, result));
+        assert!(posted.is_ok(), "the mailbox holds as many answers as the ring holds operations");
+    }
+}
+
+fn discard(file: &Descriptor, offset: u64, len: u64) -> io::Result<()> {
+    let range = [offset, len];
+    // SAFETY: the ioctl reads two 64-bit numbers during the call.
+    checked(unsafe { libc::ioctl(file.as_raw_fd(), BLKDISCARD, range.as_ptr()) }).map(drop)
+}

@@ -1,0 +1,116 @@
+//! Switches and cables between namespaces, made and cut over netlink.
+//!
+//! Who makes an interface gives it its number, so nothing has to be looked up.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+
+use super::namespace::Namespace;
+use super::netlink::Netlink;
+
+/// A card that nobody has: what is sent to it is lost.
+const NOBODY: [u8; 6] = [0x02, 0, 0, 0, 0, 0xff];
+
+/// An interface that is to be made.
+#[derive(Clone, Copy, Debug)]
+pub struct End<'a> {
+    /// Its number, which nobody has yet.
+    pub index: u32,
+    /// Its name.
+    pub name: &'a str,
+}
+
+impl Netlink {
+    /// Makes a switch, which is off.
+    ///
+    /// # Errors
+    /// The kernel refused, or has no bridges.
+    pub fn add_switch(&mut self, switch: End<'_>) -> io::Result<()> {
+        let mut message = described(switch);
+        message.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]));
+        self.make(message)
+    }
+
+    /// Lays a cable from here into another namespace. Both ends are off.
+    ///
+    /// # Errors
+    /// The kernel refused, or has no such cables.
+    pub fn add_cable(&mut self, here: End<'_>, there: End<'_>, namespace: &Namespace) -> io::Result<()> {
+        let mut far = described(there);
+        far.attributes.push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
+        let mut message = described(here);
+        let info = vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(far)))];
+        message.attributes.push(LinkAttribute::LinkInfo(info));
+        self.make(message)
+    }
+
+    /// Puts an end of a cable into a switch.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn plug(&mut self, index: u32, switch: u32) -> io::Result<()> {
+        let mut message = LinkMessage::default();
+        message.header.index = index;
+        message.attributes.push(LinkAttribute::Controller(switch));
+        self.ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
+    }
+
+    /// Switches an interface on or off. Of a cable that is off at one end the other one has no carrier.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn turn(&mut self, index: u32, is_on: bool) -> io::Result<()> {
+        let mut message = LinkMessage::default();
+        message.header.index = index;
+        message.header.change_mask = LinkFlags::Up;
+        message.header.flags = if is_on { LinkFlags::Up } else { LinkFlags::empty() };
+        self.ask(RouteNetlinkMessage::SetLink(message), NLM_F_ACK).map(drop)
+    }
+
+    /// Whatever is sent from here to a neighbour goes to nobody from now on, and no error tells of it. What he sends arrives.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn misdirect(&mut self, index: u32, neighbour: Ipv4Addr) -> io::Result<()> {
+        let mut message = neighbour_at(index, neighbour);
+        message.header.state = NeighbourState::Permanent;
+        message.attributes.push(NeighbourAttribute::LinkLayerAddress(NOBODY.to_vec()));
+        self.ask(RouteNetlinkMessage::NewNeighbour(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).map(drop)
+    }
+
+    /// Ends that: the neighbour is looked for anew. That there was nothing to end is no error.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn redirect(&mut self, index: u32, neighbour: Ipv4Addr) -> io::Result<()> {
+        match self.ask(RouteNetlinkMessage::DelNeighbour(neighbour_at(index, neighbour)), NLM_F_ACK) {
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    fn make(&mut self, message: LinkMessage) -> io::Result<()> {
+        self.ask(RouteNetlinkMessage::NewLink(message), NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).map(drop)
+    }
+}
+
+fn described(end: End<'_>) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = end.index;
+    message.attributes.push(LinkAttribute::IfName(end.name.to_owned()));
+    message
+}
+
+fn neighbour_at(index: u32, neighbour: Ipv4Addr) -> NeighbourMessage {
+    let mut message = NeighbourMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.ifindex = index;
+    message.attributes.push(NeighbourAttribute::Destination(NeighbourAddress::Inet(neighbour)));
+    message
+}

@@ -1,0 +1,384 @@
+//! The task that holds the addresses: wakes the machines, and does what they ask for.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::net::IpAddr;
+
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Request;
+use super::neighbours::Neighbours;
+use super::table::{self, Snapshot, Table};
+use shimai_cluster::address::finding::{Report, judge};
+use shimai_cluster::address::frames::Claim;
+use shimai_cluster::address::holder::{Action, Event, Holder};
+use shimai_cluster::address::parameters::Parameters;
+use shimai_cluster::address::place::{Interface, Place, PlaceError};
+use shimai_cluster::address::{Lease, Link};
+use shimai_io::alarm::{Alarm, awaited};
+use shimai_io::netlink::InterfaceChanges;
+use shimai_io::{clock, connections};
+use shimai_model::time::Instant;
+
+/// Claims that wait to be judged. More of them say nothing new.
+const CLAIMS_MAX: usize = 64;
+
+/// All that the task knows.
+pub(super) struct Keeper {
+    table: Table,
+    changes: AsyncFd<InterfaceChanges>,
+    held: BTreeMap<IpAddr, Held>,
+    /// Services whose addresses are being taken.
+    starts: BTreeMap<String, Start>,
+    hearing: mpsc::Sender<(IpAddr, Claim)>,
+    heard: mpsc::Receiver<(IpAddr, Claim)>,
+}
+
+struct Held {
+    service: String,
+    place: Place,
+    holder: Holder,
+    /// `None` where there are none, as on a loopback.
+    neighbours: Option<Neighbours>,
+}
+
+impl Held {
+    /// Where the kernel has it from us.
+    fn own(&self) -> Option<&Place> {
+        Some(&self.place).filter(|_| self.holder.is_held())
+    }
+}
+
+struct Start {
+    addresses_left: usize,
+    answer: oneshot::Sender<Report>,
+}
+
+impl Keeper {
+    pub(super) fn open() -> io::Result<Self> {
+        let (hearing, heard) = mpsc::channel(CLAIMS_MAX);
+        let changes = awaited(InterfaceChanges::open()?)?;
+        Ok(Self { table: Table::open()?, changes, held: BTreeMap::new(), starts: BTreeMap::new(), hearing, heard })
+    }
+
+    /// Runs until nobody can ask any more.
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, mut alarm: Alarm) {
+        loop {
+            // Each time, and not only when a timer fires: nothing that is asked or heard, however much, may keep an address from being
+            // prolonged or given up.
+            self.on_time();
+            let deadline = self.held.values().filter_map(|held| held.holder.next_deadline()).min();
+            tokio::select! {
+                () = sleep_until(&mut alarm, deadline) => {}
+                request = requests.recv() => match request {
+                    Some(request) => self.on_request(request),
+                    None => return,
+                },
+                Some((address, claim)) = self.heard.recv() => self.tell(address, Event::Claimed(claim)),
+                Ok(mut ready) = self.changes.readable() => {
+                    // Until there is nothing left to take; then the next change wakes us.
+                    while let Ok(Ok(())) = ready.try_io(|changes| changes.get_ref().take()) {}
+                    drop(ready);
+                    self.on_interfaces();
+                }
+            }
+        }
+    }
+
+    fn on_request(&mut self, request: Request) {
+        match request {
+            Request::Start { service, parameters, lease, answer } => self.start(service, &parameters, lease, answer),
+            // Who does not wait for the answer any more does not need it.
+            Request::Stop { service, parameters, answer } => drop(answer.send(self.stop(&service, &parameters))),
+            Request::Monitor { service, parameters, answer } => drop(answer.send(self.monitor(&service, &parameters))),
+            Request::Extend { service, until } => self.tell_all(Some(&service), &Event::Extended(until)),
+            Request::Healed => self.tell_all(None, &Event::Healed),
+        }
+    }
+
+    fn start(&mut self, service: String, parameters: &Parameters, lease: Lease, answer: oneshot::Sender<Report>) {
+        let (snapshot, places) = match self.prepare(&service, parameters) {
+            Ok(prepared) => prepared,
+            Err(report) => return drop(answer.send(report)),
+        };
+        // What is here stays for the moment; its holders begin anew.
+        for address in self.addresses_of(&service) {
+            let former = self.held.remove(&address);
+            if !places.iter().any(|place| place.address == address) {
+                self.remove(address, former.as_ref());
+            }
+        }
+        if let Some(former) = self.starts.insert(service.clone(), Start { addresses_left: places.len(), answer }) {
+            let _ = former.answer.send(Report::failed("it was started anew before it was here"));
+        }
+        self.hold(&service, places, &snapshot, lease);
+    }
+
+    fn read(&mut self) -> Result<Snapshot, Report> {
+        let read = self.table.read();
+        let mut snapshot =
+            read.map_err(|error| Report::failed(format!("the kernel does not tell its addresses: {error}")))?;
+        self.held.values().filter_map(Held::own).for_each(|place| snapshot.claim(place));
+        Ok(snapshot)
+    }
+
+    /// Where the addresses belong, if nothing speaks against them being there.
+    fn prepare(&mut self, service: &str, parameters: &Parameters) -> Result<(Snapshot, Vec<Place>), Report> {
+        let snapshot = self.read()?;
+        let places = parameters.places(&snapshot.interfaces).map_err(|error| Report::from(&error))?;
+        for Place { address, .. } in &places {
+            if let Some(held) = self.held.get(address).filter(|held| held.service != service) {
+                return Err(Report::failed(format!("{address} is held here for {}", held.service)));
+            }
+            if let Some(interface) = snapshot.other(*address) {
+                let words = format!("{address} is on {interface} already, where another program has put it");
+                return Err(Report::failed(words));
+            }
+        }
+        Ok((snapshot, places))
+    }
+
+    fn hold(&mut self, service: &str, places: Vec<Place>, snapshot: &Snapshot, lease: Lease) {
+        for place in places {
+            let address = place.address;
+            let is_there = snapshot.has(&place);
+            // An IPv6 address that is first held for good and then lent makes the kernel forget the route to its network, which
+            // others use, too.
+            let is_to_be_lent = address.is_ipv6() && lease != Lease::Permanent && !snapshot.is_on_loan(address);
+            if !is_there || is_to_be_lent {
+                // It may also be on another interface, or in another network, since the configuration has changed.
+                self.remove(address, None);
+            }
+            let interface = snapshot.interfaces.iter().find(|interface| interface.index == place.index);
+            let link = interface.map_or(Link::Down, |interface| interface.link);
+            let neighbours = interface.and_then(|interface| self.meet(address, interface));
+            let asks = place.checks_duplicates && neighbours.is_some();
+            let mut actions = Vec::new();
+            let holder = Holder::start(clock::now(), address, lease, link, (asks, is_there), &mut actions);
+            self.held.insert(address, Held { service: service.to_owned(), place, holder, neighbours });
+            self.perform(address, actions);
+            if !self.held.contains_key(&address) {
+                // It was refused, and the service's others were given back.
+                return;
+            }
+        }
+    }
+
+    fn meet(&self, address: IpAddr, interface: &Interface) -> Option<Neighbours> {
+        let own = interface.hardware?;
+        match Neighbours::meet(address, interface.index, own, self.hearing.clone()) {
+            Ok(neighbours) => Some(neighbours),
+            Err(error) => {
+                tracing::warn!("{address} can be neither checked nor announced on {}: {error}", interface.name);
+                None
+            }
+        }
+    }
+
+    fn stop(&mut self, service: &str, parameters: &Parameters) -> Report {
+        if let Some(start) = self.starts.remove(service) {
+            let _ = start.answer.send(Report::failed("it was stopped before it was here"));
+        }
+        let mut addresses = self.addresses_of(service);
+        let named = parameters.addresses.iter().map(|(address, _)| *address);
+        addresses.extend(named.filter(|address| !self.held.contains_key(address)));
+        let mut faults = Vec::new();
+        for address in addresses {
+            let held = self.held.remove(&address);
+            if held.is_some() {
+                say_goodbye(address);
+            }
+            if let Err(error) = self.table.remove(address, held.as_ref().and_then(Held::own)) {
+                faults.push(format!("{address} cannot be removed: {error}"));
+            } else if held.is_some() {
+                tracing::info!("{address} is no longer here");
+            }
+        }
+        if faults.is_empty() { Report::good() } else { Report::failed(faults.join("; ")) }
+    }
+
+    fn monitor(&mut self, service: &str, parameters: &Parameters) -> Report {
+        // What is due may bring an address back, and comes first.
+        self.on_time();
+        self.on_interfaces();
+        let snapshot = match self.read() {
+            Ok(snapshot) => snapshot,
+            Err(report) => return report,
+        };
+        let mut present = snapshot.present();
+        for (address, _) in &parameters.addresses {
+            // Left by an earlier run whose lease nobody has any more: it would be gone in a moment.
+            if !self.held.contains_key(address) && snapshot.is_on_loan(*address) {
+                self.remove(*address, None);
+                present.retain(|found| found.address != *address);
+            }
+        }
+        let places = match self.places(service, parameters, &snapshot.interfaces) {
+            Ok(places) => places,
+            Err(error) => {
+                let is_ours =
+                    |(address, _): &(IpAddr, _)| present.iter().any(|found| found.is_ours && found.address == *address);
+                let is_here = parameters.addresses.iter().any(is_ours);
+                return if is_here { Report::failed(error.to_string()) } else { Report::stopped(error.to_string()) };
+            }
+        };
+        let link = |place: &Place| {
+            snapshot.interfaces.iter().find(|interface| interface.index == place.index).map(|it| it.link)
+        };
+        let is_claimed = |place: &Place| self.held.contains_key(&place.address);
+        let judged: Vec<_> =
+            places.iter().map(|place| (place.clone(), link(place).unwrap_or(Link::Down), is_claimed(place))).collect();
+        let report = judge(&judged, &present);
+        if report.is_stopped() && !self.starts.contains_key(service) {
+            self.held.retain(|_, held| held.service != service);
+        } else if report.is_good() {
+            // From an earlier run, and for good: from now on it is looked after again.
+            let left = places.into_iter().filter(|place| !self.held.contains_key(&place.address)).collect();
+            self.hold(service, left, &snapshot, Lease::Permanent);
+        }
+        report
+    }
+
+    /// Where the addresses of a service belong. What is held stays where it was taken: with its link an interface may lose the very
+    /// network by which it was found.
+    fn places(
+        &self,
+        service: &str,
+        parameters: &Parameters,
+        interfaces: &[Interface],
+    ) -> Result<Vec<Place>, PlaceError> {
+        let held = |(address, _): &(IpAddr, _)| self.held.get(address).filter(|held| held.service == service);
+        let places = parameters.addresses.iter().map(|address| held(address).map(|held| held.place.clone()));
+        places.collect::<Option<Vec<Place>>>().map_or_else(|| parameters.places(interfaces), Ok)
+    }
+
+    fn on_time(&mut self) {
+        let now = clock::now();
+        let is_due = |held: &Held| held.holder.next_deadline().is_some_and(|due| due <= now);
+        let due: Vec<IpAddr> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(address, _)| *address).collect();
+        due.into_iter().for_each(|address| self.tell(address, Event::Timer));
+    }
+
+    fn on_interfaces(&mut self) {
+        let interfaces = match table::interfaces() {
+            Ok(interfaces) => interfaces,
+            Err(error) => return tracing::warn!("the state of the interfaces is unknown: {error}"),
+        };
+        for address in self.held.keys().copied().collect::<Vec<_>>() {
+            let Some(held) = self.held.get(&address) else { continue };
+            let interface = interfaces.iter().find(|interface| interface.index == held.place.index);
+            let has_new_card = interface.is_some_and(|interface| {
+                let is_over = |own| held.neighbours.as_ref().is_some_and(|known| known.is_over(interface.index, own));
+                interface.hardware.is_some_and(|own| !is_over(own))
+            });
+            if let Some(interface) = interface.filter(|_| has_new_card) {
+                let neighbours = self.meet(address, interface);
+                self.held.entry(address).and_modify(|held| held.neighbours = neighbours);
+                self.tell(address, Event::Healed);
+            }
+            self.tell(address, Event::Link(interface.map_or(Link::Down, |interface| interface.link)));
+        }
+    }
+
+    fn addresses_of(&self, service: &str) -> Vec<IpAddr> {
+        self.held.iter().filter(|(_, held)| held.service == service).map(|(address, _)| *address).collect()
+    }
+
+    fn tell_all(&mut self, service: Option<&str>, event: &Event) {
+        let is_meant = |held: &Held| service.is_none_or(|service| held.service == service);
+        let meant: Vec<IpAddr> =
+            self.held.iter().filter(|(_, held)| is_meant(held)).map(|(address, _)| *address).collect();
+        meant.into_iter().for_each(|address| self.tell(address, event.clone()));
+    }
+
+    fn tell(&mut self, address: IpAddr, event: Event) {
+        let Some(held) = self.held.get_mut(&address) else { return };
+        let mut actions = Vec::new();
+        held.holder.handle(clock::now(), event, &mut actions);
+        self.perform(address, actions);
+    }
+
+    fn perform(&mut self, address: IpAddr, actions: Vec<Action>) {
+        for action in actions {
+            let Some(held) = self.held.get(&address) else { return };
+            let said = match action {
+                Action::Ask => held.neighbours.as_ref().map(Neighbours::ask),
+                Action::Announce => held.neighbours.as_ref().map(|neighbours| {
+                    neighbours.announce(address.is_ipv6() && table::is_router(&held.place.interface))
+                }),
+                Action::Put { is_new, seconds } => {
+                    let result = self.table.put(&held.place, is_new, seconds);
+                    // By now time has passed, and the process may have been stopped: the machine looks at the clock again.
+                    self.tell(address, Event::Put(result.map_err(|error| error.to_string())));
+                    None
+                }
+                Action::Remove => {
+                    let place = held.place.clone();
+                    self.table.remove(address, Some(&place)).err().map(Err)
+                }
+                Action::Started(result) => {
+                    self.on_started(address, result);
+                    None
+                }
+                Action::Warn(words) => {
+                    tracing::warn!("{words}");
+                    None
+                }
+            };
+            if let Some(Err(error)) = said {
+                tracing::warn!("{address}: {error}");
+            }
+        }
+    }
+
+    /// A service has all of its addresses or none.
+    fn on_started(&mut self, address: IpAddr, result: Result<(), String>) {
+        let Some(service) = self.held.get(&address).map(|held| held.service.clone()) else { return };
+        let start = self.starts.remove(&service);
+        match (result, start) {
+            (Ok(()), start) => {
+                tracing::info!("{address} is here for {service}");
+                match start {
+                    Some(Start { addresses_left: 1, answer }) => drop(answer.send(Report::good())),
+                    Some(Start { addresses_left, answer }) => {
+                        self.starts.insert(service, Start { addresses_left: addresses_left - 1, answer });
+                    }
+                    None => {}
+                }
+            }
+            (Err(words), start) => {
+                for address in self.addresses_of(&service) {
+                    let held = self.held.remove(&address);
+                    self.remove(address, held.as_ref());
+                }
+                if let Some(start) = start {
+                    let _ = start.answer.send(Report::failed(words));
+                }
+            }
+        }
+    }
+
+    fn remove(&mut self, address: IpAddr, held: Option<&Held>) {
+        if let Err(error) = self.table.remove(address, held.and_then(Held::own)) {
+            tracing::warn!("{address} cannot be removed: {error}");
+        }
+    }
+}
+
+/// Clients hear at once that their connections are over, and look for the address anew. Once it has gone nobody can tell them.
+fn say_goodbye(address: IpAddr) {
+    match connections::reset(address) {
+        Ok(0) => {}
+        Ok(count) => tracing::info!("{count} connections to {address} are ended"),
+        Err(error) => tracing::warn!("clients of {address} are not told that it goes: {error}"),
+    }
+}
+
+async fn sleep_until(alarm: &mut Alarm, deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => alarm.at(deadline).await,
+        None => pending().await,
+    }
+}

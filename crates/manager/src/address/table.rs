@@ -1,0 +1,144 @@
+//! The kernel's tables, in the words of `cluster::address`.
+
+use std::fs;
+use std::io;
+use std::net::IpAddr;
+
+use shimai_cluster::address::finding::Present;
+use shimai_cluster::address::holder::VALID_SECONDS;
+use shimai_cluster::address::place::{Interface, Place};
+use shimai_cluster::address::{Hardware, Link};
+use shimai_io::netlink::{self, Address, Netlink};
+
+/// The number by which our addresses are known (`ip address` shows it as `proto 83`); the kernel's own are 1 to 3.
+const OWNER: u8 = 83;
+
+/// A way to the tables.
+pub(super) struct Table {
+    netlink: Netlink,
+}
+
+/// What they said.
+pub(super) struct Snapshot {
+    pub(super) interfaces: Vec<Interface>,
+    addresses: Vec<Address>,
+}
+
+impl Table {
+    pub(super) fn open() -> io::Result<Self> {
+        Ok(Self { netlink: Netlink::open()? })
+    }
+
+    pub(super) fn read(&mut self) -> io::Result<Snapshot> {
+        let addresses = self.netlink.addresses()?;
+        let interfaces = interfaces()?;
+        let with_networks = |interface: Interface| {
+            let own = addresses.iter().filter(|address| address.index == interface.index && !is_ours(address));
+            let networks = own.map(|address| (address.address, address.prefix)).collect();
+            Interface { networks, ..interface }
+        };
+        Ok(Snapshot { interfaces: interfaces.into_iter().map(with_networks).collect(), addresses })
+    }
+
+    /// Has the kernel keep an address.
+    pub(super) fn put(&mut self, place: &Place, is_new: bool, seconds: Option<u32>) -> io::Result<()> {
+        if is_new && place.address.is_ipv4() && place.prefix < 32 {
+            spare_others(&place.interface);
+        }
+        let Place { address, prefix, index, ref label, broadcast, is_source, has_route, .. } = *place;
+        let label = label.clone();
+        let address = Address { address, prefix, index, label, broadcast, owner: OWNER, seconds, is_source, has_route };
+        self.netlink.put(&address, is_new)
+    }
+
+    /// Removes an address wherever we have put it, or where `held` says that it is.
+    pub(super) fn remove(&mut self, address: IpAddr, held: Option<&Place>) -> io::Result<()> {
+        for found in self.netlink.addresses()?.iter().filter(|found| found.address == address) {
+            if is_ours(found) || held.is_some_and(|place| place.index == found.index) {
+                self.netlink.remove(found)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Snapshot {
+    /// An address is ours, even if the kernel does not remember who has set it up.
+    pub(super) fn claim(&mut self, place: &Place) {
+        let is_it = |found: &&mut Address| (found.address, found.index) == (place.address, place.index);
+        self.addresses.iter_mut().filter(is_it).for_each(|found| found.owner = OWNER);
+    }
+
+    /// Everything that the host has.
+    pub(super) fn present(&self) -> Vec<Present> {
+        let present = |address: &Address| Present {
+            address: address.address,
+            interface: self.name(address.index),
+            is_ours: is_ours(address),
+        };
+        self.addresses.iter().map(present).collect()
+    }
+
+    /// Whether we have put the address exactly there.
+    pub(super) fn has(&self, place: &Place) -> bool {
+        let is_it =
+            |found: &Address| (found.address, found.prefix, found.index) == (place.address, place.prefix, place.index);
+        self.addresses.iter().any(|found| is_it(found) && is_ours(found))
+    }
+
+    /// Where another program has put the address.
+    pub(super) fn other(&self, address: IpAddr) -> Option<String> {
+        let found = self.addresses.iter().find(|found| found.address == address && !is_ours(found));
+        found.map(|found| self.name(found.index))
+    }
+
+    /// Whether the address is ours and goes by itself unless somebody prolongs it.
+    pub(super) fn is_on_loan(&self, address: IpAddr) -> bool {
+        self.addresses.iter().any(|found| found.address == address && is_ours(found) && found.seconds.is_some())
+    }
+
+    fn name(&self, index: u32) -> String {
+        let named = self.interfaces.iter().find(|interface| interface.index == index);
+        named.map_or_else(|| format!("interface {index}"), |interface| interface.name.clone())
+    }
+}
+
+/// The interfaces without their networks.
+pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
+    let interface = |found: netlink::Interface| {
+        let link = match (found.is_on, found.is_running) {
+            (false, _) => Link::Down,
+            (true, false) => Link::NoCarrier,
+            (true, true) => Link::Up,
+        };
+        let hardware = found.hardware.map(Hardware);
+        Interface { name: found.name, index: found.index, hardware, link, networks: Vec::new() }
+    };
+    Ok(netlink::interfaces()?.into_iter().map(interface).collect())
+}
+
+/// Whether this host passes packets on between its interfaces, which neighbours are told with an IPv6 address.
+pub(super) fn is_router(interface: &str) -> bool {
+    fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/forwarding")).is_ok_and(|text| text.trim() != "0")
+}
+
+/// Before Linux 5.18 nobody can say whose an address is; but nobody else lends one for a second.
+fn is_ours(address: &Address) -> bool {
+    let is_short = address.seconds.is_some_and(|seconds| seconds <= VALID_SECONDS);
+    address.owner == OWNER || (address.owner == 0 && is_short)
+}
+
+/// The kernel removes with the first address of a network all others, unless it is told to promote the next one. Ours may be the first,
+/// and the others are not ours.
+fn spare_others(interface: &str) {
+    let path = format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries");
+    let is_set = fs::read_to_string(&path).is_ok_and(|text| text.trim() != "0");
+    if !is_set {
+        match fs::write(&path, "1") {
+            Ok(()) => tracing::info!("{path} is 1 now, so that other addresses stay when ours goes"),
+            Err(error) => {
+                tracing::warn!("{path} cannot be set: other addresses of a network may go with ours: {error}")
+            }
+        }
+    }
+}

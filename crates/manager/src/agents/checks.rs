@@ -1,0 +1,279 @@
+//! Services whose state is what a check says: any commands, an HTTP or SQL answer, an open port, a plugin of Nagios.
+//!
+//! Such a check can be good although the service was never started here: the port belongs to something else, or the answer comes
+//! from another node. So it is noted in a file what was started; the file is gone when the machine restarts. Without the note
+//! nothing runs, except where there is a command that starts something: then what the check finds is taken for it.
+//!
+//! Starting waits until the check is good, so that what comes next finds the service working.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::leftovers::MARK;
+use super::script::{heard, plain_environment, program};
+use super::{Host, http};
+use shimai_cluster::agent::{Answer, Call, Class, Name, Native};
+use shimai_cluster::status::code;
+
+/// How long to wait before a service that is starting or stopping is looked at again.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// How much of a call's time is kept for saying why it has failed.
+const RESERVE: Duration = Duration::from_secs(1);
+
+/// Bytes that are read of what a port says.
+const GREETING_MAX: usize = 4096;
+
+/// What a check has found.
+type Found = Result<(), Answer>;
+
+impl Host {
+    pub(super) async fn run_checked(&self, name: &Name, call: &Call) -> Answer {
+        let until = Instant::now() + call.timeout;
+        let check = Check { host: self, name, call, note: self.note(&call.service), until };
+        match call.operation.as_str() {
+            "start" => check.start().await,
+            "stop" => check.stop().await,
+            "monitor" => check.monitor().await,
+            other => Answer::because(code::UNIMPLEMENTED, format!("{name} cannot {other}")),
+        }
+    }
+
+    /// Where it is noted that a service was started.
+    fn note(&self, service: &str) -> PathBuf {
+        self.run.join("started").join(service.replace('/', "_"))
+    }
+}
+
+struct Check<'a> {
+    host: &'a Host,
+    name: &'a Name,
+    call: &'a Call,
+    note: PathBuf,
+    /// When its time is up.
+    until: Instant,
+}
+
+impl Check<'_> {
+    async fn start(&self) -> Answer {
+        if let Some(line) = self.parameter("start") {
+            let begun = self.shell(line).await;
+            if begun.code != Some(code::OK) {
+                return begun;
+            }
+        }
+        let deadline = self.last_try();
+        while let Err(answer) = self.look().await {
+            if is_hopeless(&answer) || Instant::now() >= deadline {
+                return not_yet(answer);
+            }
+            sleep(PAUSE).await;
+        }
+        match write_note(&self.note) {
+            Ok(()) => Answer::of(code::OK),
+            Err(error) => Answer::because(code::FAILED, format!("{}: {error}", self.note.display())),
+        }
+    }
+
+    async fn stop(&self) -> Answer {
+        if let Some(line) = self.parameter("stop") {
+            let ended = self.shell(line).await;
+            if ended.code != Some(code::OK) {
+                return ended;
+            }
+            let deadline = self.last_try();
+            while self.look().await.is_ok() {
+                if Instant::now() >= deadline {
+                    return Answer::because(code::FAILED, "the command has ended, and the service still runs");
+                }
+                sleep(PAUSE).await;
+            }
+        }
+        match std::fs::remove_file(&self.note) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Answer::because(code::FAILED, format!("{}: {error}", self.note.display()))
+            }
+            _ => Answer::of(code::OK),
+        }
+    }
+
+    async fn monitor(&self) -> Answer {
+        let is_noted = self.note.exists();
+        if !is_noted && self.parameter("start").is_none() {
+            return Answer::of(code::NOT_RUNNING);
+        }
+        match self.look().await {
+            Ok(()) => Answer::of(code::OK),
+            Err(answer) if is_hopeless(&answer) => answer,
+            Err(_) if !is_noted => Answer::of(code::NOT_RUNNING),
+            Err(answer) => answer,
+        }
+    }
+
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    fn last_try(&self) -> Instant {
+        self.until - RESERVE.min(self.call.timeout / 2)
+    }
+
+    /// Time that is left for a program.
+    fn left(&self) -> Duration {
+        self.until.saturating_duration_since(Instant::now())
+    }
+
+    async fn shell(&self, line: &str) -> Answer {
+        let mut environment = plain_environment();
+        environment.insert("SERVICE".into(), self.call.service.clone());
+        // Without a program: it is found as a trace of the service, and not ended as an agent.
+        environment.insert(MARK.into(), self.host.mark(Path::new("")));
+        self.host.run_agent(self.call, program(Path::new("/bin/sh"), &["-c", line], environment), self.left()).await
+    }
+
+    async fn look(&self) -> Found {
+        let too_late = |_| Err(Answer::none("there was no answer in time"));
+        match self.name.class {
+            // What is asked over the network by ourselves ends when nobody waits for it any more.
+            Class::Native(Native::Http | Native::Tcp) => {
+                timeout_at(self.until, self.ask()).await.unwrap_or_else(too_late)
+            }
+            _ => self.ask().await,
+        }
+    }
+
+    async fn ask(&self) -> Found {
+        let needed = |name: &str| {
+            let missing =
+                || Answer::because(code::NOT_CONFIGURED, format!("{} needs the parameter {name:?}", self.name));
+            self.parameter(name).ok_or_else(missing)
+        };
+        match self.name.class {
+            Class::Nagios => self.plugin().await,
+            Class::Native(Native::Http) => {
+                let contains = self.parameter("contains");
+                http::check(needed("url")?, self.parameter("status"), contains).await
+            }
+            Class::Native(Native::Tcp) => self.port(needed("port")?).await,
+            Class::Native(Native::Sql) => self.query().await,
+            _ => {
+                let found = self.shell(needed("monitor")?).await;
+                match found.code {
+                    Some(code::OK) => Ok(()),
+                    Some(code::NOT_RUNNING) | None => Err(found),
+                    // A command that was not written as an agent can say no in any way.
+                    Some(_) => Err(Answer { code: Some(code::FAILED), ..found }),
+                }
+            }
+        }
+    }
+
+    async fn port(&self, port: &str) -> Found {
+        let number: u16 = port.parse().map_err(|_| {
+            Answer::because(code::NOT_CONFIGURED, format!("port={port:?}: a number from 1 to 65535 is expected"))
+        })?;
+        let host = self.parameter("host").unwrap_or("127.0.0.1");
+        let failed = |error: io::Error| Answer::because(code::FAILED, format!("{host}:{port}: {error}"));
+        let mut stream = TcpStream::connect((host, number)).await.map_err(failed)?;
+        if let Some(text) = self.parameter("send") {
+            stream.write_all(format!("{text}\r\n").as_bytes()).await.map_err(failed)?;
+        }
+        let Some(expected) = self.parameter("expect") else { return Ok(()) };
+        let mut said = Vec::new();
+        let mut buffer = [0; 512];
+        while said.len() < GREETING_MAX && !String::from_utf8_lossy(&said).contains(expected) {
+            match stream.read(&mut buffer).await.map_err(failed)? {
+                0 => {
+                    let said = String::from_utf8_lossy(&said).trim().to_owned();
+                    return Err(Answer::because(
+                        code::FAILED,
+                        format!("{host}:{port} says {said:?}, not {expected:?}"),
+                    ));
+                }
+                count => said.extend_from_slice(&buffer[..count]),
+            }
+        }
+        if String::from_utf8_lossy(&said).contains(expected) {
+            return Ok(());
+        }
+        Err(Answer::because(code::FAILED, format!("{host}:{port} says much, and not {expected:?}")))
+    }
+
+    /// PostgreSQL's own client knows all the ways to log in.
+    async fn query(&self) -> Found {
+        let mut environment = plain_environment();
+        let variables = [
+            ("host", "PGHOST"),
+            ("port", "PGPORT"),
+            ("user", "PGUSER"),
+            ("database", "PGDATABASE"),
+            ("password", "PGPASSWORD"),
+        ];
+        for (name, variable) in variables {
+            environment.extend(self.parameter(name).map(|value| (variable.to_owned(), value.to_owned())));
+        }
+        let query = self.parameter("query").unwrap_or("SELECT 1");
+        let mut words = vec!["psql", "-X", "-A", "-t", "-q", "-v", "ON_ERROR_STOP=1", "-c", query];
+        if let Some(user) = self.parameter("os_user") {
+            words.splice(0..0, ["runuser", "-u", user, "--"]);
+        }
+        let (found, said) = heard(Path::new("/usr/bin/env"), &words, environment, self.left()).await;
+        match found.code {
+            Some(code::OK) => {}
+            // What `env` says of a program that is not there.
+            Some(127) => return Err(Answer::because(code::NOT_INSTALLED, found.reason)),
+            code => return Err(Answer { code: code.map(|_| code::FAILED), ..found }),
+        }
+        match self.parameter("expect") {
+            Some(expected) if said.trim() != expected => {
+                Err(Answer::because(code::FAILED, format!("the answer is {:?}, not {expected:?}", said.trim())))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Parameters are the plugin's long options. A warning is still good.
+    async fn plugin(&self) -> Found {
+        let path = self.host.plugins.join(&self.name.kind);
+        if !path.is_file() {
+            return Err(Answer::because(code::NOT_INSTALLED, format!("there is no {}", path.display())));
+        }
+        let options: BTreeMap<String, &str> =
+            self.call.parameters.iter().map(|(name, value)| (format!("--{name}"), value.as_str())).collect();
+        let words = options.iter().flat_map(|(name, value)| [name.as_str(), value]).filter(|word| !word.is_empty());
+        let words: Vec<&str> = words.collect();
+        let (found, said) = heard(&path, &words, plain_environment(), self.left()).await;
+        match found.code {
+            Some(0 | 1) => Ok(()),
+            Some(_) => {
+                let first = said.lines().next().unwrap_or_default().trim().to_owned();
+                Err(Answer::because(code::FAILED, if first.is_empty() { found.reason } else { first }))
+            }
+            None => Err(found),
+        }
+    }
+}
+
+/// Whether waiting does not help: a parameter is wrong, or a program is missing.
+fn is_hopeless(answer: &Answer) -> bool {
+    matches!(answer.code, Some(code::NOT_CONFIGURED | code::NOT_INSTALLED | code::BAD_ARGUMENTS))
+}
+
+fn not_yet(answer: Answer) -> Answer {
+    match answer.code {
+        // That it does not run is no answer to a start.
+        Some(code::NOT_RUNNING) => Answer::because(code::FAILED, "it was started, and does not run"),
+        _ => answer,
+    }
+}
+
+fn write_note(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+    std::fs::write(path, "")
+}

@@ -1,0 +1,139 @@
+//! A volume as a block device under a name that stays, for who runs no manager of ours: `shimai attach-device` and its like.
+//!
+//! It is the kernel's NBD device where there are the driver and `nbd-client`, else the loop device of `disk`. Beside that one's file
+//! stand `.nbd`, which has what `nbd-client` has printed, `.pid`, by which the kernel knows that connection,
+//! and `.name`, a link to the name: so a device is taken away without the daemon or the
+//! configuration, and also if who made it was killed half way. The kernel is not told to connect anew: a device ends with its tenure.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::Host;
+use super::disk::{Disk, PAUSE, is_free, point, unlink};
+use super::script::{answer, plain_environment};
+use shimai_cluster::agent::Answer;
+use shimai_cluster::status::code;
+
+const HAS_DRIVER: &str = "command -v nbd-client && { [ -d /sys/module/nbd ] || modprobe nbd; } && [ -b /dev/nbd0 ]";
+/// `$0`: the socket, `$1`: the export, `$2`: where it says `Connected /dev/nbdN`, `$3`: for that device's `pid`.
+const CONNECT: &str = r#"nbd-client -unix "$0" -name "$1" -block-size 512 >"$2" &&
+    cat "/sys/block/$(grep -o 'nbd[0-9][0-9]*$' "$2")/pid" >"$3""#;
+
+/// Of one volume. Errors are those that an OCF agent would answer.
+pub struct Device {
+    disk: Disk,
+    limit: Duration,
+}
+
+impl Device {
+    /// Each step may take `limit`.
+    ///
+    /// # Errors
+    /// If that is no name of a resource.
+    pub fn new(run_dir: &Path, resource: &str, volume: u16, limit: Duration) -> Result<Self, Answer> {
+        let host = Host { run: run_dir.join("devices"), daemon: run_dir.into(), ..Host::default() };
+        Ok(Self { disk: host.disk(&format!("{resource}/{volume}"), None)?, limit })
+    }
+
+    /// The volumes of a resource that have a device, or what is left of one.
+    #[must_use]
+    pub fn volumes(run_dir: &Path, resource: &str) -> Vec<u16> {
+        let number = |file: fs::DirEntry| {
+            file.file_name().to_str()?.strip_prefix(resource)?.strip_prefix('.')?.strip_suffix(".name")?.parse().ok()
+        };
+        fs::read_dir(run_dir.join("devices/disks")).into_iter().flatten().flatten().filter_map(number).collect()
+    }
+
+    /// Makes it, unless it is there and works.
+    ///
+    /// # Errors
+    /// The name is somebody else's, or the volume is not served here.
+    pub async fn attach(&self, name: &Path) -> Result<(), Answer> {
+        let may_be_ours = |to: PathBuf| ["/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
+        if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
+            // A fault of this node alone.
+            let words = format!("{} is there already, and not ours; name another device", name.display());
+            return Err(Answer::because(code::NOT_INSTALLED, words));
+        }
+        if self.name().as_deref() == Some(name) && self.check().await.is_ok() {
+            return Ok(());
+        }
+        self.detach().await?;
+        point(&self.note("name"), name)?;
+        let device = if self.shell(HAS_DRIVER, &[]).await.is_ok() {
+            let [said, pid] = ["nbd", "pid"].map(|ending| self.note(ending));
+            self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &said, &pid]).await?;
+            self.of_kernel().ok_or_else(|| Answer::because(code::FAILED, "nbd-client has named no device"))?
+        } else {
+            self.disk.attach(self.limit).await?
+        };
+        point(name, &device)
+    }
+
+    /// Takes it away.
+    ///
+    /// # Errors
+    /// It is still mounted.
+    pub async fn detach(&self) -> Result<(), Answer> {
+        if let Some(device) = self.of_kernel() {
+            let freed = timeout(self.limit, async {
+                while !is_free(device.clone()).await {
+                    sleep(PAUSE).await;
+                }
+            });
+            freed.await.map_err(|_| Answer::because(code::FAILED, format!("{} is still in use", device.display())))?;
+            // Who has it open without claiming it may have written to the page cache. A device that is dead cannot be synced.
+            self.shell(r#"sync "$0"; nbd-client -d "$0""#, &[&device]).await?;
+        }
+        // Its number may be another's from now on.
+        let _ = ["nbd", "pid"].map(|ending| fs::remove_file(self.note(ending)));
+        self.disk.detach(self.limit).await?;
+        self.name().iter().chain([&self.note("name")]).try_for_each(|link| unlink(link))
+    }
+
+    /// Reads a block.
+    ///
+    /// # Errors
+    /// It is not there, or has lost its name or its volume.
+    pub async fn check(&self) -> Result<(), Answer> {
+        let device = match self.of_kernel() {
+            Some(device) => self
+                .shell(r#"dd if="$0" of=/dev/null bs=4096 count=1 iflag=direct"#, &[&device])
+                .await
+                .map(|()| device)?,
+            None => self.disk.monitor(self.limit).await?,
+        };
+        let is_named = self.name().and_then(|name| fs::read_link(name).ok()).is_some_and(|it| it == device);
+        if is_named {
+            Ok(())
+        } else {
+            Err(Answer::because(code::FAILED, format!("{} has lost its name", device.display())))
+        }
+    }
+
+    fn name(&self) -> Option<PathBuf> {
+        fs::read_link(self.note("name")).ok()
+    }
+
+    fn of_kernel(&self) -> Option<PathBuf> {
+        let said = fs::read_to_string(self.note("nbd")).ok()?;
+        let name = said.split_whitespace().find_map(|word| word.strip_prefix("/dev/"))?;
+        let (pid, ours) =
+            (fs::read(format!("/sys/block/{name}/pid")).ok()?, fs::read(self.note("pid")).unwrap_or_default());
+        (ours.is_empty() || ours == pid).then(|| Path::new("/dev").join(name))
+    }
+
+    fn note(&self, ending: &str) -> PathBuf {
+        format!("{}.{ending}", self.disk.file.display()).into()
+    }
+
+    async fn shell(&self, line: &str, paths: &[&Path]) -> Result<(), Answer> {
+        let paths: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+        let words: Vec<&str> = ["-c", line].into_iter().chain(paths.iter().map(AsRef::as_ref)).collect();
+        let done = answer(Path::new("/bin/sh"), &words, plain_environment(), self.limit).await;
+        if done.code == Some(code::OK) { Ok(()) } else { Err(Answer::because(code::FAILED, done.reason)) }
+    }
+}

@@ -1,0 +1,233 @@
+//! A replicated volume as a disk of this machine: the native kind `disk`, and the native kind `mount` where it is given a volume.
+//!
+//! ```text
+//! RUN/data.nbd  ──nbdfuse──►  RUN/agents/disks/data.0, a file  ──losetup──►  /dev/loop3  ◄──link──  /dev/shimai/data
+//! ```
+//!
+//! It needs nothing that kernels lack at times, as they lack `nbd`. A flush of the disk is one of the volume.
+//!
+//! Only the node that serves the volume can have it. Behind a daemon that has died the disk is dead, and says so when it is watched:
+//! what is on it is stopped, and started where the volume is.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::{OpenOptionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::libc;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::script::{answer, heard, plain_environment};
+use super::{Host, TENURE};
+use shimai_cluster::agent::{Answer, Call};
+use shimai_cluster::status::code;
+
+/// Between two looks at something that takes milliseconds.
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
+
+/// Where disks are found if nobody says it.
+const FOLDER: &str = "/dev/shimai";
+
+/// Leaves nbdfuse behind, in a session of its own, and prints its process id. `$0`: the file, `$1`: the volume, `$2`: its log.
+const SHOW: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
+
+/// A volume that is, or may become, a disk.
+pub(super) struct Disk {
+    /// The resource's NBD socket, and the volume's name there.
+    pub(super) socket: PathBuf,
+    pub(super) export: String,
+    /// What nbdfuse shows.
+    pub(super) file: PathBuf,
+}
+
+impl Host {
+    /// An operation of the kind `disk`.
+    pub(super) async fn run_disk(&self, call: &Call) -> Answer {
+        let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        let Some(volume) = said("volume") else {
+            return Answer::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
+        };
+        let link = said("device").map_or_else(|| Path::new(FOLDER).join(volume.replace('/', ".")), PathBuf::from);
+        let disk = match self.disk(volume, call.meta.get(TENURE)) {
+            Ok(disk) => disk,
+            Err(why) => return why,
+        };
+        let done = match call.operation.as_str() {
+            "start" => match claim(&link) {
+                Ok(()) => disk.attach(call.timeout).await.and_then(|device| point(&link, &device)),
+                Err(why) => Err(why),
+            },
+            "stop" => disk.detach(call.timeout).await.and_then(|()| unlink(&link)),
+            "monitor" => disk.monitor(call.timeout).await.map(|_| ()),
+            other => Err(Answer::because(code::UNIMPLEMENTED, format!("disk cannot {other}"))),
+        };
+        done.map_or_else(|why| why, |()| Answer::of(code::OK))
+    }
+
+    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named. The disk is one of that tenure.
+    pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<Disk, Answer> {
+        let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+        if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
+            let words = format!("volume={volume:?}: RESOURCE or RESOURCE/NUMBER is expected");
+            return Err(Answer::because(code::NOT_CONFIGURED, words));
+        }
+        let socket = self.daemon.join(format!("{resource}.nbd"));
+        let tenure = tenure.map(|tenure| format!("@{tenure}")).unwrap_or_default();
+        Ok(Disk {
+            socket,
+            export: format!("{volume}{tenure}"),
+            file: self.run.join("disks").join(format!("{resource}.{number}")),
+        })
+    }
+}
+
+impl Disk {
+    /// The loop device, if there is one.
+    pub(super) fn device(&self) -> Option<PathBuf> {
+        // The kernel tells the file by its real name.
+        let folder = fs::canonicalize(self.file.parent()?).ok()?;
+        let file = folder.join(self.file.file_name()?);
+        let mut devices = fs::read_dir("/sys/block").ok()?.flatten();
+        let is_ours = |device: &fs::DirEntry| {
+            let shown = fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
+            Path::new(shown.trim_end()) == file
+        };
+        devices.find(is_ours).map(|device| Path::new("/dev").join(device.file_name()))
+    }
+
+    /// Makes the disk; its device.
+    pub(super) async fn attach(&self, limit: Duration) -> Result<PathBuf, Answer> {
+        let deadline = Instant::now() + limit;
+        match self.monitor(limit / 3).await {
+            Ok(device) => return Ok(device),
+            // Of a daemon that has died, something may be left.
+            Err(_) => self.detach(limit / 3).await?,
+        }
+        let made = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
+        made.map_err(|error| Answer::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
+        let log = self.file.with_extension("log");
+        let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());
+        let uri = format!("nbd+unix:///{}?socket={}", self.export, self.socket.display());
+        let (begun, process) =
+            heard(Path::new("/bin/sh"), &["-c", SHOW, &file, &uri, &log_name], plain_environment(), limit).await;
+        if begun.code != Some(code::OK) {
+            return Err(begun);
+        }
+        let process = Path::new("/proc").join(process.trim());
+        while !self.is_shown(deadline).await {
+            let why = || fs::read_to_string(&log).unwrap_or_default().trim().replace('\n', " ");
+            let is_missing = || why().contains("not found");
+            match () {
+                () if process.join("exe").exists() && Instant::now() < deadline => sleep(PAUSE).await,
+                () if is_missing() => {
+                    let words = "there is no nbdfuse on this node; Debian has it in libnbd-bin, or nbdfuse";
+                    return Err(Answer::because(code::NOT_INSTALLED, words));
+                }
+                () => {
+                    return Err(Answer::because(
+                        code::FAILED,
+                        format!("this node cannot open the volume, as none can that does not serve it: {}", why()),
+                    ));
+                }
+            }
+        }
+        self.losetup(&["--find", "--show", &file], deadline).await?;
+        self.device().ok_or_else(|| Answer::because(code::FAILED, "losetup has made no disk of the volume"))
+    }
+
+    /// Takes the disk away. Whoever still uses it keeps it, and then this has failed: the volume could not leave this node either.
+    pub(super) async fn detach(&self, limit: Duration) -> Result<(), Answer> {
+        let deadline = Instant::now() + limit;
+        while let Some(device) = self.device() {
+            let name = device.to_string_lossy().into_owned();
+            if !is_free(device).await {
+                if Instant::now() + PAUSE >= deadline {
+                    return Err(Answer::because(code::FAILED, format!("{name} is still in use")));
+                }
+                sleep(PAUSE).await;
+                continue;
+            }
+            self.losetup(&["--detach", &name], deadline).await?;
+            sleep(PAUSE).await;
+        }
+        if !self.is_mounted() {
+            return Ok(());
+        }
+        let file = self.file.to_string_lossy();
+        let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
+        let done = answer(Path::new("/usr/bin/env"), &["umount", "--", &file], plain_environment(), left).await;
+        if self.is_mounted() { Err(Answer { code: done.code.map(|_| code::FAILED), ..done }) } else { Ok(()) }
+    }
+
+    /// Whether the disk is there, and can be read; its device.
+    pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, Answer> {
+        let device = self.device().ok_or_else(|| Answer::of(code::NOT_RUNNING))?;
+        // By a program, which can be given up when the volume does not answer.
+        let file = self.file.to_string_lossy();
+        let words = ["dd", "bs=4096", "count=1", "of=/dev/null", "status=none", &format!("if={file}")];
+        let read = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        match read.code {
+            Some(code::OK) => Ok(device),
+            Some(_) => Err(Answer::because(code::FAILED, format!("the volume cannot be read: {}", read.reason))),
+            None => Err(read),
+        }
+    }
+
+    async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<(), Answer> {
+        let words: Vec<&str> = ["losetup"].iter().chain(words).copied().collect();
+        let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
+        let done = answer(Path::new("/usr/bin/env"), &words, plain_environment(), left).await;
+        if done.code == Some(code::OK) { Ok(()) } else { Err(Answer { code: done.code.map(|_| code::FAILED), ..done }) }
+    }
+
+    /// Whether the file has become the volume.
+    async fn is_shown(&self, deadline: Instant) -> bool {
+        let file = self.file.clone();
+        let looked = timeout_at(deadline, spawn_blocking(move || fs::metadata(file).is_ok_and(|file| file.len() > 0)));
+        matches!(looked.await, Ok(Ok(true)))
+    }
+
+    fn is_mounted(&self) -> bool {
+        let Ok(folder) = self.file.parent().map_or(Ok(PathBuf::new()), fs::canonicalize) else { return false };
+        let file = self.file.file_name().map(|name| folder.join(name));
+        super::mount::mounts().iter().any(|mounted| Some(&mounted.directory) == file.as_ref())
+    }
+}
+
+/// Whether nothing is mounted from the device, and nobody else has claimed it.
+pub(super) async fn is_free(device: PathBuf) -> bool {
+    let open = move || OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(device);
+    !matches!(spawn_blocking(open).await, Ok(Err(error)) if error.raw_os_error() == Some(libc::EBUSY))
+}
+
+/// Lets the name that services know lead to the device.
+pub(super) fn point(link: &Path, device: &Path) -> Result<(), Answer> {
+    let fault = |error: io::Error| Answer::because(code::FAILED, format!("{}: {error}", link.display()));
+    unlink(link)?;
+    link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| symlink(device, link)).map_err(fault)
+}
+
+/// Removes the name.
+pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
+    claim(link)?;
+    match fs::remove_file(link) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Answer::because(code::FAILED, format!("{}: {error}", link.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// What has the name and is no link belongs to somebody else.
+fn claim(link: &Path) -> Result<(), Answer> {
+    match fs::symlink_metadata(link) {
+        Ok(found) if !found.is_symlink() => {
+            let words = format!("{} is there already, and not ours; name another `device`", link.display());
+            Err(Answer::because(code::NOT_CONFIGURED, words))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,338 @@
+//! A file system that follows its device: the native kind `mount`.
+//!
+//! When it has to go and is in use, its users are asked to end, and after a third of the time are killed. It is never detached while
+//! somebody still writes to it ("lazily"): the device could then be written on two nodes. If it stays, the stop has failed, and the
+//! manager knows what to do.
+//!
+//! Where it is given a replicated volume instead of a device, the disk comes and goes with the file system.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::stat::{major, minor};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::disk::Disk;
+use super::script::{answer, plain_environment};
+use super::users::{User, users};
+use super::{Host, TENURE};
+use shimai_cluster::agent::{Answer, Call};
+use shimai_cluster::status::code;
+
+/// How long to wait for users to end before the next try.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// How much of a stop's time is kept for saying who was in the way.
+const RESERVE: Duration = Duration::from_secs(1);
+
+/// What a disk begins with that nothing was ever written to. Every file system and every kind of partition leaves a mark there.
+const BLANK_BYTES: usize = 1 << 20;
+
+/// Something that is mounted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Mounted {
+    /// The number of its device.
+    device: (u64, u64),
+    pub(super) directory: PathBuf,
+    source: String,
+    /// Whether the file system itself takes no writes, however it was mounted.
+    is_read_only: bool,
+}
+
+/// What the configuration says.
+struct Wanted<'a> {
+    device: &'a str,
+    directory: PathBuf,
+    kind: Option<&'a str>,
+    options: Option<&'a str>,
+    /// Whether a blank device gets a file system.
+    makes: bool,
+    /// Whom a new file system belongs to.
+    owner: Option<&'a str>,
+}
+
+impl Host {
+    pub(super) async fn run_mount(&self, call: &Call) -> Answer {
+        let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        match (said("device"), said("volume")) {
+            (Some(device), None) => run(call, device).await,
+            (None, Some(volume)) => match self.disk(volume, call.meta.get(TENURE)) {
+                Ok(disk) => run_on(call, &disk).await,
+                Err(why) => why,
+            },
+            _ => Answer::because(code::NOT_CONFIGURED, "mount needs one of the parameters \"device\" and \"volume\""),
+        }
+    }
+}
+
+/// The disk is there before the file system, and goes after it.
+async fn run_on(call: &Call, disk: &Disk) -> Answer {
+    let begun = Instant::now();
+    let left = || call.timeout.saturating_sub(begun.elapsed()).max(PAUSE);
+    let device = match call.operation.as_str() {
+        "start" => disk.attach(call.timeout).await,
+        "monitor" => disk.monitor(call.timeout).await,
+        _ => Ok(disk.device().unwrap_or_default()),
+    };
+    let device = match device {
+        Ok(device) => device.to_string_lossy().into_owned(),
+        Err(why) => return why,
+    };
+    let done = run(&Call { timeout: left(), ..call.clone() }, &device).await;
+    if call.operation != "stop" || done.code != Some(code::OK) {
+        return done;
+    }
+    disk.detach(left()).await.map_or_else(|why| why, |()| done)
+}
+
+async fn run(call: &Call, device: &str) -> Answer {
+    let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
+    let Some(directory) = said("directory") else {
+        return Answer::because(code::NOT_CONFIGURED, "mount needs the parameter \"directory\"");
+    };
+    if !Path::new(directory).is_absolute() || directory.trim_matches('/').is_empty() {
+        let words = format!("directory={directory:?}: a folder below / is expected, with its whole path");
+        return Answer::because(code::NOT_CONFIGURED, words);
+    }
+    // The kernel knows a place by its real name.
+    let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.trim_end_matches('/').into());
+    let makes = said("mkfs").is_some_and(|value| matches!(value, "true" | "yes" | "on" | "1"));
+    let (kind, options, owner) = (said("fstype"), said("options"), said("owner"));
+    if makes && kind.is_none() {
+        return Answer::because(code::NOT_CONFIGURED, "mkfs=true needs the parameter \"fstype\"");
+    }
+    let wanted = Wanted { device, directory, kind, options, makes, owner };
+    match call.operation.as_str() {
+        "start" => wanted.start(call.timeout).await,
+        "stop" => wanted.stop(call.timeout).await,
+        "monitor" => wanted.monitor(),
+        other => Answer::because(code::UNIMPLEMENTED, format!("mount cannot {other}")),
+    }
+}
+
+impl Wanted<'_> {
+    async fn start(&self, limit: Duration) -> Answer {
+        match self.found() {
+            Some(mounted) if self.is_ours(&mounted) => return Answer::of(code::OK),
+            Some(mounted) => return self.occupied(&mounted),
+            None => {}
+        }
+        if let Err(error) = fs::create_dir_all(&self.directory) {
+            return Answer::because(code::NOT_INSTALLED, format!("{}: {error}", self.directory.display()));
+        }
+        let is_new = match self.make(limit).await {
+            Ok(is_new) => is_new,
+            Err(why) => return why,
+        };
+        let directory = self.directory.to_string_lossy();
+        let kind = self.kind.map(|kind| ["-t", kind]);
+        let options = self.options.map(|options| ["-o", options]);
+        let mut words: Vec<&str> = ["mount"].into_iter().chain(kind.into_iter().chain(options).flatten()).collect();
+        words.extend(["--", self.device, &directory]);
+        let done = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        match done.code {
+            Some(code::OK) if self.found().is_some() => self.hand_over(is_new, limit).await,
+            Some(_) => Answer::because(code::FAILED, done.reason),
+            None => done,
+        }
+    }
+
+    /// Makes a file system, if that is wanted and there is nothing on the device; whether it did.
+    async fn make(&self, limit: Duration) -> Result<bool, Answer> {
+        let (true, Some(kind)) = (self.makes, self.kind) else { return Ok(false) };
+        let device = self.device.to_owned();
+        let looked = timeout(limit, spawn_blocking(move || is_blank(Path::new(&device)))).await;
+        match looked {
+            Ok(Ok(Ok(false))) => return Ok(false),
+            Ok(Ok(Ok(true))) => {}
+            Ok(Ok(Err(error))) => return Err(Answer::because(code::FAILED, format!("{}: {error}", self.device))),
+            _ => return Err(Answer::none(format!("{} does not answer", self.device))),
+        }
+        tracing::warn!(device = self.device, kind, "there is nothing on it, and it gets a file system");
+        let words = ["mkfs", "-t", kind, self.device];
+        let made = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        if made.code == Some(code::OK) {
+            Ok(true)
+        } else {
+            Err(Answer { code: made.code.map(|_| code::FAILED), ..made })
+        }
+    }
+
+    /// A new file system belongs to root, unless its owner is told.
+    async fn hand_over(&self, is_new: bool, limit: Duration) -> Answer {
+        let (true, Some(owner)) = (is_new, self.owner) else { return Answer::of(code::OK) };
+        let directory = self.directory.to_string_lossy();
+        answer(Path::new("/usr/bin/env"), &["chown", "--", owner, &directory], plain_environment(), limit).await
+    }
+
+    fn monitor(&self) -> Answer {
+        match self.found() {
+            None => Answer::of(code::NOT_RUNNING),
+            Some(mounted) if !self.is_ours(&mounted) => self.occupied(&mounted),
+            Some(mounted) if mounted.is_read_only && !self.wants_read_only() => {
+                let words = format!("{} takes no writes any more: the file system has found an error", self.device);
+                Answer::because(code::FAILED, words)
+            }
+            Some(_) => Answer::of(code::OK),
+        }
+    }
+
+    async fn stop(&self, limit: Duration) -> Answer {
+        let begun = Instant::now();
+        let deadline = begun + limit.saturating_sub(RESERVE).max(limit / 2);
+        let mut asked: BTreeSet<i32> = BTreeSet::new();
+        loop {
+            // What is mounted inside goes first.
+            let mut reason = String::new();
+            for mounted in mounts().into_iter().rev().filter(|other| other.directory.starts_with(&self.directory)) {
+                let directory = mounted.directory.to_string_lossy().into_owned();
+                let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
+                let words = ["umount", "--", &directory];
+                reason = answer(Path::new("/usr/bin/env"), &words, plain_environment(), left).await.reason;
+            }
+            if self.found().is_none() {
+                return Answer::of(code::OK);
+            }
+            let directory = self.directory.clone();
+            let looked = timeout_at(deadline, spawn_blocking(move || users(&directory))).await;
+            let users = looked.ok().and_then(Result::ok).unwrap_or_default();
+            if Instant::now() >= deadline {
+                return Answer::because(code::FAILED, in_the_way(&users, &reason));
+            }
+            let is_patient = begun.elapsed() < limit / 3;
+            for User { process, name } in &users {
+                let is_new = asked.insert(process.as_raw());
+                let signal = if is_patient { Signal::SIGTERM } else { Signal::SIGKILL };
+                if is_new || !is_patient {
+                    tracing::warn!(%process, name, directory = %self.directory.display(), "{signal}: it uses what must go");
+                    let _ = kill(*process, signal);
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// What is mounted there; of several things the last one, which is on top.
+    fn found(&self) -> Option<Mounted> {
+        mounts().into_iter().rfind(|mounted| mounted.directory == self.directory)
+    }
+
+    fn is_ours(&self, mounted: &Mounted) -> bool {
+        let by_name = |folder: &str, name: &str| fs::canonicalize(Path::new(folder).join(name.trim_matches('"')));
+        let path = match self.device.split_once('=') {
+            Some(("UUID", name)) => by_name("/dev/disk/by-uuid", name),
+            Some(("LABEL", name)) => by_name("/dev/disk/by-label", name),
+            Some(("PARTUUID", name)) => by_name("/dev/disk/by-partuuid", name),
+            _ => fs::canonicalize(self.device),
+        };
+        let device = path.as_ref().ok().and_then(|path| fs::metadata(path).ok());
+        let number = device.filter(|file| file.file_type().is_block_device()).map(|file| file.rdev());
+        mounted.source == self.device
+            || number.is_some_and(|number| (major(number), minor(number)) == mounted.device)
+            || path.is_ok_and(|path| fs::canonicalize(&mounted.source).is_ok_and(|source| source == path))
+            // The kernel tells the device of a folder that is shown at a second place, not the folder.
+            || self.options().any(|option| matches!(option, "bind" | "rbind" | "loop"))
+    }
+
+    fn options(&self) -> impl Iterator<Item = &str> {
+        self.options.unwrap_or_default().split(',')
+    }
+
+    fn wants_read_only(&self) -> bool {
+        self.options().any(|option| option == "ro")
+    }
+
+    fn occupied(&self, mounted: &Mounted) -> Answer {
+        let words = format!("{} is mounted at {}, not {}", mounted.source, self.directory.display(), self.device);
+        Answer::because(code::FAILED, words)
+    }
+}
+
+fn in_the_way(users: &[User], reason: &str) -> String {
+    let users: Vec<String> = users.iter().map(|user| format!("{} ({})", user.name, user.process)).collect();
+    match users.as_slice() {
+        [] => format!("it cannot be unmounted, and no process uses it: {reason}"),
+        users => format!("it is still used by {}", users.join(", ")),
+    }
+}
+
+/// Whether nothing was ever written to the device, as far as its beginning tells.
+fn is_blank(device: &Path) -> io::Result<bool> {
+    let mut beginning = Vec::new();
+    fs::File::open(device)?.take(BLANK_BYTES as u64).read_to_end(&mut beginning)?;
+    Ok(!beginning.is_empty() && beginning.iter().all(|byte| *byte == 0))
+}
+
+/// Everything that is mounted, in its order.
+pub(super) fn mounts() -> Vec<Mounted> {
+    fs::read_to_string("/proc/self/mountinfo").unwrap_or_default().lines().filter_map(read).collect()
+}
+
+/// `ID PARENT MAJOR:MINOR ROOT DIRECTORY OPTIONS [TAG...] - KIND SOURCE OPTIONS`
+fn read(line: &str) -> Option<Mounted> {
+    let (place, file_system) = line.split_once(" - ")?;
+    let mut place = place.split(' ').skip(2);
+    let (major, minor) = place.next()?.split_once(':')?;
+    let directory = plain(place.nth(1)?);
+    let mut file_system = file_system.split(' ').skip(1);
+    let source = plain(file_system.next()?);
+    let is_read_only = file_system.next()?.split(',').any(|option| option == "ro");
+    let device = (major.parse().ok()?, minor.parse().ok()?);
+    Some(Mounted { device, directory: directory.into(), source, is_read_only })
+}
+
+/// Blanks and the like are written as `\040`.
+fn plain(text: &str) -> String {
+    let mut bytes = Vec::new();
+    let mut rest = text;
+    while let Some((before, after)) = rest.split_once('\\') {
+        bytes.extend_from_slice(before.as_bytes());
+        match after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
+            Some(byte) => {
+                bytes.push(byte);
+                rest = &after[3..];
+            }
+            None => {
+                bytes.push(b'\\');
+                rest = after;
+            }
+        }
+    }
+    bytes.extend_from_slice(rest.as_bytes());
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mounts_are_read_as_the_kernel_writes_them() {
+        let line =
+            r"36 35 98:0 /mnt1 /mnt/my\040disk\134x rw,noatime master:1 shared:2 - ext3 /dev/root ro,errors=continue";
+        let mounted = read(line).unwrap();
+        assert_eq!((mounted.device, mounted.is_read_only), ((98, 0), true));
+        assert_eq!((mounted.directory.to_str(), mounted.source.as_str()), (Some(r"/mnt/my disk\x"), "/dev/root"));
+        assert_eq!(read("36 35 98:0 / /x rw - tmpfs none rw").unwrap().directory, Path::new("/x"));
+        assert_eq!(read("36 35 x / /x rw - tmpfs none rw"), None);
+        assert!(!mounts().is_empty());
+    }
+
+    #[test]
+    fn only_a_device_without_any_mark_is_blank() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let is_blank = || is_blank(file.path()).unwrap();
+        assert!(!is_blank(), "nothing can be read");
+        file.as_file().set_len(4 << 20).unwrap();
+        assert!(is_blank());
+        // Where btrfs has its mark; those of others come before it.
+        std::os::unix::fs::FileExt::write_all_at(file.as_file(), b"_BHRfS_M", 0x1_0040).unwrap();
+        assert!(!is_blank());
+    }
+}

@@ -1,0 +1,159 @@
+//! Agents that are programs: OCF agents and init scripts.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::Host;
+use super::leftovers::MARK;
+use crate::program::{self, Ending, Program};
+use shimai_cluster::agent::answer::reason;
+use shimai_cluster::agent::{Answer, Call};
+use shimai_cluster::status::code;
+
+/// Where programs are, after our own.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+impl Host {
+    pub(super) async fn run_ocf(&self, provider: &str, kind: &str, call: &Call) -> Answer {
+        let Some(path) = self.find_ocf(provider, kind) else {
+            return Answer::because(
+                code::NOT_INSTALLED,
+                format!("there is no agent ocf:{provider}:{kind} on this node"),
+            );
+        };
+        let mut environment = self.ocf_environment(call.environment());
+        environment.insert(MARK.into(), self.mark(&path));
+        self.run_agent(call, program(&path, &[&call.operation], environment), call.timeout).await
+    }
+
+    /// Runs a program for a call; what it leaves running belongs to the service.
+    pub(super) async fn run_agent(&self, call: &Call, program: Program, limit: Duration) -> Answer {
+        hear(self.enclosed(call, program), limit).await.0
+    }
+
+    /// What the agent prints about itself. It must do that without parameters, and where its service is not installed.
+    pub(super) async fn ocf_metadata(&self, provider: &str, kind: &str, limit: Duration) -> Result<String, String> {
+        let path = self.find_ocf(provider, kind).ok_or("it is not installed")?;
+        let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
+        let program = program(&path, &["meta-data"], self.ocf_environment(known));
+        let answer = program::run(program, limit).await.map_err(|error| error.to_string())?;
+        match answer.ending {
+            Ending::Exited(0) => Ok(String::from_utf8_lossy(&answer.output).into_owned()),
+            _ => Err(judge(&answer, limit).reason),
+        }
+    }
+
+    /// Folders with a folder for each provider. Ours come first.
+    pub(super) fn ocf_folders(&self) -> [PathBuf; 2] {
+        [self.own_agents.clone(), self.ocf_root.join("resource.d")]
+    }
+
+    pub(super) fn find_ocf(&self, provider: &str, kind: &str) -> Option<PathBuf> {
+        let paths = self.ocf_folders().map(|folder| folder.join(provider).join(kind));
+        paths.into_iter().find(|path| path.is_file())
+    }
+
+    fn ocf_environment(&self, mut all: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        // Agents keep files there between a start and a stop.
+        let files = self.run.join("agents");
+        let _ = std::fs::create_dir_all(&files);
+        all.insert("OCF_ROOT".into(), text(&self.ocf_root));
+        all.insert("HA_RSCTMP".into(), text(&files));
+        all.insert("HA_SBIN_DIR".into(), text(&self.tools));
+        all.insert("PATH".into(), format!("{}:{PATH}", text(&self.tools)));
+        all.insert("SHIMAI_RUN_DIR".into(), text(&self.daemon));
+        all
+    }
+
+    /// An init script takes no parameters, and has exit codes of its own for its status.
+    pub(super) async fn run_init_script(&self, name: &str, call: &Call) -> Answer {
+        let path = self.init_scripts.join(name);
+        if !path.is_file() {
+            return Answer::because(code::NOT_INSTALLED, format!("there is no {}", path.display()));
+        }
+        let argument = match call.operation.as_str() {
+            "start" | "stop" => call.operation.as_str(),
+            "monitor" => "status",
+            other => return Answer::because(code::UNIMPLEMENTED, format!("init scripts cannot {other}")),
+        };
+        let mut environment = plain_environment();
+        environment.insert(MARK.into(), self.mark(&path));
+        environment.insert("OCF_RESOURCE_INSTANCE".into(), call.service.clone());
+        let mut answer = self.run_agent(call, program(&path, &[argument], environment), call.timeout).await;
+        if argument == "status" {
+            answer.code = answer.code.map(|found| match found {
+                0 => code::OK,
+                3 => code::NOT_RUNNING,
+                // Dead, and something is left over.
+                _ => code::FAILED,
+            });
+        }
+        answer
+    }
+}
+
+/// What programs that take no parameters find.
+pub(super) fn plain_environment() -> BTreeMap<String, String> {
+    BTreeMap::from([("PATH".into(), PATH.into())])
+}
+
+pub(super) fn program(path: &Path, arguments: &[&str], environment: BTreeMap<String, String>) -> Program {
+    Program {
+        path: path.into(),
+        arguments: arguments.iter().map(OsString::from).collect(),
+        environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+        input: Vec::new(),
+    }
+}
+
+/// Runs a program, and takes its exit code for an answer.
+pub(super) async fn answer(
+    path: &Path,
+    arguments: &[&str],
+    environment: BTreeMap<String, String>,
+    limit: Duration,
+) -> Answer {
+    heard(path, arguments, environment, limit).await.0
+}
+
+/// The same, with what it has printed.
+pub(super) async fn heard(
+    path: &Path,
+    arguments: &[&str],
+    environment: BTreeMap<String, String>,
+    limit: Duration,
+) -> (Answer, String) {
+    hear(program(path, arguments, environment), limit).await
+}
+
+async fn hear(program: Program, limit: Duration) -> (Answer, String) {
+    let path = program.path.clone();
+    match program::run(program, limit).await {
+        Ok(answer) => (judge(&answer, limit), String::from_utf8_lossy(&answer.output).into_owned()),
+        Err(error) => (Answer::because(code::NOT_INSTALLED, format!("{}: {error}", path.display())), String::new()),
+    }
+}
+
+fn judge(found: &program::Answer, limit: Duration) -> Answer {
+    let said = String::from_utf8_lossy(&found.errors);
+    // Agents log much besides; other programs say first what is wrong, and then what could be done.
+    let mut lines = said.lines().map(str::trim).filter(|line| !line.is_empty());
+    let first = lines.clone().next();
+    let worst = lines.find(|line| line.to_ascii_lowercase().contains("error")).or(first);
+    let worst = worst.map(|line| line.chars().take(200).collect::<String>());
+    let why = reason(&found.errors).or(worst).unwrap_or_default();
+    match found.ending {
+        Ending::Exited(exit) => {
+            let exit = u8::try_from(exit).unwrap_or(code::FAILED);
+            // What is printed besides a good answer is no reason for anything.
+            let is_good = matches!(exit, code::OK | code::NOT_RUNNING | code::PROMOTED);
+            Answer::because(exit, if is_good { String::new() } else { why })
+        }
+        Ending::Signalled(signal) => Answer::none(format!("signal {signal} has ended it")),
+        Ending::TimedOut if why.is_empty() => Answer::none(format!("it was killed after {limit:?}")),
+        Ending::TimedOut => Answer::none(format!("it was killed after {limit:?}; its last words: {why}")),
+    }
+}

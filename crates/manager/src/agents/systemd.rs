@@ -1,0 +1,198 @@
+//! Units of systemd, through its D-Bus.
+//!
+//! While a unit is started by us, a file that lasts until the machine restarts orders it before our own daemon, so that a shutdown
+//! stops the daemon first, which then moves or stops the service in its own order; and systemd does not start it again by itself.
+//!
+//! Where no systemd runs, the init script of the same name is called instead (`script`): that is all there is then.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+use zbus::{Connection, DynamicType, OwnedObjectPath, OwnedVariant, Type};
+
+use super::Host;
+use shimai_cluster::agent::{Answer, Call};
+use shimai_cluster::status::code;
+
+/// Whom we talk to.
+const SYSTEMD: &str = "org.freedesktop.systemd1";
+const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
+const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const UNIT: &str = "org.freedesktop.systemd1.Unit";
+
+/// How long to wait before a job is looked at again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// What a name can end with; what does not end so is a service.
+const SUFFIXES: &[&str] =
+    &["service", "socket", "target", "mount", "automount", "swap", "timer", "path", "slice", "scope"];
+
+/// Our file among those that change a unit.
+const OVERRIDE: &str = "50-shimai.conf";
+
+/// What stands in it.
+const ORDER: &str = "[Unit]\nBefore=shimaid.service\n";
+const NO_RESTART: &str = "[Service]\nRestart=no\n";
+
+impl Host {
+    /// Whether systemd runs this machine.
+    pub(super) fn has_systemd(&self) -> bool {
+        self.systemd.is_dir()
+    }
+
+    pub(super) async fn run_unit(&self, unit: &str, call: &Call) -> Answer {
+        let unit = whole_name(unit);
+        let work = async {
+            let connection = self.connect().await?;
+            let systemd = Systemd { host: self, connection, unit: &unit };
+            match call.operation.as_str() {
+                "start" => systemd.start().await,
+                "stop" => systemd.stop().await,
+                "monitor" => systemd.monitor().await,
+                other => Ok(Answer::because(code::UNIMPLEMENTED, format!("units cannot {other}"))),
+            }
+        };
+        match timeout(call.timeout, work).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => refused(&unit, &error),
+            Err(_) => Answer::none(format!("systemd has not ended the {} of {unit} in time", call.operation)),
+        }
+    }
+
+    /// Has all processes of a unit killed.
+    pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), String> {
+        let unit = whole_name(unit);
+        let work = async {
+            let systemd = Systemd { host: self, connection: self.connect().await?, unit: &unit };
+            systemd.manager("KillUnit", &(unit.as_str(), "all", libc::SIGKILL)).await
+        };
+        work.await.map_err(|error| refused(&unit, &error).reason)
+    }
+
+    async fn connect(&self) -> zbus::Result<Connection> {
+        match &self.bus {
+            Some(address) => zbus::connection::Builder::address(address.as_str()).build().await,
+            None => Connection::system().await,
+        }
+    }
+}
+
+/// A unit, and the way to it.
+struct Systemd<'a> {
+    host: &'a Host,
+    connection: Connection,
+    unit: &'a str,
+}
+
+impl Systemd<'_> {
+    async fn start(&self) -> zbus::Result<Answer> {
+        self.take_over().await?;
+        self.job("StartUnit").await?;
+        let state = self.settled().await?;
+        Ok(match state.as_str() {
+            "active" | "reloading" => Answer::of(code::OK),
+            state => Answer::because(code::FAILED, format!("{} is {state} after its start", self.unit)),
+        })
+    }
+
+    async fn stop(&self) -> zbus::Result<Answer> {
+        match self.job("StopUnit").await {
+            Ok(()) => {}
+            // What is not there does not run.
+            Err(error) if is_missing(&error) => return Ok(Answer::of(code::OK)),
+            Err(error) => return Err(error),
+        }
+        let state = self.settled().await?;
+        if !matches!(state.as_str(), "inactive" | "failed") {
+            return Ok(Answer::because(code::FAILED, format!("{} is {state} after its stop", self.unit)));
+        }
+        self.give_back().await?;
+        Ok(Answer::of(code::OK))
+    }
+
+    async fn monitor(&self) -> zbus::Result<Answer> {
+        let state = self.settled().await?;
+        Ok(match state.as_str() {
+            "active" | "reloading" => Answer::of(code::OK),
+            "failed" => Answer::because(code::FAILED, format!("{} has failed", self.unit)),
+            _ => Answer::of(code::NOT_RUNNING),
+        })
+    }
+
+    /// Has systemd do something with the unit, and waits until it is done.
+    async fn job(&self, method: &str) -> zbus::Result<()> {
+        let path: OwnedObjectPath = self.manager(method, &(self.unit, "replace")).await?;
+        let number = path.as_str().rsplit('/').next().and_then(|number| number.parse::<u32>().ok());
+        // When it has ended, nobody knows the job any more.
+        while let Some(number) = number {
+            if self.manager::<_, OwnedObjectPath>("GetJob", &number).await.is_err() {
+                break;
+            }
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// The state of the unit, when it is on its way no longer.
+    async fn settled(&self) -> zbus::Result<String> {
+        let path: OwnedObjectPath = self.manager("LoadUnit", &self.unit).await?;
+        loop {
+            let properties = Some("org.freedesktop.DBus.Properties");
+            let reply =
+                self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, "ActiveState")).await?;
+            let state: OwnedVariant = reply.body().deserialize()?;
+            let state = String::try_from(state)?;
+            if !matches!(state.as_str(), "activating" | "deactivating") {
+                return Ok(state);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn manager<B, T>(&self, method: &str, body: &B) -> zbus::Result<T>
+    where
+        B: serde::Serialize + DynamicType,
+        T: DeserializeOwned + Type,
+    {
+        let reply = self.connection.call_method(Some(SYSTEMD), MANAGER_PATH, Some(MANAGER), method, body).await?;
+        reply.body().deserialize()
+    }
+
+    async fn take_over(&self) -> zbus::Result<()> {
+        let folder = self.host.systemd.join(format!("{}.d", self.unit));
+        let is_service = self.unit.ends_with(".service");
+        let text = if is_service { format!("{ORDER}\n{NO_RESTART}") } else { ORDER.into() };
+        std::fs::create_dir_all(&folder)?;
+        std::fs::write(folder.join(OVERRIDE), text)?;
+        self.manager("Reload", &()).await
+    }
+
+    async fn give_back(&self) -> zbus::Result<()> {
+        let folder = self.host.systemd.join(format!("{}.d", self.unit));
+        if std::fs::remove_file(folder.join(OVERRIDE)).is_ok() {
+            // Others may have files there.
+            let _ = std::fs::remove_dir(&folder);
+            self.manager::<_, ()>("Reload", &()).await?;
+        }
+        Ok(())
+    }
+}
+
+fn whole_name(unit: &str) -> String {
+    let is_whole = unit.rsplit_once('.').is_some_and(|(_, suffix)| SUFFIXES.contains(&suffix));
+    if is_whole { unit.to_owned() } else { format!("{unit}.service") }
+}
+
+fn is_missing(error: &zbus::Error) -> bool {
+    let zbus::Error::MethodError(name, ..) = error else { return false };
+    matches!(name.as_str(), "org.freedesktop.systemd1.NoSuchUnit" | "org.freedesktop.systemd1.LoadFailed")
+}
+
+fn refused(unit: &str, error: &zbus::Error) -> Answer {
+    match error {
+        error if is_missing(error) => Answer::because(code::NOT_INSTALLED, format!("there is no unit {unit}")),
+        zbus::Error::MethodError(_, Some(words), _) => Answer::because(code::FAILED, words.clone()),
+        error => Answer::because(code::FAILED, format!("systemd cannot be asked: {error}")),
+    }
+}

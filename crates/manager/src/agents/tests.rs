@@ -1,0 +1,313 @@
+//! Real programs under our hands: good agents, bad ones, and services that checks watch.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::future::Future;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+
+use super::*;
+
+pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+fn pause() {
+    wait(async { tokio::time::sleep(Duration::from_millis(20)).await });
+}
+
+/// A host whose folders are all in one that goes away with it.
+pub(super) struct Bench {
+    pub(super) host: Host,
+    pub(super) folder: tempfile::TempDir,
+}
+
+impl Bench {
+    pub(super) fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let host = Host {
+            own_agents: at("agents"),
+            tools: at("tools"),
+            run: at("run"),
+            daemon: at("run"),
+            init_scripts: at("init.d"),
+            plugins: at("plugins"),
+            systemd: at("systemd"),
+            ..Host::default()
+        };
+        Self { host, folder }
+    }
+
+    /// Puts a program there.
+    fn install(&self, place: &str, script: &str) {
+        let path = self.folder.path().join(place);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn run(&self, agent: &str, operation: &str, parameters: &[(&str, &str)]) -> Answer {
+        self.run_for(agent, operation, parameters, Duration::from_secs(30))
+    }
+
+    fn run_for(&self, agent: &str, operation: &str, parameters: &[(&str, &str)], limit: Duration) -> Answer {
+        wait(self.host.run(&call(agent, operation, parameters, limit)))
+    }
+
+    fn code(&self, agent: &str, operation: &str, parameters: &[(&str, &str)]) -> Option<u8> {
+        self.run(agent, operation, parameters).code
+    }
+}
+
+pub(super) fn call(agent: &str, operation: &str, parameters: &[(&str, &str)], timeout: Duration) -> Call {
+    Call {
+        service: "it".into(),
+        agent: agent.into(),
+        operation: operation.into(),
+        interval: Duration::ZERO,
+        timeout,
+        parameters: parameters.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        meta: BTreeMap::new(),
+        check_level: None,
+    }
+}
+
+/// Promotable, as those that come with Pacemaker: tells its manager how fit it is.
+const STATEFUL: &str = r#"
+state="$HA_RSCTMP/$OCF_RESOURCE_INSTANCE"
+case "$1" in
+    start) echo unpromoted > "$state"; crm_attribute --promotion -v "$OCF_RESKEY_score" ;;
+    promote) echo promoted > "$state" ;;
+    demote) echo unpromoted > "$state" ;;
+    stop) rm -f "$state" ;;
+    monitor)
+        [ -f "$state" ] || exit 7
+        grep -q '^promoted' "$state" && exit 8
+        exit 0 ;;
+    meta-data) echo '<resource-agent name="stateful"><parameters><parameter name="score" required="1">
+        <shortdesc>How fit it is</shortdesc><content type="integer"/></parameter></parameters></resource-agent>' ;;
+    *) echo "usage: start stop" >&2; exit 3 ;;
+esac"#;
+
+#[test]
+fn an_agent_lives_through_its_roles_and_finds_our_tools() {
+    let bench = Bench::new();
+    bench.install("agents/test/stateful", STATEFUL);
+    let heard = bench.folder.path().join("heard");
+    bench.install("shimai", &format!("echo \"${{0##*/}} $OCF_RESOURCE_INSTANCE $*\" > {}", heard.display()));
+    for _ in 0..2 {
+        bench.host.provide_tools(&bench.folder.path().join("shimai")).unwrap();
+        // What stands in for our program cannot do this.
+        fs::remove_file(bench.host.tools.join(IN_CGROUP)).unwrap();
+    }
+    let codes = ["monitor", "start", "monitor", "promote", "monitor", "demote", "monitor", "stop", "monitor", "dance"]
+        .map(|operation| bench.code("ocf:test:stateful", operation, &[("score", "7")]));
+    assert_eq!(codes, [7, 0, 0, 0, 8, 0, 0, 0, 7, 3].map(Some));
+    assert_eq!(fs::read_to_string(heard).unwrap(), "crm_attribute it --promotion -v 7\n");
+    assert_eq!(bench.host.installed().iter().filter(|name| name.contains(":test:")).count(), 1);
+    let metadata = wait(bench.host.describe("ocf:test:stateful")).unwrap();
+    assert_eq!(
+        metadata.judge(&BTreeMap::new())[0].to_string(),
+        "stateful needs the parameter \"score\" (How fit it is)"
+    );
+    assert!(wait(bench.host.describe("ocf:test:nothing")).unwrap_err().to_string().contains("not installed"));
+}
+
+#[test]
+fn bad_agents_do_no_harm() {
+    let bench = Bench::new();
+    bench.install("agents/test/hangs", "trap '' TERM; echo ocf-exit-reason:waiting for a disk >&2; sleep 100 & wait");
+    bench.install("agents/test/babbles", "head -c 300000 /dev/urandom; head -c 300000 /dev/urandom >&2; exit 1");
+    bench.install("agents/test/leaves", "sleep 20 & exit 0");
+    bench.install("agents/test/dies", "kill -9 $$");
+    bench.install("agents/test/invents", "echo strange >&2; exit 250");
+    bench.install("agents/test/explains", "echo ocf-exit-reason:no disk >&2; echo bye >&2; exit 5");
+    let hangs = bench.run_for("ocf:test:hangs", "start", &[], Duration::from_secs(1));
+    assert_eq!(hangs.code, None);
+    assert!(hangs.reason.ends_with("waiting for a disk"), "{}", hangs.reason);
+    let babbles = bench.run("ocf:test:babbles", "start", &[]);
+    assert!(babbles.code == Some(1) && babbles.reason.chars().count() <= 300, "{babbles:?}");
+    assert_eq!(bench.run_for("ocf:test:leaves", "start", &[], Duration::from_secs(15)), Answer::of(0));
+    assert_eq!(bench.run("ocf:test:dies", "start", &[]), Answer::none("signal 9 has ended it"));
+    assert_eq!(bench.run("ocf:test:invents", "start", &[]), Answer::because(250, "strange"));
+    assert_eq!(bench.run("ocf:test:explains", "start", &[]), Answer::because(5, "no disk"));
+    assert_eq!(bench.code("ocf:test:missing", "start", &[]), Some(5));
+    assert_eq!(bench.run("dummy", "start", &[]).code, Some(6));
+}
+
+#[test]
+fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
+    let bench = Bench::new();
+    let file = bench.folder.path().join("server").display().to_string();
+    let script = format!("setsid sleep 60 & echo $! > {file}.new; mv {file}.new {file}; sleep 70; exit 0");
+    bench.install("agents/test/old", &script);
+    let (host, old) = (bench.host.clone(), call("ocf:test:old", "start", &[], Duration::from_secs(60)));
+    let former = std::thread::spawn(move || wait(host.run(&old)));
+    let server = loop {
+        match fs::read_to_string(&file) {
+            Ok(text) => break text.trim().to_owned(),
+            Err(_) => pause(),
+        }
+    };
+    let other = Host { run: "/nowhere".into(), ..bench.host.clone() };
+    assert_eq!(other.end_leftovers(), 0, "another daemon's are not ours");
+    // It has its own session a moment after it has begun.
+    let session = || fs::read_to_string(format!("/proc/{server}/stat")).unwrap().split(' ').nth(5).map(str::to_owned);
+    while session().as_deref() != Some(server.as_str()) {
+        pause();
+    }
+    assert_eq!(bench.host.end_leftovers(), 1);
+    assert_eq!(former.join().unwrap(), Answer::none("signal 9 has ended it"));
+    let server = nix::unistd::Pid::from_raw(server.parse().unwrap());
+    nix::sys::signal::kill(server, nix::sys::signal::Signal::SIGKILL).expect("the server still runs");
+}
+
+/// The agent that everybody tries first.
+#[cfg(feature = "system-tests")]
+#[test]
+fn an_agent_of_others_runs_unchanged() {
+    let bench = Bench::new();
+    assert!(bench.host.ocf_root.join("resource.d/heartbeat/Dummy").exists(), "install the package resource-agents");
+    let codes = ["monitor", "start", "monitor", "stop", "monitor", "validate-all"]
+        .map(|operation| bench.code("ocf:heartbeat:Dummy", operation, &[]));
+    assert_eq!(codes, [7, 0, 0, 0, 7, 0].map(Some));
+    let metadata = wait(bench.host.describe("ocf:heartbeat:Dummy")).unwrap();
+    assert!(metadata.operations.iter().any(|advice| advice.name == "monitor" && advice.interval.is_some()));
+}
+
+#[test]
+fn init_scripts_have_codes_of_their_own() {
+    let bench = Bench::new();
+    bench.install("init.d/old", "case $1 in status) exit ${CODE:-3};; start|stop) exit 0;; esac; exit 2");
+    bench.install("init.d/dead", "exit 1");
+    let code = |agent: &str, operation: &str| bench.code(agent, operation, &[]);
+    assert_eq!((code("lsb:old", "monitor"), code("lsb:old", "start")), (Some(7), Some(0)));
+    assert_eq!((code("lsb:dead", "monitor"), code("lsb:none", "start")), (Some(1), Some(5)));
+    assert_eq!(code("lsb:old", "promote"), Some(3));
+    // No systemd runs on this bench.
+    assert_eq!((code("systemd:old.service", "monitor"), code("service:old", "monitor")), (Some(7), Some(7)));
+}
+
+#[test]
+fn commands_start_and_stop_what_another_command_looks_at() {
+    let bench = Bench::new();
+    let file = bench.folder.path().join("runs").display().to_string();
+    let (start, stop) = (format!("(sleep 0.5; touch {file}) &"), format!("rm {file}"));
+    let monitor = format!("test -f {file}");
+    let parameters = [("start", start.as_str()), ("stop", stop.as_str()), ("monitor", monitor.as_str())];
+    let code = |operation: &str| bench.code("exec", operation, &parameters);
+    assert_eq!((code("monitor"), code("start"), code("monitor")), (Some(7), Some(0), Some(0)));
+    fs::remove_file(&file).unwrap();
+    assert_eq!(code("monitor"), Some(1), "it was started");
+    assert_eq!(code("start"), Some(0));
+    assert_eq!((code("stop"), code("monitor")), (Some(0), Some(7)));
+    let missing = bench.run("exec", "start", &[]);
+    assert_eq!(missing, Answer::because(6, "exec needs the parameter \"monitor\""));
+}
+
+/// A server that says the same to everybody.
+fn serve(words: &'static str) -> u16 {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let _ = (&stream).write_all(words.as_bytes());
+            let _ = stream.shutdown(std::net::Shutdown::Write);
+            // Who closes with something unread resets the connection.
+            let _ = std::io::copy(&mut &stream, &mut std::io::sink());
+        }
+    });
+    port
+}
+
+#[test]
+fn checks_watch_a_server_that_they_do_not_start() {
+    let bench = Bench::new();
+    let port = serve("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nall well\n");
+    let url = format!("http://127.0.0.1:{port}/health");
+    let web = [("url", url.as_str()), ("contains", "all well")];
+    let code = |operation: &str| bench.code("http", operation, &web);
+    assert_eq!((code("monitor"), code("start"), code("monitor")), (Some(7), Some(0), Some(0)));
+    assert_eq!(
+        bench.run("http", "monitor", &[("url", &url), ("status", "500")]).reason,
+        format!("{url}: the status is 200, not 500")
+    );
+    assert!(
+        bench.run("http", "monitor", &[("url", &url), ("contains", "ill")]).reason.contains("does not stand there")
+    );
+    assert_eq!((code("stop"), code("monitor")), (Some(0), Some(7)));
+
+    let port = serve("220 ready\r\n").to_string();
+    assert_eq!(bench.code("tcp", "start", &[("port", &port), ("expect", "ready")]), Some(0));
+    assert_eq!(bench.code("tcp", "monitor", &[("port", &port), ("expect", "READY")]), Some(1));
+    let nobody = bench.run_for("tcp", "start", &[("port", "1")], Duration::from_secs(2));
+    assert!(nobody.code == Some(1) && nobody.reason.contains("127.0.0.1:1"), "{nobody:?}");
+}
+
+#[test]
+fn plugins_of_nagios_are_checks_too() {
+    let bench = Bench::new();
+    bench.install("plugins/check_x", "echo \"X $*\"; [ \"$2\" = 5 ] && exit 1; exit 2");
+    assert_eq!(bench.code("nagios:check_x", "start", &[("port", "5")]), Some(0));
+    assert_eq!(bench.run("nagios:check_x", "monitor", &[("port", "6")]), Answer::because(1, "X --port 6"));
+}
+
+#[cfg(feature = "system-tests")]
+#[test]
+fn a_file_system_goes_although_somebody_is_in_it() {
+    let bench = Bench::new();
+    let directory = bench.folder.path().join("a place").display().to_string();
+    let parameters = [("device", "shimai-test"), ("directory", directory.as_str()), ("fstype", "tmpfs")];
+    assert_eq!(bench.run("mount", "start", &parameters), Answer::of(0), "this test needs root");
+    assert_eq!(bench.code("mount", "start", &parameters), Some(0));
+    assert_eq!(bench.code("mount", "monitor", &parameters), Some(0));
+    let other = [("device", "other"), ("directory", directory.as_str())];
+    assert!(bench.run("mount", "monitor", &other).reason.starts_with("shimai-test is mounted at"));
+    // One goes when it is asked, the other one has to be killed.
+    let sit = |script: &str| {
+        std::process::Command::new("/bin/sh").args(["-c", script]).current_dir(&directory).spawn().unwrap()
+    };
+    let mut sitters = [sit("sleep 100"), sit("trap '' TERM; while :; do sleep 0.1; done")];
+    let stopped = bench.run_for("mount", "stop", &parameters, Duration::from_secs(6));
+    sitters.iter_mut().for_each(|sitter| assert!(!sitter.wait().unwrap().success()));
+    assert_eq!(stopped, Answer::of(0));
+    assert_eq!(bench.code("mount", "monitor", &parameters), Some(7));
+    assert_eq!(bench.code("mount", "stop", &parameters), Some(0));
+}
+
+#[test]
+fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
+    let bench = Bench::new();
+    bench.install("agents/test/liar", "exit 7");
+    let traces =
+        |said: &[(&str, &str)]| wait(bench.host.traces(call("ocf:test:liar", "monitor", said, METADATA_TIMEOUT)));
+    assert_eq!(traces(&[("directory", "/proc/sys/fs/none"), ("ip", "192.0.2.77")]), [""; 0]);
+    assert_eq!(traces(&[("address", "192.0.2.77/24,127.0.0.1/8")]), ["the address 127.0.0.1 is held"]);
+    assert_eq!(traces(&[("directory", "/proc")])[0], "/proc is mounted");
+    let number = bench.folder.path().join("number");
+    let start = format!("sleep 60 >/dev/null 2>&1 & echo $! >{}", number.display());
+    assert_eq!(bench.code("exec", "start", &[("start", &start), ("monitor", "true")]), Some(0));
+    let number: i32 = fs::read_to_string(number).unwrap().trim().parse().unwrap();
+    let found = traces(&[]);
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(number), nix::sys::signal::Signal::SIGKILL).unwrap();
+    assert!(matches!(&found[..], [line] if line.starts_with(&format!("process {number} "))), "{found:?}");
+}
+
+#[test]
+fn without_a_cgroup_a_service_is_killed_by_its_environment_and_no_other_with_it() {
+    let bench = Bench::new();
+    let parameters = [("start", "setsid sleep 60 >/dev/null 2>&1 &"), ("monitor", "true")];
+    let [one, other] = ["one", "other"].map(|name| Call {
+        service: name.into(),
+        ..call("shimai:exec", "start", &parameters, Duration::from_secs(20))
+    });
+    wait(async {
+        for start in [&one, &other] {
+            assert_eq!(bench.host.run(start).await, Answer::of(0));
+        }
+        assert_eq!(bench.host.kill(&one).await, Ok(()));
+        assert_eq!(["one", "other"].map(|name| bench.host.processes(name).len()), [0, 1]);
+        assert_eq!(bench.host.kill(&other).await, Ok(()));
+    });
+}

@@ -1,0 +1,125 @@
+//! Programs that are told of what happens are run: in the order of what has happened, several at a time, each with its deadline.
+//!
+//! Nobody waits for them, and nothing depends on what they answer. What they print is logged.
+//!
+//! Not here: which programs, and what they are told (`cluster::alert`).
+
+use std::sync::Arc;
+
+use tokio::sync::{Semaphore, mpsc};
+
+use super::program::{self, Ending, Program};
+use shimai_cluster::alert::Call;
+
+/// Programs that run at the same time. One that hangs must not keep the others waiting.
+const RUNNING_MAX: usize = 16;
+
+/// Programs that wait for their turn: more than ever happens at once. Then something is wrong with them, and news get lost.
+const WAITING_MAX: usize = 1000;
+
+/// Where programs look for others.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Who runs them; ends with the last one that can tell something.
+#[derive(Clone, Debug)]
+pub(super) struct Alerts {
+    calls: mpsc::Sender<Call>,
+}
+
+impl Alerts {
+    /// Begins, on the runtime that is entered.
+    pub(super) fn start() -> Self {
+        let (calls, waiting) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(serve(waiting));
+        Self { calls }
+    }
+
+    /// Runs a program when it is its turn.
+    pub(super) fn run(&self, call: Call) {
+        if let Err(error) = self.calls.try_send(call) {
+            let Call { alert, path, .. } = error.into_inner();
+            tracing::warn!(
+                alert,
+                "{path} is not told of something: {WAITING_MAX} programs wait for their turn already"
+            );
+        }
+    }
+}
+
+async fn serve(mut waiting: mpsc::Receiver<Call>) {
+    let places = Arc::new(Semaphore::new(RUNNING_MAX));
+    while let Some(call) = waiting.recv().await {
+        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes it");
+        tokio::spawn(async move {
+            run(call).await;
+            drop(place);
+        });
+    }
+}
+
+async fn run(call: Call) {
+    let Call { alert, recipient, path, mut environment, timeout } = call;
+    // An option of the alert may say another one.
+    environment.entry("PATH".into()).or_insert_with(|| PATH.into());
+    let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+    let program = Program { path: path.clone().into(), environment, ..Program::default() };
+    let answer = match program::run(program, timeout).await {
+        Ok(answer) => answer,
+        Err(error) => return tracing::warn!(alert, recipient, "{path} cannot be run: {error}"),
+    };
+    let said = [answer.output, answer.errors].concat();
+    let said = String::from_utf8_lossy(&said);
+    let said = said.trim();
+    match answer.ending {
+        Ending::Exited(0) if said.is_empty() => tracing::debug!(alert, recipient, "{path} was told"),
+        Ending::Exited(0) => tracing::info!(alert, recipient, "{path}: {said}"),
+        Ending::Exited(code) => tracing::warn!(alert, recipient, "{path} has returned {code}: {said}"),
+        Ending::Signalled(signal) => tracing::warn!(alert, recipient, "signal {signal} has ended {path}: {said}"),
+        Ending::TimedOut => tracing::warn!(alert, recipient, "{path} was killed after {timeout:?}: {said}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn call(path: &str, timeout: Duration, variables: &[(&str, &str)]) -> Call {
+        let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let environment: BTreeMap<String, String> = variables.collect();
+        Call { alert: "a".into(), recipient: "r".into(), path: path.into(), environment, timeout }
+    }
+
+    #[tokio::test]
+    async fn programs_that_hang_or_are_missing_do_not_keep_others_from_being_told() {
+        use std::os::unix::fs::PermissionsExt;
+        let folder = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+            path.to_str().unwrap().to_owned()
+        };
+        let diary = folder.path().join("diary");
+        let hangs = write("hangs", "#!/bin/sh\nexec sleep 1000\n");
+        let tells = write("tells", "#!/bin/sh\necho \"$word\" >\"$diary.new\"; mv \"$diary.new\" \"$diary\"\n");
+        let alerts = Alerts::start();
+        alerts.run(call("/nowhere/program", PATIENCE, &[]));
+        // More than run at a time: they have to be killed before the last one is told.
+        for _ in 0..RUNNING_MAX {
+            alerts.run(call(&hangs, Duration::from_millis(200), &[]));
+        }
+        alerts.run(call(&tells, PATIENCE, &[("word", "said"), ("diary", diary.to_str().unwrap())]));
+        let told = async {
+            while !diary.exists() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, told).await.expect("it is told");
+        assert_eq!(std::fs::read_to_string(diary).unwrap(), "said\n");
+    }
+}

@@ -1,0 +1,245 @@
+//! Raft's messages to other members.
+
+#![expect(clippy::result_large_err, reason = "openraft's errors are what they are")]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::error::{Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
+    VoteResponse,
+};
+use openraft::{AnyError, EmptyNode, LogId, Vote};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::{Timing, ballots, lane_for};
+use crate::store::{LogStore, Types};
+use crate::transport::{CallError, Transport};
+use shimai_cluster::state::Member;
+use shimai_io::clock;
+
+/// What raft sends by.
+#[derive(Clone, Debug)]
+pub(super) struct Network {
+    pub(super) transport: Arc<Transport>,
+    /// Members by name, as the transport knows them.
+    pub(super) members: watch::Receiver<BTreeMap<String, Member>>,
+    pub(super) timing: Timing,
+    /// Whether nothing is sent for now, and no answer counts.
+    pub(super) is_aside: Arc<AtomicBool>,
+    /// Whether a majority answers this member.
+    pub(super) has_majority: watch::Receiver<bool>,
+    /// This member's number and store, which answers for its further ballots.
+    pub(super) number: u64,
+    pub(super) log: LogStore,
+}
+
+/// What a leader says.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Append {
+    pub(super) request: AppendEntriesRequest<Types>,
+    /// Raft's leader does not step down when it is cut off, and those who are cut off with it could not tell.
+    pub(super) has_majority: bool,
+    /// Its answers have not come for [`Timing::silence`]. It is about to be taken for lost, and could not tell either.
+    #[serde(default)]
+    pub(super) is_unheard: bool,
+}
+
+/// The way to one ballot.
+#[derive(Debug)]
+pub(super) struct Way {
+    network: Network,
+    target: u64,
+    flight: Option<Flight>,
+}
+
+/// Entries on their way. Raft gives them the time of one heartbeat and then sends them again; if they are long, or the disk there is slow,
+/// they would never be answered in time. So who repeats them waits for the first answer.
+#[derive(Debug)]
+struct Flight {
+    vote: Vote<u64>,
+    before: Option<LogId<u64>>,
+    last: LogId<u64>,
+    answer: JoinHandle<Result<AppendEntriesResponse<u64>, Failure>>,
+}
+
+/// After that entries are sent anew.
+const FLIGHT_MAX: Duration = Duration::from_secs(10);
+
+type Failure<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Way;
+
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Way {
+        Way { network: self.clone(), target, flight: None }
+    }
+}
+
+impl Clone for Way {
+    fn clone(&self) -> Self {
+        Self { network: self.network.clone(), target: self.target, flight: None }
+    }
+}
+
+impl Way {
+    fn is_own(&self) -> bool {
+        ballots::member(self.target) == self.network.number
+    }
+
+    /// A further ballot of this member agrees to what its store has made durable, and to nothing else.
+    fn ask_store<E: std::error::Error>(&self, vote: &Vote<u64>, last: Option<LogId<u64>>) -> Result<(), Failure<E>> {
+        let is_there = self.network.log.has(vote, last) && !self.network.is_aside.load(Ordering::Acquire);
+        if is_there { Ok(()) } else { Err(not_yet()) }
+    }
+
+    fn encode_append<E: std::error::Error>(&self, request: AppendEntriesRequest<Types>) -> Result<Vec<u8>, Failure<E>> {
+        let heard = self.node().and_then(|node| self.network.transport.heard(&node));
+        let is_unheard = heard.is_none_or(|heard| clock::now().since(heard) >= self.network.timing.silence);
+        encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_unheard })
+    }
+
+    /// Whose ballot this is.
+    fn node(&self) -> Option<String> {
+        let members = self.network.members.borrow();
+        members.iter().find(|(_, member)| member.number == ballots::member(self.target)).map(|(name, _)| name.clone())
+    }
+
+    /// A member gets a state once, by its first ballot. The others have it when the member's log goes on from there.
+    async fn share_snapshot(
+        &mut self,
+        request: &InstallSnapshotRequest<Types>,
+        option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        let (vote, prev_log_id) = (request.vote, request.meta.last_log_id);
+        if !request.done {
+            return Ok(InstallSnapshotResponse { vote });
+        }
+        let look = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        match self.append_entries(look, option).await {
+            Ok(AppendEntriesResponse::Success) => Ok(InstallSnapshotResponse { vote }),
+            _ => Err(not_yet()),
+        }
+    }
+
+    async fn ask<A: DeserializeOwned, E: std::error::Error>(
+        &self,
+        topic: &str,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Result<A, Failure<E>> {
+        // Raft repeats at once what has failed, unless it is told that nobody is there.
+        let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
+        let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
+            true => {
+                let why = "this member is about to decide whether it goes on alone".to_owned();
+                Err(unreachable(&CallError::Unreachable { node: node.to_owned(), why }))
+            }
+            false => Ok(()),
+        };
+        let node = self.node().ok_or_else(|| {
+            let (node, why) = (format!("member {}", self.target), "it is not known here".to_owned());
+            unreachable(&CallError::Unreachable { node, why })
+        })?;
+        stands_aside(&node)?;
+        let answer = self.network.transport.ask(&node, lane_for(&body), topic, body, limit).await;
+        stands_aside(&node)?;
+        let answer = answer.map_err(|error| unreachable(&error))?;
+        serde_json::from_slice(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    }
+}
+
+fn not_yet<E: std::error::Error>() -> Failure<E> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("the member whose ballot this is does not have it")))
+}
+
+fn encode<E: std::error::Error>(message: &impl Serialize) -> Result<Vec<u8>, Failure<E>> {
+    serde_json::to_vec(message).map_err(|error| RPCError::Network(NetworkError::from(AnyError::new(&error))))
+}
+
+impl RaftNetwork<Types> for Way {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, Failure> {
+        let last = request.entries.last().map(|entry| entry.log_id);
+        if self.is_own() {
+            self.ask_store(&request.vote, last.or(request.prev_log_id))?;
+            return Ok(AppendEntriesResponse::Success);
+        }
+        let Some(last) = last else {
+            return self.ask("append", self.encode_append(request)?, option.hard_ttl()).await;
+        };
+        // While entries are on their way the other one has to hear that its leader is well.
+        let sign = AppendEntriesRequest { entries: Vec::new(), ..request };
+        let (vote, before) = (request.vote, request.prev_log_id);
+        let is_same = |flight: &Flight| (flight.vote, flight.before, flight.last) == (vote, before, last);
+        let is_repeated = self.flight.as_ref().is_some_and(is_same);
+        if !is_repeated {
+            let (body, way) = (self.encode_append(request)?, self.clone());
+            let answer = tokio::spawn(async move { way.ask("append", body, FLIGHT_MAX).await });
+            self.flight = Some(Flight { vote, before, last, answer });
+        }
+        let (sign, way) = (self.encode_append(sign)?, self.clone());
+        let sign_of_life = async {
+            if is_repeated {
+                let heard = way.ask::<AppendEntriesResponse<u64>, Infallible>("append", sign, option.hard_ttl()).await;
+                if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = heard {
+                    return higher;
+                }
+            }
+            std::future::pending().await
+        };
+        let flight = self.flight.as_mut().expect("it has just begun, or goes on");
+        let answer = tokio::select! {
+            answer = &mut flight.answer => answer,
+            higher = sign_of_life => Ok(Ok(higher)),
+        };
+        self.flight = None;
+        answer.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        mut request: InstallSnapshotRequest<Types>,
+        option: RPCOption,
+    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+        if self.target != ballots::member(self.target) {
+            return self.share_snapshot(&request, option).await;
+        }
+        // A state is text, which need not become a list of numbers.
+        let data = std::mem::take(&mut request.data);
+        let mut body = encode(&request)?;
+        body.push(b'\n');
+        body.extend(data);
+        self.ask("snapshot", body, option.hard_ttl()).await
+    }
+
+    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, Failure> {
+        if self.is_own() {
+            self.ask_store(&request.vote, request.last_log_id)?;
+            return Ok(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id });
+        }
+        self.ask("vote", encode(&request)?, option.hard_ttl()).await
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(self.network.timing.heartbeat))
+    }
+}
+
+/// Takes a piece of a state apart again.
+pub(super) fn decode_snapshot(body: &[u8]) -> Option<InstallSnapshotRequest<Types>> {
+    let end = body.iter().position(|byte| *byte == b'\n')?;
+    let mut request: InstallSnapshotRequest<Types> = serde_json::from_slice(&body[..end]).ok()?;
+    request.data = body[end + 1..].to_vec();
+    Some(request)
+}

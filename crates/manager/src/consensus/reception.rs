@@ -1,0 +1,72 @@
+//! What others ask of this member, and who answers it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use openraft::raft::AppendEntriesResponse;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use super::{Call, Inner, network};
+use crate::transport::{Caller, Question};
+use shimai_io::clock;
+
+impl Inner {
+    /// Takes questions until nobody can ask any more.
+    pub(super) async fn receive(self: Arc<Self>, mut questions: mpsc::Receiver<Question>) {
+        while let Some(Question { caller, topic, body, reply }) = questions.recv().await {
+            if let (Caller::Member(from), Some(kind)) = (&caller, topic.strip_prefix("call ")) {
+                let call = Call { from: from.clone(), kind: kind.to_owned(), body, reply };
+                if let Err(mpsc::error::TrySendError::Full(call)) = self.ways.calls.try_send(call) {
+                    call.refuse("it has too much to do");
+                }
+                continue;
+            }
+            let inner = Arc::clone(&self);
+            tokio::spawn(async move {
+                // Who has lost patience needs no answer.
+                let _ = reply.send(inner.answer(&caller, &topic, &body).await);
+            });
+        }
+    }
+
+    async fn answer(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+        if self.is_aside.load(Ordering::Acquire) && ["append", "vote", "snapshot", "propose"].contains(&topic) {
+            return Err("this member is about to decide whether it goes on alone".into());
+        }
+        match (caller, topic) {
+            (Caller::Member(node), "append") => {
+                let network::Append { request, has_majority, is_unheard } = decode(body)?;
+                // A slow disk does not make the leader's word newer.
+                let came = clock::now();
+                let answer = self.raft.append_entries(request).await.map_err(words)?;
+                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && !is_unheard {
+                    self.hear_leader(node, has_majority, came);
+                }
+                encode(&answer)
+            }
+            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(words)?),
+            (Caller::Member(_), "snapshot") => {
+                let piece = network::decode_snapshot(body).ok_or("it is not understood")?;
+                encode(&self.raft.install_snapshot(piece).await.map_err(words)?)
+            }
+            (Caller::Member(_), "propose") => encode(&self.propose_here(decode(body)?).await),
+            (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(words)?),
+            (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(words)?),
+            _ => Err(format!("{topic:?} is not for {caller:?}")),
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(body).map_err(|error| format!("it is not understood: {error}"))
+}
+
+fn encode(answer: &impl Serialize) -> Result<Vec<u8>, String> {
+    serde_json::to_vec(answer).map_err(words)
+}
+
+fn words(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}

@@ -1,0 +1,719 @@
+//! Members that really run, each with threads of its own, on addresses of the loopback interface. A member is killed by ending its
+//! threads wherever they are.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use rustls::{ClientConfig, RootCertStore};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+use tokio_rustls::TlsConnector;
+
+use super::*;
+use crate::identity;
+use crate::joining::{self, Invitation, Newcomer};
+use crate::transport::{Frame, Kind};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::history::Report;
+use shimai_cluster::state::Revision;
+use shimai_cluster::status::Moment;
+
+/// Nothing takes so long unless it never happens.
+const LONG: Duration = Duration::from_secs(120);
+
+struct Node {
+    name: &'static str,
+    kind: MemberKind,
+    address: SocketAddr,
+    /// By which the others reach it; without any, they do so directly.
+    cables: Vec<Cable>,
+    timing: Timing,
+    folder: TempDir,
+    running: Option<(Runtime, Consensus)>,
+}
+
+/// A way to a member that can be cut. Who uses it notices nothing but silence.
+struct Cable {
+    address: SocketAddr,
+    is_whole: watch::Sender<bool>,
+    /// Whether answers get through; questions may, all the same.
+    is_whole_back: watch::Sender<bool>,
+    _threads: Runtime,
+}
+
+impl Cable {
+    fn to(target: SocketAddr) -> Self {
+        let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let is_whole = watch::Sender::new(true);
+        let is_whole_back = watch::Sender::new(true);
+        let (gate, back) = (is_whole.subscribe(), is_whole_back.subscribe());
+        let address = new_address();
+        let listener = threads.block_on(TcpListener::bind(address)).unwrap();
+        threads.spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                let (gate, back) = (gate.clone(), back.clone());
+                tokio::spawn(async move {
+                    let Ok(far) = TcpStream::connect(target).await else { return };
+                    let ((near_reader, near_writer), (far_reader, far_writer)) = (near.into_split(), far.into_split());
+                    tokio::select! {
+                        () = carry(near_reader, far_writer, vec![gate.clone()]) => {}
+                        () = carry(far_reader, near_writer, vec![gate, back]) => {}
+                    }
+                });
+            }
+        });
+        Self { address, is_whole, is_whole_back, _threads: threads }
+    }
+}
+
+async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gates: Vec<watch::Receiver<bool>>) {
+    let mut buffer = vec![0; 64 << 10];
+    while let Ok(count @ 1..) = from.read(&mut buffer).await {
+        for gate in &mut gates {
+            if gate.wait_for(|is_whole| *is_whole).await.is_err() {
+                return;
+            }
+        }
+        if to.write_all(&buffer[..count]).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// One that nobody else uses: each has a whole network of addresses.
+fn new_address() -> SocketAddr {
+    static COUNT: AtomicU8 = AtomicU8::new(1);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    (IpAddr::from([127, high | 0x80, low, COUNT.fetch_add(1, Ordering::Relaxed)]), 7790).into()
+}
+
+impl Node {
+    fn new(name: &'static str, kind: MemberKind) -> Self {
+        let (cables, timing, folder) = (Vec::new(), Timing::default(), tempfile::tempdir().unwrap());
+        Self { name, kind, address: new_address(), cables, timing, folder, running: None }
+    }
+
+    fn newcomer(&self) -> Newcomer {
+        let mut addresses: Vec<SocketAddr> = self.cables.iter().map(|cable| cable.address).collect();
+        if addresses.is_empty() {
+            addresses.push(self.address);
+        }
+        Newcomer { node: self.name.into(), kind: self.kind, addresses }
+    }
+
+    fn start(&mut self) {
+        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let (folder, listen) = (self.folder.path().to_owned(), vec![self.address]);
+        let settings = Settings { folder, listen, timing: self.timing };
+        let (consensus, mut calls) = runtime.block_on(Consensus::start(settings)).unwrap();
+        runtime.spawn(async move {
+            while let Some(call) = calls.recv().await {
+                let answer = format!("{} heard {} say {}", call.kind, call.from, String::from_utf8_lossy(&call.body));
+                call.answer(answer.into_bytes());
+            }
+        });
+        self.running = Some((runtime, consensus));
+    }
+
+    fn kill(&mut self) {
+        let (runtime, consensus) = self.running.take().expect("it runs");
+        runtime.shutdown_timeout(LONG);
+        // Only now, since it would end in order otherwise.
+        drop(consensus);
+    }
+
+    fn stop(&mut self) {
+        let (runtime, consensus) = self.running.take().expect("it runs");
+        runtime.block_on(consensus.stop());
+    }
+
+    fn run(&self) -> &Consensus {
+        &self.running.as_ref().expect("it runs").1
+    }
+
+    fn wait(&self, what: &str, is_so: impl Fn(&Consensus) -> bool) {
+        block_on(async {
+            let deadline = Deadline::now() + LONG;
+            while !is_so(self.run()) {
+                let (members, leadership) = (self.run().members(), self.run().leadership().borrow().clone());
+                assert!(Deadline::now() < deadline, "{}: never {what}: {leadership:?} {members:#?}", self.name);
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+    }
+
+    /// Has something written that can be told from everything else.
+    fn say(&self, word: &str) {
+        self.have_written(&attribute(word));
+    }
+
+    fn have_written(&self, entry: &Entry) {
+        block_on(async {
+            let deadline = Deadline::now() + LONG;
+            // Said twice it is the same.
+            while let Err(error) = self.run().propose(entry.clone()).await.map(Result::unwrap) {
+                assert!(Deadline::now() < deadline, "{} is not heard: {error}", self.name);
+                sleep(Duration::from_millis(20)).await;
+            }
+        });
+    }
+
+    fn wait_to_hear(&self, word: &str) {
+        self.wait(word, |consensus| {
+            let state = consensus.state().borrow().clone();
+            state.status.nodes.get("words").is_some_and(|node| node.attributes.contains_key(word))
+        });
+    }
+}
+
+fn attribute(word: &str) -> Entry {
+    let (node, name, value) = ("words".into(), word.into(), Some("said".into()));
+    Entry::Report(Report::Attribute { node, name, value })
+}
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+/// A cluster of these, each with a vote.
+fn cluster(kinds: &[(&'static str, MemberKind)]) -> Vec<Node> {
+    cluster_of(kinds.iter().map(|(name, kind)| Node::new(name, *kind)).collect())
+}
+
+fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
+    let (first, others) = nodes.split_first_mut().expect("somebody founds it");
+    joining::found(first.folder.path(), "test", &first.newcomer()).unwrap();
+    first.start();
+    first.wait("leads", |consensus| consensus.leadership().borrow().is_ours());
+    for node in others {
+        let token = first.run().invite(Invitation { node: None, lasts: LONG }).unwrap();
+        let token = token.to_string().parse().unwrap();
+        block_on(joining::join(node.folder.path(), &token, &node.newcomer())).unwrap();
+        node.start();
+    }
+    for node in &nodes {
+        wait_for_voters(node, nodes.len());
+    }
+    nodes
+}
+
+fn wait_for_voters(node: &Node, count: usize) {
+    node.wait("has all voters", |consensus| {
+        let members = consensus.members();
+        // While a voter is added, both the old and the new set must have a majority.
+        let metrics = consensus.inner().raft.metrics();
+        let is_settled = metrics.borrow().membership_config.membership().get_joint_config().len() == 1;
+        is_settled && members.len() == count && members.values().all(|member| member.votes > 0)
+    });
+}
+
+fn leader_of(nodes: &[Node]) -> usize {
+    let (living, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("somebody lives");
+    let leads = |consensus: &Consensus| {
+        let leader = consensus.leadership().borrow().leader.clone();
+        nodes.iter().position(|node| Some(node.name) == leader.as_deref() && node.running.is_some())
+    };
+    nodes[living].wait("has a leader that lives", |consensus| leads(consensus).is_some());
+    leads(nodes[living].run()).expect("it was there")
+}
+
+const TRIO: [(&str, MemberKind); 3] = [("a", MemberKind::Node), ("b", MemberKind::Node), ("c", MemberKind::Arbiter)];
+const PAIR: [(&str, MemberKind); 2] = [("a", MemberKind::Node), ("b", MemberKind::Node)];
+
+#[test]
+fn three_members_follow_one_log_through_the_death_of_their_leader() {
+    let mut nodes = cluster(&TRIO);
+    let mut entries = nodes[1].run().entries();
+    for node in &nodes {
+        node.say(node.name);
+        nodes.iter().for_each(|other| other.wait_to_hear(node.name));
+    }
+    let mut heard = Vec::new();
+    while let Ok(Followed { entry, is_news }) = entries.try_recv() {
+        assert!(is_news);
+        heard.push(entry);
+    }
+    // Starts are written by themselves, and a word may be said twice.
+    heard.retain(|entry| matches!(entry, Entry::Report(_)));
+    heard.dedup();
+    assert_eq!(heard, TRIO.map(|(name, _)| attribute(name)));
+    let states: Vec<_> = nodes.iter().map(|node| node.run().state().borrow().clone()).collect();
+    assert!(states.iter().all(|state| *state == states[0]));
+    assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
+
+    let leader = leader_of(&nodes);
+    let reign = nodes[leader].run().leadership().borrow().reign.expect("it leads");
+    block_on(nodes[leader].run().confirm(LONG)).unwrap();
+    let follower = (leader + 1) % 3;
+    assert_eq!(block_on(nodes[follower].run().confirm(LONG)), Err(ConfirmError::NotLeader));
+    assert_eq!(block_on(nodes[follower].run().propose_here(attribute("x"))), Err(ProposeError::NotLeader));
+    for to in ["a", "b", "c"] {
+        let answer = block_on(nodes[follower].run().call(to, "greeting", b"hello".to_vec(), LONG)).unwrap();
+        let expected = format!("greeting heard {} say hello", nodes[follower].name);
+        assert_eq!(String::from_utf8(answer).unwrap(), expected);
+    }
+
+    nodes[leader].kill();
+    nodes[follower].say("alone");
+    let next = leader_of(&nodes);
+    assert_ne!(next, leader);
+    assert!(nodes[next].run().leadership().borrow().reign.expect("it leads").id > reign.id);
+    let before = nodes[follower].run().state().borrow().members[nodes[leader].name].incarnation;
+    nodes[leader].start();
+    nodes[leader].wait_to_hear("alone");
+    nodes[follower].wait("knows of the new start", |consensus| {
+        let start = consensus.state().borrow().members[nodes[leader].name].incarnation;
+        start > before && start == Some(nodes[leader].run().incarnation())
+    });
+}
+
+#[test]
+fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
+    let mut nodes = cluster(&TRIO);
+    leader_of(&nodes);
+    nodes[2].stop();
+    let log = nodes[2].folder.path().join("log");
+    let backup = std::fs::read(&log).unwrap();
+    nodes[2].start();
+    let start = nodes[2].run().incarnation();
+    nodes[0].wait("knows of the start", |consensus| consensus.state().borrow().members["c"].incarnation == Some(start));
+    nodes[2].stop();
+    // Into the same file, so that only the others can tell.
+    std::fs::write(&log, backup).unwrap();
+    nodes[2].start();
+    for node in &nodes[..2] {
+        node.wait("turns the old store away", |consensus| {
+            consensus.turned_away().get("c").is_some_and(|away| away.why.contains("does not remember its start"))
+        });
+    }
+    nodes[2].wait("hears that its store is over", |consensus| *consensus.is_superseded().borrow());
+    nodes[0].say("two are enough");
+    nodes[2].stop();
+    block_on(joining::rejoin(nodes[2].folder.path(), &[nodes[0].address], None)).unwrap();
+    nodes[2].start();
+    nodes[2].wait_to_hear("two are enough");
+    nodes.iter().for_each(|node| wait_for_voters(node, 3));
+    assert_eq!(nodes[0].run().state().borrow().members["c"].number, 4);
+}
+
+#[test]
+fn one_of_two_goes_on_alone_and_the_other_comes_back_as_somebody_new() {
+    let mut nodes = cluster(&PAIR);
+    nodes[0].say("together");
+    nodes[1].wait_to_hear("together");
+    nodes[1].kill();
+    nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
+    let (start, reign) = (nodes[0].run().incarnation(), nodes[0].run().leadership().borrow().reign);
+    let (mut entries, charter) = (nodes[0].run().entries(), Charter { number: 2, random: 5 });
+    // Once more if it is not known whether it has worked.
+    (0..2).for_each(|_| block_on(nodes[0].run().go_alone(charter, Some("b".into()), clock::now())).unwrap());
+    nodes[0].say("alone");
+    let consensus = nodes[0].run();
+    assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (charter, charter, start));
+    let now = consensus.leadership().borrow().reign.expect("it leads itself");
+    assert!(reign.is_none_or(|before| before.number < now.number), "what was known in the old history does not count");
+    let heard: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).map(|followed| followed.entry).collect();
+    let is_old = |entry: &Entry| matches!(entry, Entry::Found { .. } | Entry::Admit { .. });
+    assert!(!heard.iter().any(is_old), "nothing is told twice: {heard:?}");
+
+    nodes[1].start();
+    nodes[1].wait("hears that it is over", |consensus| *consensus.is_superseded().borrow());
+    assert!(nodes[1].run().leadership().borrow().reign.is_none());
+    assert!(!*nodes[0].run().is_superseded().borrow());
+    nodes[1].stop();
+    block_on(joining::rejoin(nodes[1].folder.path(), &[nodes[0].address], None)).unwrap();
+    nodes[1].start();
+    nodes[1].wait_to_hear("alone");
+    nodes.iter().for_each(|node| wait_for_voters(node, 2));
+}
+
+#[test]
+fn a_member_leaves_and_is_not_listened_to_any_more() {
+    let nodes = cluster(&TRIO);
+    let leader = leader_of(&nodes);
+    let (gone, stays) = (nodes[leader].name, &nodes[(leader + 1) % 3]);
+    block_on(stays.run().dismiss(gone)).unwrap().unwrap();
+    wait_for_voters(stays, 2);
+    stays.wait("turns it away", |consensus| {
+        consensus.turned_away().get(gone).is_some_and(|away| away.why.contains("is not a member"))
+    });
+    stays.say("fewer");
+}
+
+#[test]
+fn another_cluster_and_an_uninvited_node_are_turned_away() {
+    let nodes = cluster(&PAIR[..1]);
+    let mut stranger = Node::new("b", MemberKind::Node);
+    joining::found(stranger.folder.path(), "test", &stranger.newcomer()).unwrap();
+    stranger.start();
+    let foreign = stranger.run().invite(Invitation { node: None, lasts: LONG }).unwrap();
+    let own = nodes[0].run().invite(Invitation { node: Some("c".into()), lasts: LONG }).unwrap();
+    let guest = Node::new("b", MemberKind::Node);
+    let join =
+        |token: &joining::Token, newcomer: Newcomer| block_on(joining::join(guest.folder.path(), token, &newcomer));
+    // The right address, with another cluster's authority.
+    let (place, authority) = (own.to_string(), foreign.to_string());
+    let (place, authority): (Vec<_>, Vec<_>) = (place.split('/').collect(), authority.split('/').collect());
+    let mixed = [&place[..3], &authority[3..6]].concat().join("/");
+    let mixed = format!("{mixed}/{:08x}", crc32c::crc32c(mixed.as_bytes())).parse().unwrap();
+    let error = join(&mixed, guest.newcomer()).unwrap_err();
+    assert!(matches!(error, joining::JoinError::Unreachable(_)), "{error}");
+    let error = join(&own, guest.newcomer()).unwrap_err();
+    assert!(error.to_string().contains("the token is for c, not for b"), "{error}");
+    let newcomer = Newcomer { node: "c".into(), ..guest.newcomer() };
+    join(&own, newcomer).unwrap();
+    let again = Node::new("c", MemberKind::Node);
+    let error = block_on(joining::join(again.folder.path(), &own, &again.newcomer())).unwrap_err();
+    assert!(error.to_string().contains("was used"), "{error}");
+}
+
+#[test]
+fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
+    let nodes = cluster(&PAIR[..1]);
+    let address = nodes[0].address;
+    let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
+    let body = serde_json::to_vec(&forged).unwrap();
+    let question = |topic: &str| Frame { id: 0, kind: Kind::Question, topic: topic.into(), body: body.clone() };
+    let connect = async |client| {
+        TlsConnector::from(client).connect(identity::any_member(), TcpStream::connect(address).await?).await
+    };
+    block_on(async {
+        for topic in ["propose", "append", "vote", "snapshot", "return", "call demand", "call force"] {
+            let mut stream = connect(identity::unjudged().unwrap()).await.unwrap();
+            question(topic).write(&mut stream).await.unwrap();
+            let answer = Frame::read(&mut stream, 1 << 10).await.unwrap();
+            let said = (answer.kind, String::from_utf8(answer.body).unwrap());
+            assert_eq!(said, (Kind::Failure, format!("{topic:?} is not for Newcomer")));
+        }
+
+        let mut plain = TcpStream::connect(address).await.unwrap();
+        question("propose").write(&mut plain).await.unwrap();
+        assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "plain text is answered");
+
+        let older = ClientConfig::builder_with_provider(Arc::clone(identity::unjudged().unwrap().crypto_provider()));
+        let older = older.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
+        let older = older.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let error = connect(Arc::new(older)).await.unwrap_err();
+        assert!(error.to_string().contains("ProtocolVersion"), "{error}");
+    });
+}
+
+#[test]
+fn hosts_that_call_and_say_nothing_keep_no_other_out() {
+    let nodes = cluster(&PAIR[..1]);
+    let address = nodes[0].address;
+    let call = async |host: u8| {
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, host], 0).into())?;
+        socket.connect(address).await
+    };
+    let greet = async |host| {
+        TlsConnector::from(identity::unjudged().unwrap()).connect(identity::any_member(), call(host).await?).await
+    };
+    block_on(async {
+        let mut silent = Vec::new();
+        for host in (10..20).cycle().take(400) {
+            silent.push(call(host).await.unwrap());
+        }
+        // More than it may have at a time: places are given back.
+        for _ in 0..40 {
+            greet(3).await.expect("there is room");
+        }
+    });
+}
+
+#[test]
+fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
+    use openraft::Vote;
+    use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+
+    let mut nodes = cluster(&TRIO);
+    let first = leader_of(&nodes);
+    let old = nodes[first].run().inner().raft.metrics().borrow().vote;
+    nodes[first].kill();
+    let second = leader_of(&nodes);
+    nodes[second].say("later");
+    nodes[first].start();
+    nodes[first].wait_to_hear("later");
+    let former = nodes[first].run().inner();
+    let ask = |topic: &str, body: Vec<u8>| {
+        let once = || block_on(former.transport.ask(nodes[second].name, lane_for(&body), topic, body.clone(), LONG));
+        let deadline = Deadline::now() + LONG;
+        std::iter::repeat_with(once).find(|answer| answer.is_ok() || Deadline::now() > deadline).unwrap().unwrap()
+    };
+
+    let request = AppendEntriesRequest { vote: old, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let heartbeat = network::Append { request, has_majority: true, is_unheard: false };
+    let answer: AppendEntriesResponse<u64> =
+        serde_json::from_slice(&ask("append", serde_json::to_vec(&heartbeat).unwrap())).unwrap();
+    assert!(matches!(answer, AppendEntriesResponse::HigherVote(vote) if vote > old), "{answer:?}");
+
+    let log = former.raft.metrics().borrow().last_applied;
+    let request = VoteRequest::new(Vote { committed: false, ..old }, log);
+    let answer: VoteResponse<u64> =
+        serde_json::from_slice(&ask("vote", serde_json::to_vec(&request).unwrap())).unwrap();
+    assert!(!answer.vote_granted && answer.vote > old, "{answer:?}");
+    nodes[second].say("still");
+}
+
+#[test]
+fn what_was_answered_is_there_after_all_have_died_at_once() {
+    let mut nodes = cluster(&TRIO);
+    let words: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();
+    for (word, at) in words.iter().zip((0..3).cycle()) {
+        nodes[at].say(word);
+    }
+    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Node::start);
+    for node in &nodes {
+        words.iter().for_each(|word| node.wait_to_hear(word));
+    }
+    nodes[0].say("again");
+}
+
+/// Changes the configuration as often as it can. Returns what was answered, and what nobody knows.
+fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) {
+    let (mut done, mut unknown) = (Vec::new(), Vec::new());
+    for count in 0..12 {
+        let sentence = format!("{} {round} {count}", consensus.node());
+        loop {
+            let from = consensus.state().borrow().revision();
+            let (by, configuration) = (String::new(), Configuration::default());
+            let revision = Revision { number: 0, at: Moment(0), by, sentence: sentence.clone(), configuration };
+            match block_on(consensus.propose(Entry::Configure { from, revision })) {
+                Ok(Ok(())) => done.push(sentence),
+                Ok(Err(Refusal::Revision { .. })) | Err(ProposeError::NoLeader) => continue,
+                Err(ProposeError::Unknown(_)) => unknown.push(sentence),
+                other => panic!("{other:?}"),
+            }
+            break;
+        }
+    }
+    (done, unknown)
+}
+
+#[test]
+fn every_answer_is_true_while_leaders_die() {
+    let mut nodes = cluster(&TRIO);
+    let (mut done, mut unknown) = (Vec::new(), Vec::new());
+    for round in 0..3 {
+        let leader = leader_of(&nodes);
+        let others = nodes.iter().filter(|node| node.name != nodes[leader].name);
+        let others: Vec<Consensus> = others.map(|node| node.run().clone()).collect();
+        std::thread::scope(|scope| {
+            let work: Vec<_> =
+                others.iter().map(|consensus| scope.spawn(move || configure(consensus, round))).collect();
+            let begun = nodes[leader].run().state().borrow().revision();
+            nodes[leader].wait("is busy", |consensus| consensus.state().borrow().revision() > begun + 5);
+            nodes[leader].kill();
+            for (answered, open) in work.into_iter().map(|work| work.join().unwrap()) {
+                done.extend(answered);
+                unknown.extend(open);
+            }
+        });
+        nodes[leader].start();
+    }
+    nodes[0].say("the end");
+    for node in &nodes {
+        node.wait_to_hear("the end");
+        let state = node.run().state().borrow().clone();
+        let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.sentence).collect();
+        let missing: Vec<_> = done.iter().filter(|sentence| !written.contains(sentence)).collect();
+        assert!(missing.is_empty(), "answered and not there: {missing:?}");
+        written.retain(|sentence| !done.contains(sentence));
+        let surplus: Vec<_> = written.iter().filter(|sentence| !unknown.contains(sentence)).collect();
+        assert!(surplus.is_empty(), "there, and the answer was another: {surplus:?}");
+        assert!(state.revisions.len() <= done.len() + unknown.len(), "something was written twice");
+    }
+}
+
+#[test]
+fn a_late_member_gets_the_state_instead_of_a_log_that_is_gone() {
+    let mut nodes = cluster(&PAIR);
+    nodes[0].say(&"long ".repeat(500_000));
+    nodes[0].say("early");
+    let leader = leader_of(&nodes);
+    let raft = nodes[leader].run().inner().raft.clone();
+    let last = raft.metrics().borrow().last_applied.unwrap().index;
+    block_on(raft.trigger().snapshot()).unwrap();
+    nodes[leader].wait("has a picture", |consensus| {
+        consensus.inner().raft.metrics().borrow().snapshot.is_some_and(|snapshot| snapshot.index >= last)
+    });
+    block_on(raft.trigger().purge_log(last)).unwrap();
+    nodes[leader].wait("has purged its log", |consensus| {
+        consensus.inner().raft.metrics().borrow().purged.is_some_and(|purged| purged.index >= last)
+    });
+    drop(raft);
+    let mut late = Node::new("c", MemberKind::Arbiter);
+    let token = nodes[leader].run().invite(Invitation { node: None, lasts: LONG }).unwrap();
+    block_on(joining::join(late.folder.path(), &token, &late.newcomer())).unwrap();
+    nodes[leader].have_written(&Entry::Votes { node: "c".into(), votes: 2 });
+    late.start();
+    late.wait_to_hear("early");
+    late.wait("has both its votes by one state", |consensus| {
+        consensus.members().get("c").is_some_and(|it| it.votes == 2)
+    });
+    wait_for_voters(&late, 3);
+    nodes[leader].kill();
+    nodes[leader].start();
+    nodes[leader].say("late");
+    late.wait_to_hear("late");
+    assert!(!late.folder.path().join("authority.key").exists(), "an arbiter signs nothing");
+}
+
+fn patient(shortest: Duration, longest: Duration) -> Timing {
+    Timing {
+        election: (shortest, longest),
+        heartbeat: Duration::from_millis(100),
+        calm_heartbeat: Duration::from_millis(200),
+        silence: longest,
+    }
+}
+
+#[test]
+fn a_leader_is_missed_before_an_election_is_overdue_and_before_it_gives_others_up() {
+    use shimai_cluster::grants;
+    for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
+        assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
+        assert!(timing.silence <= timing.election.1 * 2 && timing.silence * 5 / 4 <= lease.unheard());
+    }
+}
+
+#[test]
+fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
+    // A vote has to reach a disk that others may be using.
+    let timing = patient(seconds(1), seconds(3));
+    let nodes = cluster_of(TRIO.map(|(name, kind)| Node { timing, ..Node::new(name, kind) }).into());
+    let leader = leader_of(&nodes);
+    nodes[leader].run().inner().log.close();
+    let error = block_on(nodes[leader].run().propose_here(attribute("lost"))).unwrap_err();
+    // It may have written something of its own before, and lead no longer.
+    assert!(matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader), "{error}");
+    nodes[leader].wait("has failed", |consensus| consensus.failure().is_some());
+    nodes[(leader + 1) % 3].say("on");
+    nodes[leader].wait("leads no longer", |consensus| {
+        !consensus.leadership().borrow().is_ours() && !*consensus.has_quorum().borrow()
+    });
+}
+
+#[test]
+fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
+    let timing = patient(seconds(2), seconds(4));
+    let nodes = TRIO.map(|(name, kind)| {
+        let node = Node::new(name, kind);
+        Node { cables: vec![Cable::to(node.address), Cable::to(node.address)], timing, ..node }
+    });
+    let nodes = cluster_of(nodes.into());
+    let leader = leader_of(&nodes);
+    let (reign, other) = (nodes[leader].run().leadership().borrow().reign, &nodes[(leader + 1) % 3]);
+    let cut = |cable: usize, is_whole| other.cables[cable].is_whole.send(is_whole).expect("somebody uses it");
+    let is_up = |consensus: &Consensus, cable: usize| {
+        let paths = &consensus.members()[other.name].paths;
+        paths
+            .iter()
+            .any(|path| path.address == other.cables[cable].address && matches!(path.state, PathState::Up { .. }))
+    };
+    cut(0, false);
+    nodes[leader].say("by the other way");
+    other.wait_to_hear("by the other way");
+    nodes[leader].wait("sees which is cut", |consensus| !is_up(consensus, 0) && is_up(consensus, 1));
+
+    // Nobody reaches it any more, while it reaches the others.
+    cut(1, false);
+    other.wait("misses the leader", |consensus| !*consensus.has_quorum().borrow());
+    nodes[leader].say("without it");
+    block_on(async { sleep(3 * timing.election.1).await });
+    let voted = other.run().inner().raft.metrics().borrow().vote;
+    assert_ne!(voted.leader_id().node_id, other.run().inner().number, "it has stood for election: {voted}");
+    cut(0, true);
+    cut(1, true);
+    other.wait_to_hear("without it");
+    assert_eq!(nodes[leader].run().leadership().borrow().reign, reign);
+}
+
+#[test]
+fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
+    let nodes = TRIO.map(|(name, kind)| {
+        let node = Node::new(name, kind);
+        Node { cables: vec![Cable::to(node.address)], ..node }
+    });
+    let nodes = cluster_of(nodes.into());
+    let believes_too_long = || {
+        let leader = leader_of(&nodes);
+        let (leader, other) = (&nodes[leader], &nodes[(leader + 1) % 3]);
+        other.wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+        other.cables[0].is_whole_back.send_replace(false);
+        other.wait("misses a leader that hears it", |consensus| !*consensus.has_quorum().borrow());
+        let heard = leader.run().members()[other.name].heard.expect("it was heard");
+        let believed = other.run().majority_heard();
+        other.cables[0].is_whole_back.send_replace(true);
+        believed.is_none_or(|believed| believed.since(heard) > other.timing.silence * 5 / 4)
+    };
+    // On a busy machine a word is late now and then, and taken for newer than it is.
+    assert!(!(0..10).all(|_| believes_too_long()), "it believes until the connection is given up");
+}
+
+/// Until then it answers no renewal of the grant that it has proposed.
+#[test]
+fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() {
+    let mut nodes = cluster(&TRIO);
+    let leader = leader_of(&nodes);
+    nodes.rotate_left(leader);
+    nodes[1..].iter_mut().for_each(Node::kill);
+    let proposal = async { timeout(PROPOSAL_MAX + seconds(1), nodes[0].run().propose_here(attribute("late"))).await };
+    // On a busy machine the lead may have been lost just before.
+    assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "it is given up");
+}
+
+#[test]
+fn impossible_times_are_refused_by_name() {
+    let mut node = Node::new("a", MemberKind::Node);
+    joining::found(node.folder.path(), "test", &node.newcomer()).unwrap();
+    node.timing.heartbeat = node.timing.election.0;
+    let settings = Settings { folder: node.folder.path().into(), listen: Vec::new(), timing: node.timing };
+    let error = block_on(Consensus::start(settings)).unwrap_err().to_string();
+    assert!(error.contains("a heartbeat every 150ms, elections after 150ms to 300ms"), "{error}");
+}
+
+/// Gives a member so many votes, and waits until all know.
+fn weigh(nodes: &[Node], node: &str, votes: usize) {
+    nodes[0].have_written(&Entry::Votes { node: node.into(), votes });
+    for other in nodes.iter().filter(|other| other.running.is_some()) {
+        other.wait("counts them", |consensus| consensus.members().get(node).is_some_and(|it| it.votes == votes));
+        wait_for_voters(other, nodes.len());
+    }
+}
+
+#[test]
+fn two_votes_go_on_without_one_and_one_does_not_without_two() {
+    let mut nodes = cluster(&PAIR);
+    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
+    weigh(&nodes, "b", 2);
+    nodes[0].kill();
+    nodes[1].say("elected by its own votes");
+    nodes[0].start();
+    nodes[0].wait_to_hear("elected by its own votes");
+    nodes[1].kill();
+    nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
+    assert_eq!(nodes[0].run().other_half(), None, "it may lack what the other has decided");
+    nodes[1].start();
+    weigh(&nodes, "b", 1);
+    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
+}
+
+#[test]
+fn who_is_left_with_a_leader_and_no_majority_has_no_quorum() {
+    let mut nodes = cluster(&["a", "b", "c", "d"].map(|name| (name, MemberKind::Node)));
+    let leader = leader_of(&nodes);
+    nodes.swap(0, leader);
+    nodes[1].wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
+    nodes[2..].iter_mut().for_each(Node::kill);
+    nodes[1].wait("knows that half is too few", |consensus| !*consensus.has_quorum().borrow());
+}

@@ -1,0 +1,199 @@
+//! The list of members becomes the set of voters.
+//!
+//! Whoever leads looks again and again at the first difference between the two, and removes it. So nothing has to be remembered
+//! about a change under way, and a change that was interrupted goes on under the next leader. A new member gets the log first, and
+//! its vote once it has it: until then nobody waits for it.
+//!
+//! Of two voters without a third neither can do without the other. So whoever ends its daemon in order gives its vote back while it is
+//! away.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{ChangeMembers, EmptyNode, RaftMetrics};
+use tokio::time::{sleep, timeout};
+
+use super::{Inner, Leadership, ballots};
+use shimai_cluster::state::{ClusterState, Entry};
+
+/// How long one change is waited for, before it is looked at again.
+const CHANGE_MAX: Duration = Duration::from_secs(5);
+
+/// A member that lacks no more entries than this has the log.
+const LAG_MAX: u64 = 16;
+
+/// The next thing to do.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Change(ChangeMembers<u64, EmptyNode>),
+    Dismiss(String),
+}
+
+impl Inner {
+    /// Keeps the voters as the list of members wants them, whenever this member leads.
+    pub(super) async fn keep_voters(self: Arc<Self>) {
+        let metrics = self.raft.metrics();
+        let (mut leadership, mut states) = (self.ways.leadership.subscribe(), self.state.clone());
+        loop {
+            sleep(self.settings.timing.election.1).await;
+            let _ = leadership.wait_for(Leadership::is_ours).await;
+            let step = next_step(&states.borrow_and_update(), &metrics.borrow());
+            let has_learners = metrics.borrow().membership_config.membership().learner_ids().next().is_some();
+            match step {
+                None if !has_learners => _ = timeout(CHANGE_MAX, states.changed()).await,
+                None => {}
+                Some(Step::Dismiss(node)) => {
+                    // If it is not known whether it was followed, it is seen at the next look.
+                    let _ = self.propose_here(Entry::Dismiss { node }).await;
+                }
+                Some(Step::Change(change)) => {
+                    tracing::info!("the voters change: {change:?}");
+                    // Who has only lost its vote goes on hearing the log; a leader that ends goes on leading, and sees its plan through.
+                    let stays = self.stays_member(&change);
+                    match timeout(CHANGE_MAX, self.raft.change_membership(change, stays)).await {
+                        // A leader that is out steps down at its next tick.
+                        Ok(Ok(_)) => self.beat(),
+                        Ok(Err(error)) => tracing::warn!("the voters have not changed: {error}"),
+                        Err(_) => tracing::warn!("the voters have not changed within {CHANGE_MAX:?}"),
+                    }
+                }
+            }
+        }
+    }
+
+    fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
+        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted(&self.state.borrow())))
+    }
+}
+
+/// The ballots of all members that are not leaving.
+fn wanted(state: &ClusterState) -> BTreeSet<u64> {
+    let staying = state.members.iter().filter(|(name, _)| !state.leaving.contains(*name));
+    staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect()
+}
+
+fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<Step> {
+    let membership = metrics.membership_config.membership();
+    let wanted = wanted(state);
+    let known: BTreeSet<u64> = membership.nodes().map(|(number, _)| *number).collect();
+    let voters = membership.get_joint_config().last()?;
+    let are_few = ballots::count(voters.iter().copied()).len() <= 2;
+    let has_gone = |ballot: &u64| {
+        let found = state.members.iter().find(|(_, member)| member.number == ballots::member(*ballot));
+        let ended = found.and_then(|(name, _)| state.status.nodes.get(name)?.ended);
+        are_few && ended.is_some() && ended == found.and_then(|(_, member)| member.incarnation)
+    };
+    if membership.get_joint_config().len() > 1 {
+        // Somebody was interrupted between the two halves of a change.
+        return Some(Step::Change(ChangeMembers::ReplaceAllVoters(voters.clone())));
+    }
+    let surplus: BTreeSet<u64> =
+        voters.iter().filter(|number| !wanted.contains(number) || has_gone(number)).copied().collect();
+    if !surplus.is_empty() && surplus.len() < voters.len() {
+        return Some(Step::Change(ChangeMembers::RemoveVoters(surplus)));
+    }
+    let strangers: BTreeSet<u64> =
+        known.difference(&wanted).filter(|number| !voters.contains(number)).copied().collect();
+    if !strangers.is_empty() {
+        return Some(Step::Change(ChangeMembers::RemoveNodes(strangers)));
+    }
+    let newcomers: BTreeMap<u64, EmptyNode> =
+        wanted.difference(&known).map(|number| (*number, EmptyNode::default())).collect();
+    if !newcomers.is_empty() {
+        return Some(Step::Change(ChangeMembers::AddNodes(newcomers)));
+    }
+    let has_log = |number: &&u64| {
+        let matching = metrics.replication.as_ref().and_then(|progress| progress.get(number).copied().flatten());
+        matching.is_some_and(|matching| matching.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
+    };
+    // One member at a time, so that each is there when it is needed for the next.
+    if let Some(first) = wanted.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
+        let all = wanted.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
+        return Some(Step::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
+    }
+    let is_out = |name: &&String| state.members.get(*name).is_some_and(|member| !known.contains(&member.number));
+    state.leaving.iter().find(is_out).map(|name| Step::Dismiss(name.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{CommittedLeaderId, LogId, Membership, StoredMembership};
+
+    use super::*;
+    use shimai_cluster::state::{Incarnation, Member, MemberKind};
+    use shimai_cluster::status::NodeStatus;
+
+    /// What follows from members 1, 2 and so on, `a` being the first, these of whom leave; from the voters, two sets during a change;
+    /// and from how much of a log with 100 entries those others have that get it.
+    fn check(members: u64, leaving: &[&str], voters: &[&[u64]], logs: &[(u64, u64)], expected: Option<Step>) {
+        let (state, metrics) = scene(members, leaving, voters, logs);
+        assert_eq!(next_step(&state, &metrics), expected);
+    }
+
+    fn scene(
+        members: u64,
+        leaving: &[&str],
+        voters: &[&[u64]],
+        logs: &[(u64, u64)],
+    ) -> (ClusterState, RaftMetrics<u64, EmptyNode>) {
+        let mut state = ClusterState::default();
+        for (number, name) in (1..=members).zip('a'..) {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            state.members.insert(name.into(), Member { number, kind, addresses, fingerprint, incarnation: None });
+        }
+        state.leaving = leaving.iter().map(|name| (*name).to_owned()).collect();
+        let configurations = voters.iter().map(|voters| voters.iter().copied().collect()).collect();
+        let learners: BTreeSet<u64> = logs.iter().map(|(number, _)| *number).collect();
+        let log_id = |index| LogId::new(CommittedLeaderId::new(1, 1), index);
+        let mut metrics = RaftMetrics::new_initial(1);
+        let membership = Membership::new(configurations, learners);
+        metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
+        metrics.last_log_index = Some(100);
+        metrics.replication = Some(logs.iter().map(|(number, index)| (*number, Some(log_id(*index)))).collect());
+        (state, metrics)
+    }
+
+    fn set(numbers: &[u64]) -> BTreeSet<u64> {
+        numbers.iter().copied().collect()
+    }
+
+    #[test]
+    fn the_voters_follow_the_list_of_members_step_by_step() {
+        let change = |change| Some(Step::Change(change));
+        check(2, &[], &[&[1, 2]], &[], None);
+        let newcomer = BTreeMap::from([(3, EmptyNode::default())]);
+        check(3, &[], &[&[1, 2]], &[], change(ChangeMembers::AddNodes(newcomer)));
+        check(3, &[], &[&[1, 2]], &[(3, 20)], None);
+        check(3, &[], &[&[1, 2]], &[(3, 90)], change(ChangeMembers::AddVoterIds(set(&[3]))));
+        check(3, &["c"], &[&[1, 2, 3]], &[], change(ChangeMembers::RemoveVoters(set(&[3]))));
+        check(3, &["c"], &[&[1, 2]], &[(3, 90)], change(ChangeMembers::RemoveNodes(set(&[3]))));
+        check(3, &["c"], &[&[1, 2]], &[], Some(Step::Dismiss("c".into())));
+    }
+
+    #[test]
+    fn a_change_that_was_interrupted_is_finished_first() {
+        let finish = Some(Step::Change(ChangeMembers::ReplaceAllVoters(set(&[1, 2, 3]))));
+        check(4, &["b"], &[&[1, 2], &[1, 2, 3]], &[], finish);
+    }
+
+    #[test]
+    fn somebody_always_stays() {
+        check(0, &[], &[&[1]], &[], None);
+    }
+
+    #[test]
+    fn of_two_voters_one_that_has_ended_in_order_gives_its_vote_back() {
+        let step = |members: u64, voters: &[u64], is_back: bool| {
+            let (mut state, metrics) = scene(members, &[], &[voters], &[(2, 99)]);
+            let start = |counter| Some(Incarnation { counter, random: 0 });
+            state.members.get_mut("b").unwrap().incarnation = start(if is_back { 2 } else { 1 });
+            state.status.nodes.insert("b".into(), NodeStatus { ended: start(1), ..NodeStatus::default() });
+            next_step(&state, &metrics)
+        };
+        assert_eq!(step(2, &[1, 2], false), Some(Step::Change(ChangeMembers::RemoveVoters(set(&[2])))));
+        assert_eq!(step(2, &[1], false), None, "it gets the log, and no vote");
+        assert_eq!(step(2, &[1], true), Some(Step::Change(ChangeMembers::AddVoterIds(set(&[2])))));
+        assert_eq!(step(3, &[1, 2, 3], false), None, "the others are a majority");
+    }
+}

@@ -1,0 +1,356 @@
+//! What operators say to the manager, and what it answers.
+//!
+//! Words that change the configuration change it on any member: the new one is written if nobody has changed it meanwhile, else the
+//! words are followed once more from what holds then.
+//!
+//! Not here: what words mean (`cluster::words`).
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::Manager;
+use super::consensus::ProposeError;
+use super::joining::{AdmissionError, Invitation};
+use super::outlook::{is_heard, now};
+use super::power::prepare;
+use shimai_cluster::agent::answer;
+use shimai_cluster::agent::catalogue::{self, Objection};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::domain;
+use shimai_cluster::effective;
+use shimai_cluster::history::Report;
+use shimai_cluster::picture;
+use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_cluster::timeline::Happening;
+use shimai_cluster::words::{self, Change, Command, Wish, WordError};
+use shimai_io::clock;
+
+/// How often words are followed anew because somebody else was faster.
+const TRIES: u32 = 10;
+
+/// How long a member may take to leave until it is said that it has not yet.
+const FAREWELL: Duration = Duration::from_secs(10);
+
+/// How long a token lasts.
+const TOKEN_LASTS: Duration = Duration::from_secs(600);
+
+/// Where is said what is waited for.
+pub type Tell = Arc<dyn Fn(String) + Send + Sync>;
+
+/// Why something was not done.
+#[derive(Debug, Error)]
+pub enum DeskError {
+    /// The words mean nothing.
+    #[error(transparent)]
+    Words(#[from] WordError),
+    /// An agent would not take it.
+    #[error(transparent)]
+    Agent(#[from] Objection),
+    /// A file means nothing.
+    #[error("{file}: {source}; nothing has changed")]
+    Import {
+        /// Which.
+        file: String,
+        /// Why.
+        source: Box<words::ImportError>,
+    },
+    /// The members do not agree on anything now.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// It does not fit what holds.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// It does not fit the state of a service.
+    #[error(transparent)]
+    Service(#[from] domain::Refusal),
+    /// No node is let in.
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
+    /// A number that nobody has given.
+    #[error("there is no revision {0}; `shimai config history` lists them")]
+    Revision(u64),
+    /// It does not fit what is so now.
+    #[error("{0}")]
+    Unfit(String),
+    /// Nobody could rely on what is done here.
+    #[error("this part of the cluster has no majority, so nobody could rely on what is done here")]
+    NoMajority,
+    /// Others change the configuration all the time.
+    #[error("the configuration was changed {TRIES} times meanwhile; try again")]
+    Busy,
+}
+
+impl DeskError {
+    /// The command that helps, without the program's name. `typed`: what was not understood or not done.
+    #[must_use]
+    pub fn next(&self, typed: &[String]) -> Option<String> {
+        match self {
+            Self::Words(
+                WordError::Unknown { at, what: "command", .. } | WordError::Missing { at, what: "a command", .. },
+            ) => {
+                let known = typed.iter().take(*at).map(String::as_str);
+                Some(known.chain(["--help"]).collect::<Vec<_>>().join(" "))
+            }
+            Self::Propose(_) | Self::NoMajority => Some("quorum status".into()),
+            Self::Revision(_) => Some("config history".into()),
+            _ => None,
+        }
+    }
+
+    /// Whether it is only a matter of what was typed.
+    #[must_use]
+    pub const fn is_usage(&self) -> bool {
+        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
+    }
+}
+
+impl Manager {
+    /// Does what the words say; what there is to read afterwards. What it waits for meanwhile is told.
+    ///
+    /// # Errors
+    /// It cannot be understood, or not be done.
+    pub async fn perform(self: &Arc<Self>, words: &[String], by: &str, tell: &Tell) -> Result<String, DeskError> {
+        for _ in 0..TRIES {
+            let state = self.consensus.state().borrow().clone();
+            let written = effective::written(&state);
+            let change = match words::read(&written, words)? {
+                Command::Show(text) => return Ok(text),
+                Command::Edit(change) => self.advised(&written, *change, words).await?,
+                Command::Wish(wish) => match self.wish(wish, by, tell).await? {
+                    Outcome::Said(text) => return Ok(text),
+                    Outcome::Change(change) => *change,
+                },
+            };
+            match self.write(state.revision(), &change, words, by).await {
+                Err(DeskError::Refused(Refusal::Revision { .. })) => {}
+                written => return written.map(|()| said(&change)),
+            }
+        }
+        Err(DeskError::Busy)
+    }
+
+    /// Which agents the words are about is known once they were read; with what these say they are read again.
+    async fn advised(&self, before: &Configuration, mut change: Change, words: &[String]) -> Result<Change, DeskError> {
+        let catalogue = self.catalogue(before, &change.configuration).await;
+        if let Command::Edit(advised) = words::read_advised(before, &catalogue, words)? {
+            change = *advised;
+        }
+        catalogue::judge(&catalogue, before, &mut change, false)?;
+        Ok(change)
+    }
+
+    /// Changes the configuration in a way for which there are no words.
+    pub(super) async fn amend(
+        &self,
+        edit: impl Fn(&mut Configuration),
+        sentence: &str,
+        by: &str,
+    ) -> Result<(), DeskError> {
+        for _ in 0..TRIES {
+            let state = self.consensus.state().borrow().clone();
+            let mut configuration = effective::written(&state);
+            edit(&mut configuration);
+            let change = Change { configuration, ..Change::default() };
+            match self.write(state.revision(), &change, &[sentence.to_owned()], by).await {
+                Err(DeskError::Refused(Refusal::Revision { .. })) => {}
+                written => return written,
+            }
+        }
+        Err(DeskError::Busy)
+    }
+
+    async fn write(&self, from: u64, change: &Change, words: &[String], by: &str) -> Result<(), DeskError> {
+        let revision = Revision {
+            number: 0,
+            at: now(),
+            by: by.to_owned(),
+            sentence: words::without_secret_words(words).join(" "),
+            configuration: change.configuration.clone(),
+        };
+        self.consensus.propose(Entry::Configure { from, revision }).await??;
+        for report in &change.reports {
+            self.consensus.propose(Entry::Report(report.clone())).await??;
+        }
+        Ok(())
+    }
+
+    async fn wish(self: &Arc<Self>, wish: Wish, by: &str, tell: &Tell) -> Result<Outcome, DeskError> {
+        let state = self.consensus.state().borrow().clone();
+        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let said = |text: String| Ok(Outcome::Said(text));
+        match wish {
+            Wish::Status { words } => said(self.status(&words)),
+            Wish::Why { service } => said(self.why(&service).unwrap_or_default()),
+            Wish::Votes { is_explained } => said(self.votes(is_explained)),
+            Wish::Weigh { node, votes } => said(self.weigh(node, votes).await?),
+            Wish::Forecast { lost, cuts, bad_disks } => {
+                said(self.forecast(&lost, &cuts, &bad_disks).map_err(DeskError::Unfit)?)
+            }
+            Wish::Membership(_) => {
+                Err(DeskError::Unfit("members come and go by what is typed on them, not by a configuration".into()))
+            }
+            Wish::Restart { service, node } => {
+                // Goes on if whoever has asked is gone: it must not stay stopped.
+                let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(tell));
+                said(tokio::spawn(restart).await.unwrap_or_else(|_| Err(DeskError::Busy))?)
+            }
+            Wish::Fence { node, stays_off } => said(self.fence(node, stays_off, by, tell).await?),
+            Wish::Confirm { node } => said(self.confirm(node, by).await?),
+            Wish::FencingHistory { node } => said(self.fencing_history(node.as_deref()).await),
+            Wish::Devices => said(self.fencing_devices().await),
+            Wish::Prepare { disk, nodes, is_forced } => said(
+                tokio::task::spawn_blocking(move || prepare(&disk, &nodes, is_forced))
+                    .await
+                    .unwrap_or(Err(DeskError::Busy))?,
+            ),
+            Wish::CheckFencing => said(self.check_fencing().await?),
+            Wish::Agents { part } => said(self.agents(&part).await),
+            Wish::Describe { agent } => said(self.describe(&agent).await?),
+            Wish::Leftovers { services } => said(self.leftovers(&written, &services).await),
+            Wish::FencingAgents => said(self.fencing_agents().await),
+            Wish::Leave { service, is_lasting, is_for_promoted } => {
+                let change = domain::leave(&written, &status, now(), (&service, is_lasting, is_for_promoted))?;
+                Ok(Outcome::Change(Box::new(change)))
+            }
+            Wish::Operate { service, operation, node, is_forced } => {
+                let wanted = (service.as_str(), operation, node.as_deref(), is_forced);
+                Ok(Outcome::Change(Box::new(domain::operate(&written, &status, now(), wanted)?)))
+            }
+            Wish::Cleanup { services, node, .. } => {
+                let all = if services.is_empty() { vec![None] } else { services.into_iter().map(Some).collect() };
+                for service in all {
+                    let node = node.clone();
+                    self.consensus.propose(Entry::Report(Report::Cleanup { service, node })).await??;
+                }
+                said("failures are forgotten, and the services looked at anew".into())
+            }
+            Wish::Failures { services, node } => said(picture::failures(&state.status, &services, node.as_deref())),
+            // In which words, is decided where somebody reads them.
+            Wish::Timeline(telling) => {
+                let happenings: Vec<&Happening> = state.timeline.after(telling.after).collect();
+                said(serde_json::to_string(&happenings).expect("happenings have text for keys"))
+            }
+            Wish::Save { file, .. } | Wish::Load { file, text: None, .. } => {
+                Err(DeskError::Unfit(format!("the daemon does not open {file}: `shimai` does")))
+            }
+            Wish::Load { file, text: Some(text), replaces, is_forced } => {
+                let change = words::import(&written, &text, replaces);
+                let mut change = change.map_err(|source| DeskError::Import { file, source: Box::new(source) })?;
+                let catalogue = self.catalogue(&written, &change.configuration).await;
+                catalogue::judge(&catalogue, &written, &mut change, is_forced)?;
+                Ok(Outcome::Change(Box::new(change)))
+            }
+            Wish::Revisions => {
+                let mut text = String::new();
+                for revision in &state.revisions {
+                    let at = shimai_io::date::date(revision.at.0);
+                    let _ = writeln!(text, "{:4}  {at}  {}  {}", revision.number, revision.by, revision.sentence);
+                }
+                said(text.trim_end().to_owned())
+            }
+            Wish::Difference { from, to } => {
+                let latest = state.revision();
+                let to = to.unwrap_or(latest);
+                let from = from.unwrap_or(to.saturating_sub(1));
+                let of = |number: u64| {
+                    let revision = state.revisions.iter().find(|revision| revision.number == number);
+                    revision.map(|revision| revision.configuration.clone()).ok_or(DeskError::Revision(number))
+                };
+                said(words::difference(&of(from)?, &of(to)?).join("\n"))
+            }
+            Wish::Return { to } => {
+                let revision = state.revisions.iter().find(|revision| revision.number == to);
+                let revision = revision.ok_or(DeskError::Revision(to))?;
+                let sentence = format!("revision {to} holds again");
+                let configuration = revision.configuration.clone();
+                Ok(Outcome::Change(Box::new(Change { configuration, sentence, ..Change::default() })))
+            }
+            Wish::Debug { service, operation } => said(self.call_by_hand(&written, &service, &operation).await?),
+        }
+    }
+
+    /// Calls an agent here, whatever the plan says, and shows what it answers.
+    async fn call_by_hand(&self, all: &Configuration, service: &str, operation: &str) -> Result<String, DeskError> {
+        let call = effective::call_by_hand(all, service, operation, self.consensus.node());
+        let call = call.ok_or_else(|| DeskError::Unfit(format!("{service} is not one that an agent looks after")))?;
+        let answer = self.host.run(&call).await;
+        let code = answer.code.map_or("no code".to_owned(), |code| format!("{code} ({})", answer::words(code)));
+        Ok(format!("{operation} of {service} has returned {code}\n{}", answer.reason).trim_end().to_owned())
+    }
+
+    /// A token for one more node.
+    ///
+    /// # Errors
+    /// This member may not let anybody in, or too many are invited.
+    pub fn invite(&self, node: Option<String>) -> Result<String, DeskError> {
+        Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LASTS })?.to_string())
+    }
+
+    /// Gives a member so many votes, unless nobody could decide afterwards.
+    async fn weigh(&self, node: String, votes: usize) -> Result<String, DeskError> {
+        let mut electorate = self.electorate(&self.consensus.latest());
+        electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
+        if !electorate.has_majority() {
+            return Err(DeskError::Unfit(format!("bring back who is missing first; else:\n{}", electorate.status())));
+        }
+        self.consensus.propose(Entry::Votes { node, votes }).await??;
+        Ok(format!("In a moment:\n{}", electorate.explain()))
+    }
+
+    /// Lets a member go for good.
+    ///
+    /// # Errors
+    /// There is no such member, or no majority, or services run there and it is not forced.
+    pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, DeskError> {
+        let members = self.consensus.members();
+        let Some(member) = members.get(node) else {
+            let known: Vec<&str> = members.keys().map(String::as_str).collect();
+            return Err(DeskError::Unfit(format!("there is no member {node:?}; there is {}", known.join(", "))));
+        };
+        let running = self.running_on(node);
+        if !is_forced && !running.is_empty() && is_heard(clock::now(), member) {
+            let why =
+                format!("{} runs on {node}; `shimai node standby {node}` moves it away first", running.join(", "));
+            return Err(DeskError::Unfit(why));
+        }
+        self.consensus.dismiss(node).await??;
+        let (begun, mut states) = (clock::now(), self.consensus.state());
+        while states.borrow().members.contains_key(node) && clock::now().since(begun) < FAREWELL {
+            let _ = tokio::time::timeout(FAREWELL, states.changed()).await;
+        }
+        let state = states.borrow();
+        let is = match state.members.contains_key(node) {
+            true => "leaves as soon as the others can do without its vote",
+            false => "has left",
+        };
+        Ok(format!(
+            "{node} {is}; typed there, `shimai cluster destroy --force --confirm {}` ends what is left of it",
+            state.name
+        ))
+    }
+
+    /// Services that run on a node, as far as is known.
+    #[must_use]
+    pub fn running_on(&self, node: &str) -> Vec<String> {
+        let (_, _, plan) = self.plan();
+        let is_there = |fate: &&shimai_cluster::plan::Fate| fate.before.nodes.iter().any(|other| other == node);
+        plan.fates.iter().filter(is_there).map(|fate| fate.service.clone()).collect()
+    }
+}
+
+/// What a wish has come to.
+enum Outcome {
+    Said(String),
+    Change(Box<Change>),
+}
+
+fn said(change: &Change) -> String {
+    let mut text = change.sentence.clone();
+    for hint in &change.hints {
+        let _ = write!(text, "\n{hint}");
+    }
+    text
+}

@@ -1,0 +1,175 @@
+//! Whether fencing would work, asked while nobody needs it: devices that answer, nodes that they know, secrets that are there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use super::agents::Agents;
+use super::pill::Disk;
+use shimai_cluster::fencing::built_in::POISON_PILL;
+use shimai_cluster::fencing::call::{Answer, Call, Power};
+use shimai_cluster::fencing::device::{Device, Verb};
+use shimai_cluster::fencing::hosts::{HostCheck, Listing};
+use shimai_cluster::fencing::machine::Fencing;
+use shimai_cluster::fencing::parameters::secret_file;
+
+/// How long a device may take if it says nothing else.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Something that was found out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// About which device or node.
+    pub subject: String,
+    /// Whether it is as it should be.
+    pub is_good: bool,
+    /// What.
+    pub words: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}{}", self.subject, if self.is_good { "" } else { "PROBLEM: " }, self.words)
+    }
+}
+
+/// Looks at every device and every node. One device after the other, since many take only one visitor.
+pub(super) async fn check(
+    agents: &Agents,
+    fencing: &Fencing,
+    nodes: &BTreeMap<String, BTreeMap<String, String>>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    // Whom each device has answered about.
+    let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for device in fencing.devices() {
+        let mut tell = |is_good, words| findings.push(Finding { subject: device.name.clone(), is_good, words });
+        device.faults().into_iter().chain(device.advice()).chain(secrets(device)).for_each(|fault| tell(false, fault));
+        if device.metadata.is_none() || device.lacks_unfencing() {
+            continue;
+        }
+        let answer = ask(agents, device, (Verb::Monitor, PATIENCE), None, None).await;
+        if !answer.is_success() {
+            tell(false, format!("it does not answer: {answer}"));
+            continue;
+        }
+        tell(true, "it answers".into());
+        let listing = match device.offers(Verb::List) {
+            true => match ask(agents, device, (Verb::List, PATIENCE), None, None).await {
+                Answer::Ended { code: 0, output, .. } => Some(Listing::read(&output)),
+                _ => None,
+            },
+            false => None,
+        };
+        for node in nodes.keys() {
+            let is_meant = match device.host_check() {
+                HostCheck::StaticList => device.hosts.names(node),
+                HostCheck::DynamicList => listing.as_ref().is_some_and(|listing| device.hosts.is_listed(node, listing)),
+                HostCheck::Status | HostCheck::None => true,
+            };
+            if !is_meant {
+                continue;
+            }
+            if !device.offers(Verb::Status) {
+                tell(true, format!("it cannot be asked whether {node} is on"));
+                known.entry(&device.name).or_default().insert(node);
+                continue;
+            }
+            let answer = ask(agents, device, (Verb::Status, PATIENCE), Some(node), listing.as_ref()).await;
+            match answer.power() {
+                Some(power) => {
+                    let word = if power == Power::On { "on" } else { "off" };
+                    tell(true, format!("{node} is {word}"));
+                    known.entry(&device.name).or_default().insert(node);
+                }
+                // A device that asks for everybody's status need not know everybody.
+                None if device.host_check() == HostCheck::Status => {}
+                None => tell(false, format!("it does not know {node}: {answer}")),
+            }
+        }
+    }
+    for (node, attributes) in nodes {
+        findings.push(judge_node(fencing, node, attributes, &known));
+    }
+    findings
+}
+
+/// Whether one device answers; why not. What could be better about it is for [`check`] to say.
+pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration) -> Result<(), String> {
+    device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
+    if device.lacks_unfencing() {
+        return Err(device.faults().join("; "));
+    }
+    if !device.offers(Verb::Monitor) {
+        return Ok(());
+    }
+    let timeout = device.timeout(Verb::Monitor, limit).min(limit);
+    device.manners.entry(Verb::Monitor).or_default().timeout = Some(timeout);
+    let answer = ask(agents, &device, (Verb::Monitor, PATIENCE), None, None).await;
+    if answer.is_success() { Ok(()) } else { Err(format!("it does not answer: {answer}")) }
+}
+
+/// Whether there is a way to fence the node in which every device has answered about it.
+fn judge_node(
+    fencing: &Fencing,
+    node: &str,
+    attributes: &BTreeMap<String, String>,
+    known: &BTreeMap<&str, BTreeSet<&str>>,
+) -> Finding {
+    let answers = |name: &&String| known.get(name.as_str()).is_some_and(|nodes| nodes.contains(node));
+    let ways = fencing.levels_of(node, attributes);
+    let good: Vec<&Vec<String>> = ways.iter().filter(|devices| devices.iter().all(|name| answers(&name))).collect();
+    let ends = good.iter().any(|devices| fencing.ends_the_run(devices));
+    let words = match (ways.len(), good.len()) {
+        (0, _) => "no device can fence it".into(),
+        (all, 0) => format!("it cannot be fenced now: none of its {all} levels works"),
+        (all, some) if some < all => format!("{some} of its {all} levels work"),
+        _ if !ends => {
+            "it can be fenced, but its run does not end for certain: a pair does not fail over by itself".into()
+        }
+        _ => "it can be fenced".into(),
+    };
+    Finding { subject: node.to_owned(), is_good: good.len() == ways.len() && !ways.is_empty(), words }
+}
+
+/// Tells a device one thing, for which it has that long if it says nothing else.
+pub(super) async fn ask(
+    agents: &Agents,
+    device: &Device,
+    (verb, limit): (Verb, Duration),
+    node: Option<&str>,
+    listing: Option<&Listing>,
+) -> Answer {
+    let call = Call {
+        ticket: 0,
+        device: device.name.clone(),
+        agent: device.agent.clone(),
+        verb,
+        target: node.map(str::to_owned),
+        input: device.input(verb, node, listing),
+        timeout: device.timeout(verb, limit),
+    };
+    agents.run(&call).await
+}
+
+/// Files with secrets that are missing, or that anybody can read; a disk that others may not see.
+fn secrets(device: &Device) -> Vec<String> {
+    let mut faults = Vec::new();
+    for (name, path) in device.parameters.0.iter().filter_map(|(name, value)| Some((name, secret_file(value)?))) {
+        match std::fs::metadata(path) {
+            Err(error) => faults.push(format!("{name}: {path}: {error}")),
+            Ok(status) if status.permissions().mode() & 0o004 != 0 => {
+                faults.push(format!("{name}: {path} can be read by everybody; chmod 600 {path}"));
+            }
+            Ok(_) => {}
+        }
+    }
+    let disk = device.parameters.0.get("disk").filter(|_| device.agent == POISON_PILL);
+    if let Some(disk) = disk.and_then(|disk| Disk::open(Path::new(disk)).ok()).filter(|disk| !disk.is_direct()) {
+        let names = disk.names().join(" ");
+        faults.push(format!("what {names} write there may stay in their memory: the file system has no O_DIRECT"));
+    }
+    faults
+}

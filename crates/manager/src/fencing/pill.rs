@@ -1,0 +1,390 @@
+//! The poison pill: a node is told on a shared disk to end itself, and is believed only if it does.
+//!
+//! ```text
+//! killer: order ─▶ disk          victim, each second: reads its order, writes its life
+//!         watches the life  ◀──  "taken", then nothing more       ─▶ done after 5 s of silence
+//!                           ◀──  another start                    ─▶ done: the old one has ended
+//!                           ◀──  nothing, for so long that its    ─▶ done, but only if it has said that it has a watchdog
+//!                                patience and its watchdog are over
+//! ```
+//!
+//! Not here: the victim's side (`watcher`), the bytes (`cluster::fencing::slot`).
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use thiserror::Error;
+
+use shimai_cluster::fencing::call::{Answer, Call};
+use shimai_cluster::fencing::device::Verb;
+use shimai_cluster::fencing::slot::{BLOCK, Directory, Ending, Life, Order, PLACE_BLOCKS, SlotError};
+use shimai_cluster::grants::Mark;
+use shimai_io::block_file::{BlockFile, BlockFileError, Claim, Create, Mode};
+use shimai_io::buffer::BufferPool;
+use shimai_io::{clock, random};
+use shimai_model::time::Instant;
+
+/// How often a node reads its slot.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a node that has taken an order must be silent until it is believed. If it cannot end itself it speaks again before that.
+pub(super) const SILENCE: Duration = Duration::from_secs(5);
+
+/// How often the killer looks.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// For how long a node that lives may be silent: it beats each second, and the disk may be busy.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// How often a block with a wrong checksum is read: its writer may have been at it.
+const LOOKS: usize = 5;
+
+/// The size of a new file: places for all names that fit.
+const FILE_BYTES: u64 = 16 << 20;
+
+/// What can go wrong with a poison-pill disk.
+#[derive(Debug, Error)]
+pub enum PillError {
+    /// The disk does not work.
+    #[error(transparent)]
+    Disk(#[from] BlockFileError),
+    /// What it says makes no sense.
+    #[error("{path}: {source}", path = path.display())]
+    Slot {
+        /// Which disk.
+        path: PathBuf,
+        /// Why not.
+        source: SlotError,
+    },
+    /// Something else is on it.
+    #[error("{path}: there are other data on it; they are lost if it is prepared", path = path.display())]
+    InUse {
+        /// Which disk.
+        path: PathBuf,
+    },
+    /// It is too small.
+    #[error("{path}: it has {found} bytes, and needs {needed}", path = path.display())]
+    Small {
+        /// Which disk.
+        path: PathBuf,
+        /// Its size.
+        found: u64,
+        /// What so many nodes need.
+        needed: u64,
+    },
+    /// The node has no place there.
+    #[error("{path}: {node} has no place on it, only {names}", path = path.display())]
+    Stranger {
+        /// Which disk.
+        path: PathBuf,
+        /// Who.
+        node: String,
+        /// Who has one.
+        names: String,
+    },
+    /// What is read there may be old.
+    #[error("{path}: its file system has no direct I/O, so what another machine writes may not be seen", path = path.display())]
+    Cached {
+        /// Which disk.
+        path: PathBuf,
+    },
+    /// A number could not be drawn, or a thread not begun.
+    #[error("the system has nothing left: {0}")]
+    System(#[from] std::io::Error),
+}
+
+/// A poison-pill disk.
+#[derive(Debug)]
+pub struct Disk {
+    file: BlockFile,
+    pool: BufferPool,
+    directory: Directory,
+}
+
+/// Gives nodes places on a disk; who has one keeps it. A file that is missing is made.
+///
+/// # Errors
+/// If the disk does not work, is too small, or has other data and `overwrites` is not said.
+pub fn prepare(path: &Path, nodes: &[String], overwrites: bool) -> Result<Directory, PillError> {
+    let file = open(path, Create::IfMissing { bytes: FILE_BYTES }, 0)?;
+    let pool = BufferPool::with_limit(0);
+    let first = read(&file, &pool, 0)?;
+    let is_blank = first.iter().all(|byte| *byte == 0);
+    let mut directory = match Directory::decode(&first) {
+        Ok(directory) => directory,
+        Err(_) if is_blank || overwrites => Directory { disk: random::random_u64()?, names: Vec::new() },
+        Err(_) => return Err(PillError::InUse { path: path.to_owned() }),
+    };
+    let fail = |source| PillError::Slot { path: path.to_owned(), source };
+    for node in nodes.iter().filter(|node| !directory.names.contains(node)).collect::<Vec<_>>() {
+        directory.names.push(node.clone());
+        let block = directory.order_block(node).expect("it has just been given one");
+        let needed = (block + PLACE_BLOCKS) * BLOCK as u64;
+        if file.size() < needed {
+            return Err(PillError::Small { path: path.to_owned(), found: file.size(), needed });
+        }
+        (block..block + PLACE_BLOCKS).try_for_each(|block| write(&file, &pool, block, &[0; BLOCK]))?;
+    }
+    write(&file, &pool, 0, &directory.encode().map_err(fail)?)?;
+    Ok(directory)
+}
+
+impl Disk {
+    /// Opens a disk that was prepared.
+    ///
+    /// # Errors
+    /// If it does not work, or is none.
+    pub fn open(path: &Path) -> Result<Self, PillError> {
+        let (file, pool) = (open(path, Create::Never, 0)?, BufferPool::with_limit(1 << 16));
+        let directory = looked(|| Ok(Directory::decode(&read(&file, &pool, 0)?)));
+        let directory = directory?.map_err(|source| PillError::Slot { path: path.to_owned(), source })?;
+        Ok(Self { file, pool, directory })
+    }
+
+    /// Who has a place.
+    #[must_use]
+    pub fn names(&self) -> &[String] {
+        &self.directory.names
+    }
+
+    /// Whether other machines see what is written here: what goes through the page cache may stay there.
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.file.is_direct()
+    }
+
+    /// What a node is told.
+    pub(super) fn order(&self, node: &str) -> Result<Option<Order>, PillError> {
+        let block = self.block(node)?;
+        self.judged(looked(|| Ok(Order::decode(&read(&self.file, &self.pool, block)?)))?)
+    }
+
+    /// The last that a node has said.
+    pub(super) fn life(&self, node: &str) -> Result<Option<Life>, PillError> {
+        let block = self.block(node)? + 1;
+        self.judged(looked(|| Ok(Life::decode(&read(&self.file, &self.pool, block)?)))?)
+    }
+
+    /// Tells a node.
+    pub(super) fn put_order(&self, node: &str, order: &Order) -> Result<(), PillError> {
+        write(&self.file, &self.pool, self.block(node)?, &order.encode())
+    }
+
+    /// Says that a node listens.
+    pub(super) fn put_life(&self, node: &str, life: &Life) -> Result<(), PillError> {
+        write(&self.file, &self.pool, self.block(node)? + 1, &life.encode())
+    }
+
+    /// Writes a node's mark, durably, and then reads the other one's (`grants::Mark`).
+    ///
+    /// # Errors
+    /// The disk does not work, one of the two has no place on it, or the write of a daemon that was killed is still on its way.
+    pub fn exchange(&self, node: &str, mark: Mark, other: &str) -> Result<Option<Mark>, PillError> {
+        let (own, other) = (self.block(node)? + 2, self.block(other)? + 2);
+        let file = open(self.file.path(), Create::Never, own)?;
+        if !file.is_direct() {
+            return Err(PillError::Cached { path: file.path().to_owned() });
+        }
+        file.lock()?;
+        write(&file, &self.pool, own, &mark.encode())?;
+        self.judged(looked(|| Ok(Mark::decode(&read(&file, &self.pool, other)?)))?)
+    }
+
+    fn block(&self, node: &str) -> Result<u64, PillError> {
+        let (path, names) = (self.file.path().to_owned(), self.directory.names.join(" "));
+        self.directory.order_block(node).ok_or_else(|| PillError::Stranger { path, node: node.to_owned(), names })
+    }
+
+    fn judged<T>(&self, found: Result<T, SlotError>) -> Result<T, PillError> {
+        found.map_err(|source| PillError::Slot { path: self.file.path().to_owned(), source })
+    }
+}
+
+/// `block` is what a lock would be for.
+fn open(path: &Path, create: Create, block: u64) -> Result<BlockFile, PillError> {
+    // A part of it: the process may have it open several times, and others keep away from the device all the same.
+    let claim = Claim::Part { start: block * BLOCK as u64, bytes: BLOCK as u64 };
+    Ok(BlockFile::open(path, Mode { direct: true, create, claim, ..Mode::default() })?)
+}
+
+fn read(file: &BlockFile, pool: &BufferPool, block: u64) -> Result<Vec<u8>, PillError> {
+    let mut buffer = pool.take(BLOCK);
+    file.read_at(&mut buffer, block * BLOCK as u64)?;
+    Ok(buffer.to_vec())
+}
+
+fn write(file: &BlockFile, pool: &BufferPool, block: u64, bytes: &[u8]) -> Result<(), PillError> {
+    file.write_at(&pool.copy_of(bytes), block * BLOCK as u64)?;
+    Ok(file.sync()?)
+}
+
+/// Reads again what may have been read while it was written.
+fn looked<T>(
+    mut look: impl FnMut() -> Result<Result<T, SlotError>, PillError>,
+) -> Result<Result<T, SlotError>, PillError> {
+    for _ in 1..LOOKS {
+        match look()? {
+            Err(SlotError::Checksum) => clock::pause(Duration::from_millis(20)),
+            found => return Ok(found),
+        }
+    }
+    look()
+}
+
+/// Answers like an agent would.
+pub(super) async fn run(own: &str, call: &Call) -> Answer {
+    let (own, call, limit) = (own.to_owned(), call.clone(), call.timeout);
+    // The disk may never answer. The thread is then lost, and the call is not.
+    let work = tokio::task::spawn_blocking(move || act(&own, &call));
+    match tokio::time::timeout(limit, work).await {
+        Ok(Ok(Ok((code, output)))) => Answer::Ended { code, output, errors: String::new() },
+        Ok(Ok(Err(error))) => Answer::Ended { code: 1, output: String::new(), errors: error.to_string() },
+        Ok(Err(error)) => Answer::Failed(error.to_string()),
+        Err(_) => Answer::TimedOut,
+    }
+}
+
+fn act(own: &str, call: &Call) -> Result<(i32, String), PillError> {
+    let disk = Disk::open(Path::new(call.input.0.get("disk").map_or("", String::as_str)))?;
+    let target = call.target.as_deref().unwrap_or_default();
+    match call.verb {
+        Verb::List => Ok((0, disk.names().join("\n"))),
+        Verb::Monitor => disk.life(own).map(|_| (0, String::new())),
+        Verb::Status => disk.status(target),
+        Verb::Off => disk.shoot(own, target, Ending::Off, call.timeout),
+        Verb::Reboot => disk.shoot(own, target, Ending::Reboot, call.timeout),
+        Verb::On => Ok((1, "a node that is off reads no disk".into())),
+    }
+}
+
+impl Disk {
+    fn status(&self, node: &str) -> Result<(i32, String), PillError> {
+        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never listened to this disk"))) };
+        let begun = clock::now();
+        while clock::now().since(begun) < PAUSE_MAX {
+            clock::pause(LOOK);
+            if self.life(node)?.is_some_and(|life| life != first) {
+                return Ok((0, "Status: ON".into()));
+            }
+        }
+        Ok((2, "Status: OFF".into()))
+    }
+
+    fn shoot(&self, own: &str, node: &str, ending: Ending, limit: Duration) -> Result<(i32, String), PillError> {
+        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never listened to this disk"))) };
+        // Zero is what a node writes that has taken none.
+        let number = random::random_u64()?.max(1);
+        let begun = clock::now();
+        self.put_order(node, &Order { number, incarnation: first.incarnation, ending, by: own.to_owned() })?;
+        let mut watch = Watch { number, first, last: first, written: clock::now(), heard: clock::now() };
+        loop {
+            clock::pause(LOOK);
+            let now = clock::now();
+            if let Some(life) = self.life(node)? {
+                watch.see(now, life);
+            }
+            if let Some(why) = watch.verdict(now) {
+                return Ok((0, why.into()));
+            }
+            // The answer must leave before the call's time is up.
+            if now.since(begun) + LOOK * 4 > limit {
+                return Ok((1, watch.excuse(now).into()));
+            }
+        }
+    }
+}
+
+/// What the killer has seen.
+struct Watch {
+    number: u64,
+    first: Life,
+    last: Life,
+    /// When the order was on the disk.
+    written: Instant,
+    /// When the node last said something new.
+    heard: Instant,
+}
+
+impl Watch {
+    fn see(&mut self, now: Instant, life: Life) {
+        if life != self.last {
+            (self.last, self.heard) = (life, now);
+        }
+    }
+
+    /// Why the node has certainly ended; `None`: it may not have.
+    fn verdict(&self, now: Instant) -> Option<&'static str> {
+        let silence = now.since(self.heard.max(self.written));
+        if self.last.incarnation != self.first.incarnation {
+            return Some("it has started again");
+        }
+        if self.last.taken == self.number && silence >= SILENCE {
+            return Some("it has taken the pill");
+        }
+        let watchdog = Duration::from_millis(self.last.watchdog_ms.into());
+        let patience = Duration::from_millis(self.last.patience_ms.into());
+        let is_reset = !watchdog.is_zero() && silence >= (watchdog + patience) * 5 / 4;
+        is_reset.then_some("it is silent, and its watchdog has reset it")
+    }
+
+    fn excuse(&self, now: Instant) -> &'static str {
+        match now.since(self.heard) < PAUSE_MAX {
+            true => "it goes on, and does not take the pill",
+            false if self.last.watchdog_ms == 0 => "it is silent, and has no watchdog: nobody knows whether it goes on",
+            false => {
+                "it is silent, and there was no time to wait for its watchdog; pcmk_off_timeout and pcmk_reboot_timeout give more"
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shimai_cluster::state::Incarnation;
+
+    fn life(counter: u64, beat: u64, watchdog_ms: u32, taken: u64) -> Life {
+        Life { incarnation: Incarnation { counter, random: 0 }, beat, patience_ms: 10_000, watchdog_ms, taken }
+    }
+
+    /// A node that was at `first` when it was told, says `last` at once, and then nothing for so many seconds.
+    fn check(first: Life, last: Life, silence: u64, is_certain: bool) {
+        let start = Instant::from_nanos(0);
+        let mut watch = Watch { number: 7, first, last: first, written: start, heard: start };
+        watch.see(start, last);
+        let verdict = watch.verdict(start + Duration::from_secs(silence));
+        assert_eq!(verdict.is_some(), is_certain, "{last:?} {silence} {verdict:?}");
+    }
+
+    #[test]
+    fn silence_means_something_only_after_an_answer_or_with_a_watchdog() {
+        check(life(1, 5, 0, 0), life(1, 6, 0, 7), 4, false);
+        check(life(1, 5, 0, 0), life(1, 6, 0, 7), 5, true);
+        check(life(1, 5, 0, 0), life(1, 6, 0, 6), 3600, false);
+        check(life(1, 5, 0, 0), life(2, 0, 0, 0), 0, true);
+        check(life(1, 5, 0, 0), life(1, 5, 0, 0), 3600, false);
+        check(life(1, 5, 10_000, 0), life(1, 5, 10_000, 0), 24, false);
+        check(life(1, 5, 10_000, 0), life(1, 5, 10_000, 0), 25, true);
+    }
+
+    #[test]
+    fn who_has_a_place_keeps_it_and_other_data_are_not_touched() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("disk");
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        prepare(&path, &names(&["n1", "n2"]), false).unwrap();
+        let disk = Disk::open(&path).unwrap();
+        disk.put_life("n2", &life(1, 5, 0, 0)).unwrap();
+        assert_eq!(prepare(&path, &names(&["n3", "n2"]), false).unwrap().names, ["n1", "n2", "n3"]);
+        let disk = Disk::open(&path).unwrap();
+        assert_eq!((disk.life("n2").unwrap(), disk.life("n3").unwrap()), (Some(life(1, 5, 0, 0)), None));
+        assert!(disk.life("n9").unwrap_err().to_string().contains("n9 has no place on it, only n1 n2 n3"));
+        let other = folder.path().join("other");
+        std::fs::write(&other, vec![7; 1 << 20]).unwrap();
+        assert!(matches!(prepare(&other, &names(&["n1"]), false), Err(PillError::InUse { .. })));
+        assert!(matches!(Disk::open(&other), Err(PillError::Slot { .. })));
+        prepare(&other, &names(&["n1"]), true).unwrap();
+        std::fs::write(&other, vec![0; 3 * BLOCK]).unwrap();
+        assert!(matches!(prepare(&other, &names(&["n1", "n2"]), false), Err(PillError::Small { .. })));
+    }
+}

@@ -1,0 +1,78 @@
+//! This node lets itself in at devices that have to do that; `cluster::fencing::unfencing` has the rules.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use super::agents::Agents;
+use super::check::ask;
+use shimai_cluster::fencing::call::Power;
+use shimai_cluster::fencing::device::{Device, Verb};
+
+/// Why a node is not let in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ShutOut {
+    /// A device does not do it now; in words.
+    Failed(String),
+    /// It was in, and somebody has put it out. What runs here does not know that.
+    Fenced,
+}
+
+/// Has every device let this node in; an action may take `limit`.
+///
+/// `notes` names those that have done so before, and does not outlive the machine's run. If the node `was_away`, they are only asked whether
+/// it is still in. Else nobody can have fenced it, and what they say now is about parameters that have changed.
+pub(crate) async fn let_in(
+    agents: &Agents,
+    devices: Vec<Device>,
+    (notes, was_away): (&Path, bool),
+    limit: Duration,
+) -> Result<(), ShutOut> {
+    let known = std::fs::read_to_string(notes).unwrap_or_default();
+    let mut known: BTreeSet<String> = known.lines().map(str::to_owned).collect();
+    let count = known.len();
+    known.retain(|name| devices.iter().any(|device| device.name == *name));
+    if known.len() < count {
+        note(notes, &known)?;
+    }
+    for device in devices {
+        let name = device.name.clone();
+        enter(agents, device, was_away && known.contains(&name), limit).await?;
+        if known.insert(name) {
+            note(notes, &known)?;
+        }
+    }
+    Ok(())
+}
+
+async fn enter(agents: &Agents, mut device: Device, may_be_fenced: bool, limit: Duration) -> Result<(), ShutOut> {
+    let failed = |why: String| ShutOut::Failed(format!("{}: {why}", device.name));
+    device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| failed(error.to_string()))?);
+    let tell = |verb| ask(agents, &device, (verb, limit), Some(agents.node()), None);
+    if !may_be_fenced {
+        let answer = tell(Verb::On).await;
+        if !answer.is_success() {
+            return Err(failed(format!("on: {answer}")));
+        }
+    }
+    if !device.offers(Verb::Status) {
+        return if may_be_fenced {
+            Err(failed("it cannot be asked whether this node is still in; reboot".into()))
+        } else {
+            Ok(())
+        };
+    }
+    let answer = tell(Verb::Status).await;
+    match answer.power() {
+        Some(Power::On) => Ok(()),
+        Some(Power::Off) if may_be_fenced => Err(ShutOut::Fenced),
+        Some(Power::Off) => Err(failed("it has let this node in, and says that it is out".into())),
+        None => Err(failed(format!("status: {answer}"))),
+    }
+}
+
+fn note(notes: &Path, devices: &BTreeSet<String>) -> Result<(), ShutOut> {
+    let text: String = devices.iter().flat_map(|name| [name, "\n"]).collect();
+    let written = notes.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(notes, text));
+    written.map_err(|error| ShutOut::Failed(format!("{}: {error}", notes.display())))
+}

@@ -1,0 +1,69 @@
+//! Counting on another node's watchdog.
+//!
+//! ```text
+//! has it said that it has one? ─▶ the log says: feed no more ─▶ its time-out passes ─▶ is it silent, and has it not joined anew?
+//! ```
+//!
+//! A node that reads the order stops feeding; one that cannot has no majority, and feeds only when nothing runs there.
+//!
+//! Not here: the own watchdog (`keeper`).
+
+use std::time::Duration;
+
+use crate::consensus::Consensus;
+use crate::outlook::is_heard;
+use shimai_cluster::fencing::built_in::{guards_whole_node, timeout_of, watchdog_wait};
+use shimai_cluster::fencing::call::{Answer, Call};
+use shimai_cluster::fencing::device::Verb;
+use shimai_cluster::history::Report;
+use shimai_cluster::state::Entry;
+use shimai_io::clock;
+
+/// The attribute by which a node says that its watchdog is open: the time-out that the driver has taken, in milliseconds.
+pub(crate) const TIMEOUT: &str = "#watchdog";
+
+/// The attribute by which a node says that it knows of `whole-node`.
+pub(crate) const WHOLE: &str = "#whole-node";
+
+/// The attribute by which a node is told to feed no more.
+pub(crate) const STARVE: &str = "#starve";
+
+/// Answers like an agent would.
+pub(super) async fn run(cluster: Option<&Consensus>, call: &Call) -> Answer {
+    let done = match (timeout_of(&call.input), call.verb, cluster.zip(call.target.as_deref())) {
+        (None, ..) => Err("timeout must be the time-out of the watchdogs".to_owned()),
+        (_, Verb::Monitor, _) => Ok(()),
+        (.., Some((cluster, node)))
+            if guards_whole_node(&call.input) && cluster.latest().attribute(node, WHOLE).is_none() =>
+        {
+            Err(format!("{node} has not said that its watchdog guards all of it"))
+        }
+        (Some(least), Verb::Off | Verb::Reboot, Some((cluster, node))) => {
+            starve(cluster, node, least, call.timeout).await
+        }
+        _ => Err("a watchdog does not answer".to_owned()),
+    };
+    Answer::Ended { code: done.is_err().into(), output: String::new(), errors: done.err().unwrap_or_default() }
+}
+
+async fn starve(cluster: &Consensus, node: &str, least: Duration, limit: Duration) -> Result<(), String> {
+    let announced = cluster.latest().attribute(node, TIMEOUT).and_then(|text| text.parse::<u32>().ok());
+    let announced = announced
+        .ok_or_else(|| format!("{node} has not opened a watchdog: is it in pcmk_host_list, and has it one?"))?;
+    let wait = watchdog_wait(least.max(Duration::from_millis(announced.into())));
+    if wait > limit {
+        return Err(format!(
+            "it needs {wait:?}, and has {limit:?}; pcmk_off_timeout and pcmk_reboot_timeout give more"
+        ));
+    }
+    let order =
+        Report::Attribute { node: node.to_owned(), name: STARVE.into(), value: Some(cluster.node().to_owned()) };
+    let told = cluster.propose(Entry::Report(order)).await.map_err(|error| error.to_string())?;
+    told.map_err(|refusal| refusal.to_string())?;
+    tokio::time::sleep(wait).await;
+    let is_there = cluster.members().get(node).is_some_and(|member| is_heard(clock::now(), member));
+    if is_there || cluster.latest().attribute(node, STARVE).is_none() {
+        return Err(format!("{node} is still there after {wait:?}, or has been since"));
+    }
+    Ok(())
+}

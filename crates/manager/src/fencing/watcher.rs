@@ -1,0 +1,208 @@
+//! The victim's side of the poison pill: a node reads its slot each second, and ends itself if that says so.
+//!
+//! It also ends itself if it has not reached its slot for so long that others count on it, unless it has a lease: then it is the
+//! others who cannot decide anything. Two threads do that, because the one that reads may hang with the disk for ever; a machine
+//! that hangs as a whole is its watchdog's matter.
+//!
+//! Not here: the killer's side (`pill`), how a machine is ended (`io::watchdog::end_machine`; the caller says what is done).
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use super::pill::{Disk, INTERVAL, PillError, SILENCE};
+use shimai_cluster::fencing::slot::{Ending, Life};
+use shimai_cluster::state::Incarnation;
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// How long a node without a lease goes on without its slot.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How often it is looked at whether that is over.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Who listens, and where.
+#[derive(Clone, Debug)]
+pub struct Listener {
+    /// The shared disk.
+    pub disk: PathBuf,
+    /// The name of this node.
+    pub node: String,
+    /// This start of it.
+    pub incarnation: Incarnation,
+    /// The time-out of its watchdog; zero: it has none. Others believe its silence only if it has one.
+    pub watchdog: Duration,
+}
+
+/// A node that listens. Dropped, it says that it does so no more.
+#[derive(Debug)]
+pub struct Watcher {
+    news: Sender<News>,
+    is_over: Arc<AtomicBool>,
+}
+
+enum News {
+    /// The slot was read and written at that time.
+    Reached(Instant),
+    /// The lease lasts until then.
+    Lease(Instant),
+    /// An order was found.
+    Order(Ending, String),
+    /// Nobody listens any more.
+    Over,
+}
+
+impl Watcher {
+    /// Begins to listen. When this returns, others can count on it: only then may the node take part.
+    ///
+    /// `end` ends the machine; if it returns, that has not worked, and it is called again.
+    ///
+    /// # Errors
+    /// If the disk does not work or has no place for the node.
+    pub fn start(listener: Listener, end: impl FnMut(Ending, &str) + Send + 'static) -> Result<Self, PillError> {
+        let disk = Disk::open(&listener.disk)?;
+        let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let life = Life {
+            incarnation: listener.incarnation,
+            beat: 0,
+            patience_ms: milliseconds(PATIENCE),
+            watchdog_ms: milliseconds(listener.watchdog),
+            taken: 0,
+        };
+        disk.put_life(&listener.node, &life)?;
+        let (news, heard) = channel();
+        let is_over = Arc::new(AtomicBool::new(false));
+        let reader = Reader { disk, node: listener.node, life, news: news.clone(), is_over: Arc::clone(&is_over) };
+        thread::Builder::new().name("pill-slot".into()).spawn(move || reader.run())?;
+        thread::Builder::new().name("pill-judge".into()).spawn(move || judge(&heard, end))?;
+        Ok(Self { news, is_over })
+    }
+
+    /// The node has a lease until then.
+    pub fn leased_until(&self, until: Instant) {
+        // The judge ends only when we do.
+        let _ = self.news.send(News::Lease(until));
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Release);
+        let _ = self.news.send(News::Over);
+    }
+}
+
+/// Reads orders, and writes that it does.
+struct Reader {
+    disk: Disk,
+    node: String,
+    life: Life,
+    news: Sender<News>,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Reader {
+    fn run(mut self) {
+        while !self.is_over.load(Ordering::Acquire) {
+            let begun = clock::now();
+            match self.beat() {
+                Ok(None) => {
+                    let _ = self.news.send(News::Reached(begun));
+                    clock::pause(INTERVAL);
+                }
+                Ok(Some(news)) => {
+                    let _ = self.news.send(news);
+                    // If we are still there then, whoever has sent the order must learn it before he believes our silence.
+                    clock::pause(SILENCE - INTERVAL);
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "the poison-pill slot cannot be reached");
+                    clock::pause(INTERVAL);
+                }
+            }
+        }
+        // From now on silence means nothing.
+        self.life = Life { beat: self.life.beat + 1, watchdog_ms: 0, taken: 0, ..self.life };
+        let _ = self.disk.put_life(&self.node, &self.life);
+    }
+
+    fn beat(&mut self) -> Result<Option<News>, PillError> {
+        let order = self.disk.order(&self.node)?.filter(|order| order.incarnation == self.life.incarnation);
+        self.life.beat += 1;
+        self.life.taken = order.as_ref().map_or(0, |order| order.number);
+        self.disk.put_life(&self.node, &self.life)?;
+        Ok(order.map(|order| News::Order(order.ending, format!("{} has ordered it on the shared disk", order.by))))
+    }
+}
+
+/// Ends the machine when that is ordered, or when others count on it.
+fn judge(news: &Receiver<News>, mut end: impl FnMut(Ending, &str)) {
+    let (mut reached, mut lease) = (clock::now(), clock::now());
+    loop {
+        match news.recv_timeout(LOOK) {
+            Ok(News::Reached(at)) => reached = reached.max(at),
+            Ok(News::Lease(until)) => lease = until,
+            Ok(News::Order(ending, why)) => end(ending, &why),
+            Ok(News::Over) | Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let now = clock::now();
+        if now.since(reached) > PATIENCE && now > lease {
+            end(Ending::Reboot, "it has neither a lease nor its slot on the shared disk");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fencing::pill;
+    use shimai_cluster::fencing::call::{Answer, Call};
+    use shimai_cluster::fencing::device::Verb;
+    use shimai_cluster::fencing::parameters::Parameters;
+
+    fn ask(disk: &std::path::Path, verb: Verb) -> Answer {
+        let input = Parameters([("disk".to_owned(), disk.display().to_string())].into());
+        let (device, agent, target) = ("pill".into(), "poison-pill".into(), Some("n2".into()));
+        let call = Call { ticket: 1, device, agent, verb, target, input, timeout: Duration::from_secs(60) };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(pill::run("n1", &call))
+    }
+
+    #[test]
+    fn a_node_takes_the_pill_that_is_for_this_start_of_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = folder.path().join("disk");
+        pill::prepare(&disk, &["n1".into(), "n2".into()], false).unwrap();
+        assert_eq!(ask(&disk, Verb::Status).power(), None, "it has never listened");
+        let start = |counter| {
+            let incarnation = Incarnation { counter, random: 1 };
+            let (ended, ends) = channel();
+            let listener = Listener { disk: disk.clone(), node: "n2".into(), incarnation, watchdog: Duration::ZERO };
+            let end = move |ending, why: &str| {
+                let _ = ended.send((ending, why.to_owned()));
+                // The machine is gone: no thread of it goes on.
+                loop {
+                    thread::park();
+                }
+            };
+            (Watcher::start(listener, end).unwrap(), ends)
+        };
+        let (watcher, ends) = start(1);
+        assert_eq!(ask(&disk, Verb::Status).power(), Some(shimai_cluster::fencing::call::Power::On));
+        let order = disk.clone();
+        let killer = thread::spawn(move || ask(&order, Verb::Reboot));
+        let (ending, why) = ends.recv_timeout(Duration::from_secs(30)).unwrap();
+        assert_eq!((ending, why.as_str()), (Ending::Reboot, "n1 has ordered it on the shared disk"));
+        // It starts again, and is left alone.
+        std::mem::forget(watcher);
+        let (_watcher, ends) = start(2);
+        let answer = killer.join().unwrap();
+        assert!(answer.is_success(), "{answer:?}");
+        assert!(ends.recv_timeout(Duration::from_secs(3)).is_err());
+    }
+}

@@ -1,0 +1,107 @@
+//! Making certificates: the cluster's authority, and who asks it.
+
+use std::path::Path;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, date_time_ymd,
+};
+
+use super::{ANY_MEMBER, IdentityError, check_name, content_error, file_error};
+use crate::store::{create_folder, replace};
+
+/// Who signs the members' certificates.
+#[derive(Debug)]
+pub(crate) struct Authority {
+    certificate: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    /// The authority of a new cluster.
+    pub(crate) fn found(cluster: &str) -> Result<Self, IdentityError> {
+        let mut parameters = timeless(&format!("shimai cluster {cluster}"));
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let key = KeyPair::generate().map_err(IdentityError::Request)?;
+        let certificate = parameters.self_signed(&key).map_err(IdentityError::Request)?.pem();
+        Ok(Self { certificate, issuer: Issuer::new(parameters, key) })
+    }
+
+    /// The authority, if this member has its key.
+    pub(crate) fn read(folder: &Path) -> Result<Self, IdentityError> {
+        let path = folder.join("authority.key");
+        if !path.exists() {
+            return Err(IdentityError::NoAuthority);
+        }
+        let key = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
+        let key = KeyPair::from_pem(&key).map_err(|_| content_error(&path, "key"))?;
+        let path = folder.join("authority.pem");
+        let certificate = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
+        let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(|_| content_error(&path, "certificate"))?;
+        Ok(Self { certificate, issuer })
+    }
+
+    /// Its own certificate, as PEM.
+    pub(crate) fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// Its key, as PEM.
+    pub(crate) fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// A certificate for whoever has the key of the request. Only that is taken from the request; the name is the caller's.
+    pub(crate) fn sign(&self, name: &str, request: &str) -> Result<String, IdentityError> {
+        check_name(name)?;
+        let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
+        let mut parameters = timeless(name);
+        let names = CertificateParams::new([name.to_owned(), ANY_MEMBER.to_owned()]).map_err(IdentityError::Request)?;
+        parameters.subject_alt_names = names.subject_alt_names;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let certificate = parameters.signed_by(&request.public_key, &self.issuer).map_err(IdentityError::Request)?;
+        Ok(certificate.pem())
+    }
+}
+
+/// Who wants a certificate. The key never leaves its folder.
+#[derive(Debug)]
+pub(crate) struct Applicant(KeyPair);
+
+impl Applicant {
+    /// The key of this folder, made if there is none: who asks again is known by it.
+    pub(crate) fn open(folder: &Path) -> Result<Self, IdentityError> {
+        let path = folder.join("member.key");
+        if path.exists() {
+            let text = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
+            return KeyPair::from_pem(&text).map(Self).map_err(|_| content_error(&path, "key"));
+        }
+        create_folder(folder).map_err(file_error(folder, "make"))?;
+        let key = KeyPair::generate().map_err(IdentityError::Request)?;
+        replace(&path, key.serialize_pem().as_bytes()).map_err(file_error(&path, "write"))?;
+        Ok(Self(key))
+    }
+
+    /// The request, as PEM.
+    pub(crate) fn request(&self) -> Result<String, IdentityError> {
+        // The key is all that counts in it.
+        let request = CertificateParams::default().serialize_request(&self.0).map_err(IdentityError::Request)?;
+        request.pem().map_err(IdentityError::Request)
+    }
+}
+
+/// The key that a request was made with, to know who asks again.
+pub(crate) fn key_of(request: &str) -> Result<String, IdentityError> {
+    let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
+    Ok(super::fingerprint(request.public_key.der_bytes()))
+}
+
+fn timeless(name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    (parameters.not_before, parameters.not_after) = (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 12, 31));
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.use_authority_key_identifier_extension = true;
+    parameters
+}

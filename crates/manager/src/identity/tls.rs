@@ -1,0 +1,192 @@
+//! TLS 1.3 between members: both ends show a certificate of the cluster's authority. Only a newcomer may come without one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::time_provider::TimeProvider;
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+};
+
+use super::{ANY_MEMBER, Identity, IdentityError, fingerprint};
+
+/// The moment at which every certificate is looked at.
+const ALWAYS: Duration = Duration::from_secs(2_000_000_000);
+
+/// A clock that is never wrong.
+#[derive(Debug)]
+struct NoClock;
+
+impl TimeProvider for NoClock {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(ALWAYS))
+    }
+}
+
+/// What ciphers are made of.
+#[expect(
+    deprecated,
+    reason = "it knows nothing against quantum computers, and nothing secret here is of use in ten years"
+)]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+/// How a member calls, and is called.
+#[derive(Clone, Debug)]
+pub(crate) struct TlsSettings {
+    /// For calls to members.
+    pub(crate) client: Arc<ClientConfig>,
+    /// For calls from members and newcomers.
+    pub(crate) server: Arc<ServerConfig>,
+}
+
+impl TlsSettings {
+    /// With the certificate of this member.
+    pub(crate) fn new(identity: &Identity) -> Result<Self, IdentityError> {
+        let provider = Arc::new(provider());
+        let mut roots = RootCertStore::empty();
+        roots.add(identity.authority.clone())?;
+        let roots = Arc::new(roots);
+        // A newcomer pins the authority's certificate, so it has to see it.
+        let chain = vec![identity.certificate.clone(), identity.authority.clone()];
+        let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock));
+        let client = client.with_protocol_versions(&[&TLS13])?.with_root_certificates(Arc::clone(&roots));
+        let mut client = client.with_client_auth_cert(chain.clone(), identity.key.clone_key())?;
+        client.resumption = Resumption::disabled();
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let verifier = verifier.allow_unauthenticated().build().map_err(|error| Error::General(error.to_string()))?;
+        let server = ServerConfig::builder_with_details(provider, Arc::new(NoClock));
+        let server = server.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
+        let mut server = server.with_single_cert(chain, identity.key.clone_key())?;
+        server.send_tls13_tickets = 0;
+        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
+    }
+}
+
+/// Whether a certificate, whose signature was looked at before, is for a member of this name.
+pub(crate) fn is_named(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    let parsed = ParsedCertificate::try_from(certificate);
+    parsed.is_ok_and(|parsed| ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()))
+}
+
+/// What a newcomer trusts: a member of the cluster whose authority has this fingerprint.
+#[derive(Debug)]
+pub(crate) struct Pinned {
+    authority: String,
+    provider: Arc<CryptoProvider>,
+}
+
+impl Pinned {
+    /// Settings for a call without a certificate, and the name to call.
+    pub(crate) fn client(authority: String) -> Result<(Arc<ClientConfig>, ServerName<'static>), IdentityError> {
+        let provider = Arc::new(provider());
+        let verifier = Arc::new(Self { authority, provider: Arc::clone(&provider) });
+        let client = ClientConfig::builder_with_details(provider, Arc::new(NoClock));
+        let client = client.with_protocol_versions(&[&TLS13])?.dangerous().with_custom_certificate_verifier(verifier);
+        let mut client = client.with_no_client_auth();
+        client.resumption = Resumption::disabled();
+        Ok((Arc::new(client), any_member()))
+    }
+}
+
+/// The name that every member answers to.
+pub(crate) fn any_member() -> ServerName<'static> {
+    ServerName::try_from(ANY_MEMBER).expect("it is a domain name")
+}
+
+impl ServerCertVerifier for Pinned {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let authority = others.iter().find(|other| fingerprint(other) == self.authority);
+        let authority = authority.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.clone().into_owned())?;
+        let certificate = ParsedCertificate::try_from(certificate)?;
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, others, now, algorithms)?;
+        verify_server_name(&certificate, name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("only TLS 1.3 is spoken here".into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Takes any certificate.
+#[derive(Debug)]
+struct Anybody(Arc<CryptoProvider>);
+
+/// For a server that is only asked whether it works: whether its certificate is good, its clients see.
+pub(crate) fn unjudged() -> Result<Arc<ClientConfig>, Error> {
+    let provider = Arc::new(provider());
+    let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
+    let client = client.dangerous().with_custom_certificate_verifier(Arc::new(Anybody(provider)));
+    Ok(Arc::new(client.with_no_client_auth()))
+}
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _others: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("only TLS 1.3 is spoken here".into()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,228 @@
+//! The member that takes others in.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::{Application, Comeback, Newcomer, Papers, Token, Welcome};
+use crate::consensus::{Consensus, Inner, ProposeError, Timing};
+use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_of};
+use shimai_cluster::state::{Entry, Member, MemberKind, Refusal};
+use shimai_io::clock;
+use shimai_io::random::fill_random;
+use shimai_model::time::Instant;
+
+/// Invitations that are open at a time.
+const INVITATIONS_MAX: usize = 64;
+
+/// Attempts to get a number, if others join at the same moment.
+const ATTEMPTS_MAX: usize = 8;
+
+/// Why a node is not taken in.
+#[derive(Debug, Error)]
+pub enum AdmissionError {
+    /// Nobody has invited it, or too long ago.
+    #[error(
+        "the token is unknown, was used, or is too old: tokens last only a short time, and until the daemon that made them restarts"
+    )]
+    Uninvited,
+    /// The token is for somebody else.
+    #[error("the token is for {expected}, not for {found}")]
+    Name {
+        /// Whom it is for.
+        expected: String,
+        /// Who came.
+        found: String,
+    },
+    /// It would push somebody out.
+    #[error("{0} is a member already: a token that replaces it has to be made for this name")]
+    Taken(String),
+    /// The member that comes back knows better than this one.
+    #[error("this member is behind: the voters go on in history {0}")]
+    Behind(u64),
+    /// A copy of a machine would push its original out.
+    #[error("{0} is there with a store that counts, so this is a copy of it")]
+    Alive(String),
+    /// Too many tokens are open.
+    #[error("there are {INVITATIONS_MAX} open tokens: use them, or wait until they have ended")]
+    TooMany,
+    /// No certificate can be made here.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The others cannot be asked.
+    #[error(transparent)]
+    Proposal(#[from] ProposeError),
+    /// The others do not agree.
+    #[error(transparent)]
+    Refusal(#[from] Refusal),
+    /// The kernel gives no secret.
+    #[error("there is no random number: {0}")]
+    Random(#[from] std::io::Error),
+}
+
+/// For whom a token is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Invitation {
+    /// Only for a node of this name, which may replace a member; `None`: for any that is new.
+    pub node: Option<String>,
+    /// How long it lasts.
+    pub lasts: Duration,
+}
+
+/// Open invitations, by the digest of their secret: how long it takes to look one up tells nothing of another. They are known
+/// to the member that has made them, and forgotten with its daemon.
+#[derive(Debug, Default)]
+pub(crate) struct Invitations(Mutex<BTreeMap<String, Open>>);
+
+#[derive(Debug)]
+struct Open {
+    node: Option<String>,
+    until: Instant,
+    /// The key that it was used with. The same one may try again, since its answer may have been lost.
+    used_by: Option<String>,
+}
+
+impl Invitations {
+    fn open(&self, secret: &str, invitation: Invitation) -> Result<(), AdmissionError> {
+        let now = clock::now();
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, open| open.until > now);
+        if all.len() >= INVITATIONS_MAX {
+            return Err(AdmissionError::TooMany);
+        }
+        let open = Open { node: invitation.node, until: now + invitation.lasts, used_by: None };
+        all.insert(fingerprint(secret.as_bytes()), open);
+        Ok(())
+    }
+
+    /// Uses an invitation up. Returns whether this one may take the place of a member of its name.
+    fn take(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
+        let open = open.filter(|open| open.used_by.as_deref().is_none_or(|used| used == key));
+        let open = open.ok_or(AdmissionError::Uninvited)?;
+        if let Some(expected) = open.node.as_ref().filter(|expected| *expected != node) {
+            return Err(AdmissionError::Name { expected: expected.clone(), found: node.to_owned() });
+        }
+        let may_replace = open.node.is_some() || open.used_by.is_some();
+        open.used_by = Some(key.to_owned());
+        // From now on it is for nobody else, and its own earlier attempt is what it replaces.
+        open.node = Some(node.to_owned());
+        Ok(may_replace)
+    }
+}
+
+impl Consensus {
+    /// Lets one node join. Who has the token can do so until it is used, or over.
+    ///
+    /// # Errors
+    /// This member cannot sign, or there are too many tokens.
+    pub fn invite(&self, invitation: Invitation) -> Result<Token, AdmissionError> {
+        let inner = self.inner();
+        let authority = Authority::read(&inner.settings.folder)?;
+        let mut secret = [0; 16];
+        fill_random(&mut secret)?;
+        let secret = hexadecimal(&secret);
+        let state = inner.state.borrow().clone();
+        let addresses = state.members.get(&inner.node).map(|member| member.addresses.clone()).unwrap_or_default();
+        inner.ways.invitations.open(&secret, invitation)?;
+        let is_tight = inner.settings.timing == Timing::TIGHT;
+        Ok(Token { addresses, authority: fingerprint_of_pem(authority.certificate())?, secret, is_tight })
+    }
+
+    /// Lets a member go for good: first its vote, then its place. It has gone when it is no longer in the state's list of members.
+    ///
+    /// # Errors
+    /// It is not known whether it will go.
+    pub async fn dismiss(&self, node: &str) -> Result<Result<(), Refusal>, ProposeError> {
+        self.propose(Entry::Leave { node: node.to_owned() }).await
+    }
+}
+
+impl Inner {
+    /// Takes a newcomer in that has a token.
+    pub(crate) async fn admit(&self, application: &Application) -> Result<Welcome, AdmissionError> {
+        let Application { newcomer, secret, request } = application;
+        let authority = Authority::read(&self.settings.folder)?;
+        let may_replace = self.ways.invitations.take(secret, &newcomer.node, &key_of(request)?)?;
+        if !may_replace && self.state.borrow().members.contains_key(&newcomer.node) {
+            return Err(AdmissionError::Taken(newcomer.node.clone()));
+        }
+        let certificate = authority.sign(&newcomer.node, request)?;
+        let number = self.enlist(newcomer, fingerprint_of_pem(&certificate)?).await?;
+        // An arbiter votes and does nothing else, so it does not take in others either.
+        let signs = (newcomer.kind == MemberKind::Node).then(|| authority.key());
+        let papers = Papers { member: certificate, authority: authority.certificate().to_owned(), signs };
+        Ok(self.welcome(number, Some(papers)))
+    }
+
+    /// Takes a member in that needs a new store. Its certificate is as good as ever.
+    pub(crate) async fn readmit(&self, node: &str, comeback: &Comeback) -> Result<Welcome, AdmissionError> {
+        if let Some(known) = comeback.charter.filter(|known| known.number > self.charter.number) {
+            return Err(AdmissionError::Behind(known.number));
+        }
+        if node == self.node || self.reaches(node) {
+            return Err(AdmissionError::Alive(node.to_owned()));
+        }
+        let member = self.state.borrow().members.get(node).cloned();
+        let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
+        let addresses: Vec<SocketAddr> = comeback.addresses.clone().unwrap_or(member.addresses);
+        let newcomer = Newcomer { node: node.to_owned(), kind: member.kind, addresses };
+        let number = self.enlist(&newcomer, member.fingerprint).await?;
+        Ok(self.welcome(number, None))
+    }
+
+    /// Has a member written down under a number that nobody ever had.
+    async fn enlist(&self, newcomer: &Newcomer, fingerprint: String) -> Result<u64, AdmissionError> {
+        let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
+        let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
+        let mut attempt = 0;
+        loop {
+            member.number = self.state.borrow().last_number + 1;
+            let entry = Entry::Admit { node: newcomer.node.clone(), member: member.clone() };
+            match self.propose(entry).await? {
+                Ok(()) => return Ok(member.number),
+                Err(Refusal::Number(_)) if attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+    }
+
+    fn welcome(&self, number: u64, papers: Option<Papers>) -> Welcome {
+        let members = self.state.borrow().members.clone();
+        Welcome { number, charter: self.charter, members, papers }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(1000);
+
+    fn open(node: Option<&str>, lasts: Duration) -> Invitations {
+        let invitations = Invitations::default();
+        invitations.open("s", Invitation { node: node.map(str::to_owned), lasts }).unwrap();
+        invitations
+    }
+
+    #[test]
+    fn an_invitation_is_for_one_key_and_its_second_attempt() {
+        let invitations = open(None, LONG);
+        assert!(matches!(invitations.take("t", "b", "key"), Err(AdmissionError::Uninvited)));
+        assert!(!invitations.take("s", "b", "key").unwrap(), "nobody is replaced by somebody new");
+        assert!(matches!(invitations.take("s", "b", "other"), Err(AdmissionError::Uninvited)));
+        assert!(matches!(invitations.take("s", "c", "key"), Err(AdmissionError::Name { .. })));
+        assert!(invitations.take("s", "b", "key").unwrap(), "the answer was lost");
+    }
+
+    #[test]
+    fn an_invitation_for_a_name_is_for_nobody_else_and_ends() {
+        assert!(matches!(open(Some("b"), LONG).take("s", "c", "key"), Err(AdmissionError::Name { .. })));
+        assert!(open(Some("b"), LONG).take("s", "b", "key").unwrap());
+        assert!(matches!(open(None, Duration::ZERO).take("s", "b", "key"), Err(AdmissionError::Uninvited)));
+    }
+}

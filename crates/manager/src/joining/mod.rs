@@ -1,0 +1,243 @@
+//! How a node becomes a member.
+//!
+//! ```text
+//! found                                   a new cluster with one member
+//! Consensus::invite ──> Token ──> join    a further one: it gets a certificate, a number, and who else is there
+//! rejoin                                  a member whose store is lost, or does not count any more: it gets a new number
+//! Consensus::dismiss                      it loses its vote, then its place
+//! Consensus::go_alone                     the other of two voters is dead: this one goes on by itself
+//! ```
+//!
+//! All of it may be interrupted anywhere and done again. A node belongs to a cluster once its store is there, which is written last. A
+//! number that was given to somebody who never heard of it is replaced by the next attempt; nobody waits for it, since a
+//! member gets its vote only after the log.
+
+mod host;
+mod token;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+pub use super::identity::IdentityError;
+use super::identity::{self, Applicant, Authority, Identity, Pinned, TlsSettings};
+pub use super::store::StoreError;
+use super::store::{Head, Store};
+use super::transport::{Frame, HANDSHAKE_MAX, Kind};
+pub(super) use host::Invitations;
+pub use host::{AdmissionError, Invitation};
+use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
+use shimai_io::random::random_u64;
+pub use token::{Token, TokenError};
+
+/// How long a member may take to answer: the others have to agree.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+/// Longest answer: a list of members.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// Who a node wants to be.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Newcomer {
+    /// Its name.
+    pub node: String,
+    /// What it is there for.
+    pub kind: MemberKind,
+    /// Where the others reach it, the best way first.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// Why a node has not become a member. It may try again.
+#[derive(Debug, Error)]
+pub enum JoinError {
+    /// It is in a cluster.
+    #[error("{path} is there: this node belongs to a cluster already")]
+    Member {
+        /// What shows it.
+        path: String,
+    },
+    /// Others have to reach it.
+    #[error("{0} has no address that others can call")]
+    NoAddress(String),
+    /// Something about certificates.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// Something about the store.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Nobody could be asked.
+    #[error("no member has answered: {0}")]
+    Unreachable(String),
+    /// A member has said no.
+    #[error("the cluster does not take this node: {0}")]
+    Refused(String),
+}
+
+/// What a newcomer says.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Application {
+    pub(super) newcomer: Newcomer,
+    pub(super) secret: String,
+    /// For a certificate, as PEM.
+    pub(super) request: String,
+}
+
+/// What a member says that needs a new store.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Comeback {
+    pub(super) addresses: Option<Vec<SocketAddr>>,
+    pub(super) charter: Option<Charter>,
+}
+
+/// What makes a member of either.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Welcome {
+    pub(super) number: u64,
+    pub(super) charter: Charter,
+    pub(super) members: BTreeMap<String, Member>,
+    pub(super) papers: Option<Papers>,
+}
+
+/// Certificates, as PEM.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Papers {
+    pub(super) member: String,
+    pub(super) authority: String,
+    /// The authority's key, for full members.
+    pub(super) signs: Option<String>,
+}
+
+/// Begins a cluster whose only member is this node. Nothing is asked and nothing runs; start it with
+/// `Consensus::start`.
+///
+/// # Errors
+/// The node belongs to a cluster, or its folder cannot be written.
+pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), JoinError> {
+    check(folder, founder)?;
+    let authority = Authority::found(cluster)?;
+    let request = Applicant::open(folder)?.request()?;
+    let member = authority.sign(&founder.node, &request)?;
+    Identity::write(folder, &member, authority.certificate(), Some(&authority.key()))?;
+    let identity = Identity::read(folder)?;
+    let random = random_u64().map_err(StoreError::at(folder, "find a random number for"))?;
+    let charter = Charter { number: 1, random };
+    let number = 1;
+    let itself = Member {
+        number,
+        kind: founder.kind,
+        addresses: founder.addresses.clone(),
+        fingerprint: identity.fingerprint(),
+        incarnation: None,
+    };
+    let entries = vec![
+        Entry::Found { name: cluster.to_owned(), charter },
+        Entry::Admit { node: founder.node.clone(), member: itself },
+    ];
+    let head = Head::new(identity.cluster(), founder.node.clone(), number, charter);
+    Ok(Store::create(folder, head, entries)?)
+}
+
+/// Makes this node a member of the cluster that has made the token. Start it with `Consensus::start`; it gets the log then.
+///
+/// # Errors
+/// The node belongs to a cluster, or the cluster does not take it.
+pub async fn join(folder: &Path, token: &Token, newcomer: &Newcomer) -> Result<(), JoinError> {
+    check(folder, newcomer)?;
+    let request = Applicant::open(folder)?.request()?;
+    let application = Application { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
+    let caller = Pinned::client(token.authority.clone())?;
+    let welcome = ask(&token.addresses, &caller, "join", &application).await?;
+    let papers = welcome.papers.as_ref().ok_or_else(|| JoinError::Refused("there is no certificate".into()))?;
+    Identity::write(folder, &papers.member, &papers.authority, papers.signs.as_deref())?;
+    settle(folder, &newcomer.node, welcome, Vec::new())
+}
+
+/// Gives a member a new store: its own is lost, damaged, restored, or of a history that the others have left behind. `through` are
+/// addresses of other members; `addresses` are its own, if they have changed.
+///
+/// What the old store has is gone after that, so this is right only where it does not count.
+///
+/// # Errors
+/// It is no member any more, or no other can be asked.
+pub async fn rejoin(
+    folder: &Path,
+    through: &[SocketAddr],
+    addresses: Option<Vec<SocketAddr>>,
+) -> Result<(), JoinError> {
+    let identity = Identity::read(folder)?;
+    let old = match Store::head(folder) {
+        Err(error @ StoreError::InUse { .. }) => return Err(error.into()),
+        old => old.ok(),
+    };
+    let tls = TlsSettings::new(&identity)?;
+    let comeback = Comeback { addresses, charter: old.as_ref().map(|head| head.charter) };
+    let welcome = ask(through, &(tls.client, identity::any_member()), "return", &comeback).await?;
+    let own = welcome.members.iter().find(|(_, member)| member.number == welcome.number).map(|(node, _)| node.clone());
+    let node = own.ok_or_else(|| JoinError::Refused("this node is not in the list of members".into()))?;
+    settle(folder, &node, welcome, old.map(|head| head.starts).unwrap_or_default())
+}
+
+fn check(folder: &Path, newcomer: &Newcomer) -> Result<(), JoinError> {
+    identity::check_name(&newcomer.node)?;
+    let is_callable = |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;
+    if newcomer.addresses.is_empty() || !newcomer.addresses.iter().all(is_callable) {
+        return Err(JoinError::NoAddress(newcomer.node.clone()));
+    }
+    let log = folder.join("log");
+    if log.exists() { Err(JoinError::Member { path: log.display().to_string() }) } else { Ok(()) }
+}
+
+/// The last step: with this store the node is a member. Its starts are counted on, since others may remember them.
+fn settle(folder: &Path, node: &str, welcome: Welcome, starts: Vec<Incarnation>) -> Result<(), JoinError> {
+    let cluster = Identity::read(folder)?.cluster();
+    let mut head = Head::new(cluster, node.to_owned(), welcome.number, welcome.charter);
+    (head.members, head.starts) = (welcome.members, starts);
+    Ok(Store::create(folder, head, Vec::new())?)
+}
+
+type Client = (Arc<ClientConfig>, ServerName<'static>);
+
+/// Asks the first member that can be reached.
+async fn ask(
+    addresses: &[SocketAddr],
+    client: &Client,
+    topic: &str,
+    what: &impl Serialize,
+) -> Result<Welcome, JoinError> {
+    let body = serde_json::to_vec(what).map_err(|error| JoinError::Refused(error.to_string()))?;
+    let question = Frame { id: 0, kind: Kind::Question, topic: topic.to_owned(), body };
+    let mut whys = Vec::new();
+    for address in addresses {
+        match call(*address, client, &question).await {
+            Ok(Frame { kind: Kind::Answer, body, .. }) => {
+                return serde_json::from_slice(&body).map_err(|error| JoinError::Refused(error.to_string()));
+            }
+            Ok(answer) => return Err(JoinError::Refused(String::from_utf8_lossy(&answer.body).into_owned())),
+            Err(error) => whys.push(format!("{address}: {error}")),
+        }
+    }
+    Err(JoinError::Unreachable(whys.join("; ")))
+}
+
+async fn call(address: SocketAddr, (client, name): &Client, question: &Frame) -> std::io::Result<Frame> {
+    let connect = async {
+        let socket = TcpStream::connect(address).await?;
+        TlsConnector::from(Arc::clone(client)).connect(name.clone(), socket).await
+    };
+    let mut stream = timeout(HANDSHAKE_MAX, connect).await??;
+    timeout(ANSWER_MAX, async {
+        question.write(&mut stream).await?;
+        Frame::read(&mut stream, ANSWER_BYTES_MAX).await
+    })
+    .await?
+}

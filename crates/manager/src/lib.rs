@@ -1,0 +1,179 @@
+//! The shell around `cluster`: members that agree, agents that are run, addresses that are held.
+//!
+//! ```text
+//! let manager = Manager::start(settings, errands, words, …).await?;   // once the node belongs to a cluster (`joining`)
+//! manager.perform(&["resource", "create", …], "root", &tell).await?;  // what people type
+//! ```
+//!
+//! Not here: decisions (`cluster`), data (`daemon` brings the two together).
+
+pub mod address;
+pub mod agents;
+mod alerts;
+pub mod consensus;
+mod desk;
+mod farewell;
+pub mod fencing;
+mod identity;
+pub mod joining;
+mod member;
+mod outlook;
+mod power;
+pub mod program;
+mod pulse;
+mod restart;
+mod store;
+mod survey;
+mod tools;
+mod transport;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+
+use agents::Host;
+pub use agents::device::Device;
+use consensus::{Consensus, StartError};
+pub use desk::{DeskError, Tell};
+use fencing::agents::Agents;
+use fencing::service::Service;
+pub use member::message::ROLLOUT;
+use member::{Ask, Member, Surroundings};
+use shimai_cluster::controller::FORCE_PATIENCE;
+use shimai_cluster::controller::volumes::{Order, Word};
+use shimai_cluster::grants::{Grantee, Timing};
+use shimai_cluster::quorum::Readiness;
+use shimai_cluster::state::ClusterState;
+use shimai_io::alarm::Alarm;
+use shimai_io::urgent::UrgentThread;
+
+/// Something to do with a replicated resource, for whoever runs it.
+#[derive(Debug)]
+pub struct Errand {
+    /// Which.
+    pub resource: String,
+    /// What.
+    pub order: Order,
+    /// Told when it is done, or why it cannot be.
+    pub done: oneshot::Sender<Result<(), String>>,
+}
+
+/// How often giving copies up is tried, and how long to wait before the next time: three seconds in all.
+const FORCE_TRIES: u32 = 30;
+const FORCE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What a manager needs to start.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Where the member keeps its certificate and its log; `joining` has made it.
+    pub folder: PathBuf,
+    /// Where other members call it.
+    pub listen: Vec<SocketAddr>,
+    /// How patient members are with each other: the same on all of them.
+    pub patience: consensus::Timing,
+    /// How long a lease lasts: the same on all of them.
+    pub timing: Timing,
+    /// Where agents are.
+    pub host: Host,
+}
+
+/// The manager of this node.
+#[derive(Debug)]
+pub struct Manager {
+    consensus: Consensus,
+    host: Arc<Host>,
+    timing: Timing,
+    fencing: Service,
+    asks: mpsc::UnboundedSender<Ask>,
+    readiness: watch::Receiver<Readiness>,
+    work: JoinHandle<()>,
+    /// Where `consensus` runs: no plan, agent or question of an operator makes a heartbeat late.
+    _thread: UrgentThread,
+}
+
+impl Manager {
+    /// Starts it. `errands` and calls of the kind [`ROLLOUT`] go to whoever runs the replicated volumes, and `words` come from there.
+    ///
+    /// # Errors
+    /// The folder or the addresses cannot be used.
+    pub async fn start(
+        settings: Settings,
+        errands: mpsc::UnboundedSender<Errand>,
+        words: mpsc::UnboundedReceiver<Word>,
+        rollouts: mpsc::UnboundedSender<consensus::Call>,
+    ) -> Result<Self, StartError> {
+        let Settings { folder, listen, patience, timing, host } = settings;
+        let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
+        let started =
+            thread.runtime().spawn(Consensus::start(consensus::Settings { folder, listen, timing: patience }));
+        let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
+        let entries = consensus.entries();
+        let (fencing, reports) = Service::start(Agents::of_member(&consensus));
+        let (asks, asked) = mpsc::unbounded_channel();
+        let (told, readiness) = watch::channel(Readiness::default());
+        let surroundings = Surroundings {
+            timing,
+            host: host.clone(),
+            errands,
+            rollouts,
+            fencing: (fencing.clone(), reports),
+            asks: asked,
+            readiness: told,
+            alarm: Alarm::new().map_err(StartError::Thread)?,
+        };
+        let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
+        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
+    }
+
+    /// The log, and who takes part in it.
+    #[must_use]
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
+    }
+
+    /// Declares the data of a replicated resource good that this node has; other copies are given up.
+    ///
+    /// # Errors
+    /// There is no leader, or no good disk here; or it is not granted, as while its holder lives.
+    pub async fn force(&self, resource: &str) -> Result<(), DeskError> {
+        self.ask_to_force(resource).await?;
+        let holder = |state: &ClusterState| state.grants.record(resource)?.holder.clone();
+        let own = Grantee { node: self.consensus.node().to_owned(), incarnation: self.consensus.incarnation() };
+        let mut states = self.consensus.state();
+        let granted = states.wait_for(|state| holder(state).as_ref() == Some(&own));
+        if matches!(tokio::time::timeout(FORCE_PATIENCE, granted).await, Ok(Ok(_))) {
+            return Ok(());
+        }
+        let why = match holder(&self.consensus.latest()) {
+            Some(Grantee { node, .. }) => {
+                format!("{node} holds it, and nothing is forced before `shimai node standby {node}`")
+            }
+            None => "the leader was lost meanwhile; try again".into(),
+        };
+        Err(DeskError::Unfit(format!("{resource} was not granted here: {why}")))
+    }
+
+    async fn ask_to_force(&self, resource: &str) -> Result<(), DeskError> {
+        let mut tries = 0;
+        loop {
+            let (answer, outcome) = oneshot::channel();
+            let _ = self.asks.send(Ask::Force { resource: resource.to_owned(), answer });
+            match outcome.await.unwrap_or_else(|_| Err("the manager has ended".into())) {
+                // The disk has only just been declared good, and a leader may be about to be elected.
+                Err(_) if tries < FORCE_TRIES => tokio::time::sleep(FORCE_PAUSE).await,
+                outcome => return outcome.map_err(DeskError::Unfit),
+            }
+            tries += 1;
+        }
+    }
+
+    /// Ends it as it stands: what runs here goes on, and others see a node that is lost.
+    pub async fn stop(&self) {
+        self.work.abort();
+        self.consensus.clone().stop().await;
+    }
+}

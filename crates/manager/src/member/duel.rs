@@ -1,0 +1,310 @@
+//! Two voters and no third: while both are there they agree that one may go on without the other, and when one is lost the other has
+//! its power cut before it does, or claims the vote of a disk that they share.
+//!
+//! Until the power is certainly cut this node is *frozen*: nothing is answered, and address and services stay, since nobody can follow
+//! before this node is dead. With a disk somebody can, so all goes as with an arbiter.
+//!
+//! Not here: who shoots when (`grants::Pair`), with what (`cluster::fencing`), the history that follows (`consensus`).
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::{Event, Member};
+use crate::fencing::pill::Disk;
+use shimai_cluster::configuration::AbsolutePath;
+use shimai_cluster::effective;
+use shimai_cluster::fencing::machine::Event as FencingEvent;
+use shimai_cluster::fencing::report::Report;
+use shimai_cluster::grants::{Grantee, Mark, Means, Pair, PairAction, PairEvent, PairView, Vote};
+use shimai_cluster::quorum::Readiness;
+use shimai_cluster::state::{Charter, Entry, MemberKind};
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// How long who has less to lose spares its peer: longer than most power switches need. `priority-fencing-delay` says another time.
+const HEAD_START: Duration = Duration::from_secs(5);
+
+/// How often is looked whether there are devices that end both nodes' runs: an agent may be installed later.
+const LOOK_AGAIN: Duration = Duration::from_secs(10);
+
+/// How long to wait before the log is rewritten again, if a disk was full.
+const AGAIN: Duration = Duration::from_secs(2);
+
+/// Why an operator's word is not followed.
+const OVERTAKEN: &str = "the quorum disk says that the other node went on alone, so it has writes that are missing here: bring it back, or \
+                         give them up by `shimai cluster promote RESOURCE --alone NODE`";
+
+/// What is known about the other one.
+pub(super) struct Duel {
+    pair: Pair,
+    /// Whether each of the two can have the other's power cut, and when that was looked at.
+    is_possible: bool,
+    looked: Option<Instant>,
+    /// The node with the other half of the votes.
+    other: Option<String>,
+    /// By what this one could go on without it.
+    means: Option<Means>,
+    /// Whether this run may use them now.
+    ready: Option<Means>,
+    /// What went wrong when the shared disk was used last.
+    disk_error: Option<String>,
+    /// Until when a pair that is cut stays frozen, if nothing is decided: long enough for the one that has gone on alone to renew its lease.
+    frozen_until: Option<Instant>,
+    /// The daemon ends: what runs here is stopped if nobody can take it over. It is said again and again as long as it is so.
+    ending: Option<Instant>,
+    /// When the other one was heard last, and whether its silence was told.
+    heard: Option<Instant>,
+    is_told: bool,
+    /// Whom the machine wants to be dead, and the number of that wish.
+    victim: Option<(u64, Grantee)>,
+    /// Operators who have buried the other one, and wait until this one has gone on.
+    mourners: Vec<oneshot::Sender<Result<(), String>>>,
+}
+
+impl Duel {
+    pub(super) fn new(own: Grantee) -> Self {
+        Self {
+            pair: Pair::new(own.node, own.incarnation, HEAD_START),
+            is_possible: false,
+            looked: None,
+            other: None,
+            means: None,
+            ready: None,
+            disk_error: None,
+            frozen_until: None,
+            ending: None,
+            heard: None,
+            is_told: false,
+            victim: None,
+            mourners: Vec::new(),
+        }
+    }
+
+    pub(super) fn aims_at(&self, node: &str) -> bool {
+        self.victim.as_ref().is_some_and(|(_, victim)| victim.node == node)
+    }
+}
+
+impl Member {
+    /// Whether all stands still until it is certain that the other one is dead, or it is heard again.
+    pub(super) fn is_frozen(&self) -> bool {
+        !self.has_quorum && self.freezes()
+    }
+
+    /// Whether it would be, without a majority.
+    pub(super) fn freezes(&self) -> bool {
+        self.duel.frozen_until.is_some()
+    }
+
+    /// Nobody can take over what runs here, and the daemon ends: it is not kept any longer.
+    pub(super) fn thaw(&mut self) {
+        self.duel.ending = Some(clock::now());
+    }
+
+    /// There may be other devices.
+    pub(super) fn look_at_switches(&mut self) {
+        self.duel.looked = None;
+    }
+
+    pub(super) fn settle_duel(&mut self) {
+        let is_node = |name: &str| self.state.members.get(name).is_some_and(|member| member.kind == MemberKind::Node);
+        self.duel.other = self.consensus.other_half().filter(|other| is_node(other) && is_node(&self.node));
+        let now = clock::now();
+        if let Some(other) = &self.duel.other
+            && self.duel.looked.is_none_or(|at| now.since(at) >= LOOK_AGAIN)
+        {
+            self.duel.looked = Some(now);
+            self.ask_for_switches(vec![self.node.clone(), other.clone()]);
+        }
+        self.duel.ending.take_if(|at| now.since(*at) >= LOOK_AGAIN);
+        self.duel.means = self.means();
+        self.freeze_or_thaw(now);
+        self.watch_other(now);
+        self.tell_pair(PairEvent::Tick);
+        let found = Readiness { means: self.duel.ready, disk: self.disk_trouble(now), veto: self.veto.why.clone() };
+        self.readiness.send_replace(found);
+    }
+
+    fn quorum_disk(&self) -> Option<&AbsolutePath> {
+        self.state.configuration()?.tiebreakers.disk.as_ref()
+    }
+
+    /// Both must use the same: who shoots and who claims could both go on, and so could two who claim different disks. What the other one
+    /// has followed is stored here, though it may not be followed yet.
+    fn means(&self) -> Option<Means> {
+        self.duel.other.as_ref().filter(|_| self.duel.ending.is_none())?;
+        let disk = self.quorum_disk();
+        let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
+        match disk {
+            _ if self.consensus.is_pending(changes_it) => None,
+            Some(_) => Some(Means::Register),
+            None => self.duel.is_possible.then_some(Means::Fencing),
+        }
+    }
+
+    fn disk_trouble(&self, now: Instant) -> Option<String> {
+        let (disk, other) = self.quorum_disk().zip(self.duel.other.as_ref())?;
+        let unknown = || format!("{} does not answer, or {other} has not written there", disk.0);
+        match self.duel.pair.vote(now, self.consensus.charter()) {
+            Vote::Free => self.duel.ready.is_none().then(|| format!("it has not met {other} since its start")),
+            Vote::Taken => Some(format!("{other} has claimed it")),
+            Vote::Unknown => Some(self.duel.disk_error.clone().unwrap_or_else(unknown)),
+        }
+    }
+
+    fn watch_other(&mut self, now: Instant) {
+        let other = self.duel.other.as_ref().and_then(|other| self.consensus.members().remove(other));
+        if let Some((at, incarnation)) = other.and_then(|other| other.heard.zip(other.start))
+            && self.duel.heard.is_none_or(|before| before < at)
+        {
+            (self.duel.heard, self.duel.is_told) = (Some(at), false);
+            self.tell_pair(PairEvent::Heard { incarnation });
+        }
+        let is_silent = self.duel.heard.is_some_and(|at| now.since(at) >= self.timing.lease());
+        if self.duel.means.is_some() && is_silent && !self.duel.is_told {
+            self.duel.is_told = true;
+            self.veto.doubt(now);
+            self.tell_pair(PairEvent::Lost);
+        }
+    }
+
+    /// As soon as there is a third vote, somebody may follow while this node lives.
+    fn freeze_or_thaw(&mut self, now: Instant) {
+        // No voters are known for a moment after they were rewritten.
+        let is_alone = || self.consensus.members().iter().all(|(name, it)| it.votes == 0 || *name == self.node);
+        let longer = now + self.timing.lease();
+        self.duel.frozen_until = match self.duel.frozen_until {
+            _ if self.duel.means == Some(Means::Fencing) => Some(longer),
+            Some(until) if self.duel.ending.is_none() && is_alone() => {
+                Some(if self.has_quorum { until } else { longer })
+            }
+            _ => None,
+        };
+        self.duel.frozen_until.take_if(|until| *until <= now);
+    }
+
+    fn ask_for_switches(&self, nodes: Vec<String>) {
+        let written = effective::written(&self.state);
+        let attributes =
+            |node: &String| written.nodes.iter().find(|it| it.name == *node).map(|it| it.attributes.clone());
+        let nodes: Vec<_> = nodes.iter().map(|node| (node.clone(), attributes(node).unwrap_or_default())).collect();
+        let (fences, fencing, events) = (written.options.fences, self.fencing.clone(), self.events.clone());
+        tokio::spawn(async move {
+            let can_end = fencing.look(move |fencing, _| nodes.iter().all(|(node, it)| fencing.can_end_run(node, it)));
+            let is_possible = fences && can_end.await;
+            let _ = events.send(Event::Switches { is_possible });
+        });
+    }
+
+    pub(super) fn on_switches(&mut self, is_possible: bool) {
+        if std::mem::replace(&mut self.duel.is_possible, is_possible) != is_possible {
+            let what = if is_possible { "can" } else { "cannot" };
+            tracing::info!("two nodes vote, and each {what} have the other's power cut");
+        }
+    }
+
+    fn tell_pair(&mut self, event: PairEvent) {
+        let view = PairView {
+            state: &self.state,
+            voters: &self.duel.other.iter().chain([&self.node]).cloned().collect(),
+            is_leading: self.has_quorum && self.controller.is_leading(),
+            charter: self.consensus.charter(),
+            means: self.duel.means,
+            is_vetoed: self.is_vetoed(),
+        };
+        let (now, mut actions) = (clock::now(), Vec::new());
+        self.duel.pair.handle(now, view, event, &mut actions);
+        self.duel.ready = self.duel.pair.readiness(now, view);
+        for action in actions {
+            match action {
+                PairAction::Arm { starts } => {
+                    let consensus = self.consensus.clone();
+                    // If it is lost, it is asked for again.
+                    tokio::spawn(async move { consensus.propose_here(Entry::Arm { starts }).await });
+                }
+                PairAction::StopConsensus => self.consensus.stand_aside(true),
+                PairAction::StartConsensus => {
+                    self.consensus.stand_aside(false);
+                    if let Some((_, Grantee { node, .. })) = self.duel.victim.take() {
+                        self.fencing.tell(FencingEvent::Withdrawn { node });
+                    }
+                }
+                PairAction::Fence { request, victim } => {
+                    tracing::warn!(
+                        "{} is not heard any more: its power is cut before this node goes on alone",
+                        victim.node
+                    );
+                    let how = effective::configuration(&self.state).options.fencing_action;
+                    self.shoot(&victim.node, Some(victim.incarnation), &how, Duration::ZERO, true);
+                    self.duel.victim = Some((request, victim));
+                }
+                PairAction::Refuse => self.duel.mourners.drain(..).for_each(|it| _ = it.send(Err(OVERTAKEN.into()))),
+                PairAction::Mark(mark) => self.mark(mark),
+                PairAction::Rewrite { charter, dead, since } => self.go_alone(charter, dead, since),
+            }
+        }
+    }
+
+    /// The disk may hang; then nothing else is written there until it answers.
+    fn mark(&self, mark: Mark) {
+        let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
+        let (node, other, events) =
+            (self.node.clone(), self.duel.other.clone().unwrap_or_default(), self.events.clone());
+        tokio::task::spawn_blocking(move || {
+            let found = Disk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
+            let _ = events.send(Event::Marked { disk, found: found.map_err(|error| error.to_string()) });
+        });
+    }
+
+    pub(super) fn on_marked(&mut self, disk: &str, found: Result<Option<Mark>, String>) {
+        let is_ours = self.quorum_disk().is_some_and(|ours| ours.0 == disk);
+        self.duel.disk_error = found.as_ref().err().cloned();
+        self.duel.means = self.means().filter(|_| self.consensus.other_half() == self.duel.other);
+        self.tell_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
+    }
+
+    /// What became of a node matters here if it is the other one of two.
+    pub(super) fn tell_pair_of_fencing(&mut self, report: &Report) {
+        let Some((request, victim)) = &self.duel.victim else { return };
+        let (request, Grantee { node: wanted, incarnation }) = (*request, victim.clone());
+        let is_confirmed = match report {
+            Report::Confirmed(it) if it.node == wanted => it.ends_the_run && it.incarnation == Some(incarnation),
+            Report::Failed(it) if it.node == wanted && it.is_final => false,
+            Report::Void { node, .. } | Report::Refused { node, .. } if *node == wanted => false,
+            _ => return,
+        };
+        self.duel.victim = None;
+        self.tell_pair(PairEvent::Fenced { request, is_confirmed });
+    }
+
+    /// A person has made sure that the other one is dead.
+    pub(super) fn bury(&mut self, answer: oneshot::Sender<Result<(), String>>) {
+        self.duel.mourners.push(answer);
+        self.tell_pair(PairEvent::Buried);
+    }
+
+    fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) {
+        let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        tokio::spawn(async move {
+            while let Err(error) = consensus.go_alone(charter, dead.clone(), since).await {
+                tracing::error!("this node cannot go on alone yet: {error}");
+                if tokio::time::timeout(AGAIN, events.closed()).await.is_ok() {
+                    return;
+                }
+            }
+            let _ = events.send(Event::Alone);
+        });
+    }
+
+    pub(super) fn on_alone(&mut self) {
+        tracing::warn!("this node is the only voter from now on, in history {}", self.consensus.charter().number);
+        (self.duel.heard, self.duel.is_told) = (None, false);
+        (self.duel.other, self.duel.means) = (None, None);
+        self.tell_pair(PairEvent::Rewritten);
+        for mourner in self.duel.mourners.drain(..) {
+            let _ = mourner.send(Ok(()));
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What ends this node when it has no right to go on: its watchdog, and its slot on a shared disk.
+//!
+//! Others count on both, so both begin as soon as the configuration names them for this node, and end only when nothing runs here that
+//! would need them.
+//!
+//! Not here: feeding in time (`fencing::keeper`), reading the slot (`fencing::watcher`), counting on them (`cluster::fencing`).
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use super::{Event, Member, Rest};
+use crate::fencing::keeper::Keeper;
+use crate::fencing::watchdog::{STARVE, TIMEOUT, WHOLE};
+use crate::fencing::watcher::{Listener, Watcher};
+use shimai_cluster::effective;
+use shimai_cluster::fencing::built_in::{POISON_PILL, WATCHDOG, guards_whole_node, timeout_of};
+use shimai_cluster::fencing::device::Device;
+use shimai_cluster::fencing::slot::Ending;
+use shimai_io::clock;
+use shimai_io::watchdog::{Watchdog, end_machine};
+use shimai_model::time::Instant;
+
+/// How long to wait before something that has not begun is tried again.
+const AGAIN: Duration = Duration::from_secs(10);
+
+/// For how long a node that runs nothing may live without being asked again.
+const REST: Duration = Duration::from_secs(2);
+
+/// What guards this node.
+#[derive(Debug, Default)]
+pub(super) struct Guard {
+    keeper: Option<Keeper>,
+    /// Another manager runs things here, so the node is never empty.
+    is_whole: bool,
+    /// By the disk; `None`: it is being reached.
+    slots: BTreeMap<PathBuf, Option<Watcher>>,
+    /// When was last looked at what is wanted.
+    looked: Option<Instant>,
+    /// The daemon ends: nothing begins any more.
+    is_over: bool,
+}
+
+impl Guard {
+    /// The configuration has changed: what it wants is looked at at once.
+    pub(super) fn has_news(&mut self) {
+        self.looked = None;
+    }
+}
+
+impl Member {
+    /// Begins what the configuration wants and is not there yet.
+    pub(super) fn stand_guard(&mut self) {
+        let now = clock::now();
+        if self.guard.is_over || self.guard.looked.is_some_and(|at| now.since(at) < AGAIN) {
+            return;
+        }
+        self.guard.looked = Some(now);
+        let devices = Device::all_of(&effective::configuration(&self.state), &self.node).0;
+        let dogs = || devices.iter().filter(|device| device.agent == WATCHDOG && device.hosts.names(&self.node));
+        self.guard.is_whole = dogs().any(|device| guards_whole_node(&device.parameters));
+        match dogs().filter_map(|device| timeout_of(&device.parameters)).min().filter(|_| self.guard.keeper.is_none()) {
+            // Opening feeds it; and a node that starts alone would be reset again and again. Its slots wait too: they say once
+            // whether there is a watchdog.
+            Some(_) if self.guard.is_whole && !self.is_in_good_standing() => return self.guard.has_news(),
+            Some(timeout) => self.open_watchdog(timeout),
+            None => {}
+        }
+        let pills = devices.iter().filter(|device| device.agent == POISON_PILL);
+        let disks: Vec<PathBuf> =
+            pills.filter_map(|device| device.parameters.0.get("disk").map(PathBuf::from)).collect();
+        self.guard.slots.retain(|disk, _| disks.contains(disk));
+        for disk in disks {
+            if !self.guard.slots.contains_key(&disk) {
+                self.guard.slots.insert(disk.clone(), None);
+                self.listen_at(disk, self.guard.keeper.as_ref().map_or(Duration::ZERO, Keeper::timeout));
+            }
+        }
+    }
+
+    /// Nobody can be waiting for this node's watchdog.
+    fn is_in_good_standing(&self) -> bool {
+        clock::now() < self.quorate_until && self.state.attribute(&self.node, STARVE).is_none()
+    }
+
+    /// It is not fed before this node is known to have a right to live.
+    fn open_watchdog(&mut self, timeout: Duration) {
+        let path = &self.host.watchdog;
+        let opened = Watchdog::open(path, timeout).map_err(|error| error.to_string());
+        match opened.and_then(|dog| Keeper::start(dog, clock::now()).map_err(|error| error.to_string())) {
+            Ok(keeper) => {
+                tracing::info!("{} ends this node {:?} after it has lost its lease", path.display(), keeper.timeout());
+                self.guard.keeper = Some(keeper);
+            }
+            Err(error) => tracing::error!("others count on this node's watchdog, and there is none: {error}"),
+        }
+    }
+
+    /// The disk may hang.
+    fn listen_at(&self, disk: PathBuf, watchdog: Duration) {
+        let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
+        let (events, program) = (self.events.clone(), self.host.self_fence.clone());
+        tokio::task::spawn_blocking(move || {
+            let listener = Listener { disk: disk.clone(), node, incarnation, watchdog };
+            let watcher = Watcher::start(listener, move |ending, why| end(program.as_deref(), ending, why));
+            let watcher = watcher.map_err(|error| error.to_string());
+            let _ = events.send(Event::Listens { disk, watcher });
+        });
+    }
+
+    pub(super) fn on_listens(&mut self, disk: PathBuf, watcher: Result<Watcher, String>) {
+        match watcher {
+            Ok(watcher) if self.guard.slots.contains_key(&disk) => _ = self.guard.slots.insert(disk, Some(watcher)),
+            // The configuration has changed meanwhile.
+            Ok(_) => {}
+            Err(error) => {
+                tracing::error!("this node cannot be told on a shared disk to end: {error}");
+                self.guard.slots.remove(&disk);
+            }
+        }
+    }
+
+    /// Says for how long this node may live, and tells the others what they can count on.
+    pub(super) fn tell_guard(&mut self) {
+        let (now, lent) = (clock::now(), self.quorate_until);
+        let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
+        if let Some(keeper) = self.guard.keeper.as_ref().filter(|_| self.controller.may_feed_watchdog(now)) {
+            match self.controller.rest() {
+                Some(Rest::Empty) if !self.guard.is_whole && self.state.attribute(&self.node, WHOLE).is_none() => {
+                    keeper.feed_until(now + REST)
+                }
+                _ if is_wanted => {}
+                _ => keeper.feed_until(lent),
+            }
+        }
+        self.guard.slots.values().flatten().for_each(|watcher| watcher.leased_until(lent));
+        self.announce(TIMEOUT, self.guard.keeper.as_ref().map(|keeper| keeper.timeout().as_millis().to_string()));
+        self.announce(WHOLE, self.guard.is_whole.then(|| true.to_string()));
+    }
+
+    pub(super) fn end_itself(&self, why: &'static str) {
+        let program = self.host.self_fence.clone();
+        tokio::task::spawn_blocking(move || end(program.as_deref(), Ending::Reboot, why));
+    }
+
+    /// Nothing runs here any more, and the daemon ends.
+    pub(super) fn stand_down(&mut self) {
+        self.guard.slots.clear();
+        self.guard.is_over = true;
+        if self.guard.is_whole && self.guard.keeper.is_some() && self.state.attribute(&self.node, TIMEOUT).is_some() {
+            return tracing::error!("others still count on the watchdog: it goes on, and ends this machine soon");
+        }
+        if let Some(Err(error)) = self.guard.keeper.take().map(Keeper::stop) {
+            tracing::error!("the watchdog goes on, and ends this machine soon: {error}");
+        }
+    }
+}
+
+/// Ends the machine, or what stands for it.
+fn end(program: Option<&Path>, ending: Ending, why: &str) {
+    tracing::error!("this node ends itself: {why}");
+    let is_reboot = ending == Ending::Reboot;
+    let error = match program {
+        Some(program) => match Command::new(program).arg(if is_reboot { "reboot" } else { "off" }).status() {
+            Ok(status) => format!("{} has ended with {status}, and this node is still there", program.display()),
+            Err(error) => format!("{}: {error}", program.display()),
+        },
+        None => end_machine(is_reboot).to_string(),
+    };
+    tracing::error!("it cannot: {error}");
+}

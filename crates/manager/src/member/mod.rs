@@ -1,0 +1,382 @@
+//! A member at work: one task that joins its controller to the world.
+//!
+//! ```text
+//!   consensus: state, entries, who leads, calls of others ─▶ Controller ─▶ perform ─┬─▶ consensus
+//!   whoever runs the replicas: words ───────────────────────▶                       ├─▶ whoever runs the replicas: errands
+//!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                       └─▶ hands: agents, addresses · fence · news
+//! ```
+//!
+//! Whatever takes time is a task of its own that comes back with an event. Nothing waits here, so a lease is renewed on time however
+//! busy agents and disks are.
+//!
+//! Not here: decisions (`cluster`).
+
+mod admission;
+mod duel;
+mod fence;
+mod guard;
+mod hands;
+pub(crate) mod message;
+mod news;
+mod perform;
+mod veto;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::Errand;
+use super::address::Addresses;
+use super::agents::Host;
+use super::consensus::{Call, Consensus, Followed, Leadership};
+use super::fencing::service::Service;
+use super::fencing::watcher::Watcher;
+use shimai_cluster::controller::volumes::Word;
+use shimai_cluster::controller::{self, Contact, Controller, LOOK, Reign, Rest, Sight};
+use shimai_cluster::execution;
+use shimai_cluster::fencing::report as fencing;
+use shimai_cluster::grants::{Grantee, Mark, Renewal, Timing};
+use shimai_cluster::history::Report;
+use shimai_cluster::quorum::Readiness;
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_io::alarm::Alarm;
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// What comes back from a task.
+#[derive(Debug)]
+enum Event {
+    /// What the controller has asked for has ended.
+    Controller(Box<controller::Event<'static>>),
+    /// What it has insisted on is in the log.
+    Written(Box<Entry>),
+    /// Whether each of two voters can have the other's power cut.
+    Switches { is_possible: bool },
+    /// This node's mark is on that shared disk, and the other one's was read after it; or why not.
+    Marked { disk: String, found: Result<Option<Mark>, String> },
+    /// Why this node must not act, as a look has found that began then.
+    Looked { begun: Instant, why: Option<String> },
+    /// All is known here that was decided while no majority was heard.
+    CaughtUp,
+    /// Devices have let this node in, or not.
+    Admission(admission::Attempt),
+    /// This node is the only voter now.
+    Alone,
+    /// This node can be told on that disk to end, or why not.
+    Listens { disk: PathBuf, watcher: Result<Watcher, String> },
+}
+
+/// What an operator wants of this member.
+#[derive(Debug)]
+pub(super) enum Ask {
+    /// The data here is good, and other copies are given up.
+    Force { resource: String, answer: oneshot::Sender<Result<(), String>> },
+    /// The manager is about to end: what is left here, if no majority is heard and all is done that follows from that.
+    Rest { answer: oneshot::Sender<Option<Rest>> },
+    /// The other one of two voters is dead.
+    Bury { answer: oneshot::Sender<Result<(), String>> },
+    /// The daemon ends, and nothing runs here that somebody would have to end.
+    StandDown { answer: oneshot::Sender<()> },
+}
+
+/// What a member needs besides the log.
+pub(super) struct Surroundings {
+    pub(super) timing: Timing,
+    pub(super) host: Host,
+    /// To whoever runs the replicas.
+    pub(super) errands: mpsc::UnboundedSender<Errand>,
+    /// To the same, what other daemons ask of it.
+    pub(super) rollouts: mpsc::UnboundedSender<Call>,
+    /// What makes sure that a node does nothing any more, and what becomes of that.
+    pub(super) fencing: (Service, mpsc::UnboundedReceiver<fencing::Report>),
+    /// What operators want.
+    pub(super) asks: mpsc::UnboundedReceiver<Ask>,
+    /// Where they read how the tie-breakers do.
+    pub(super) readiness: watch::Sender<Readiness>,
+    pub(super) alarm: Alarm,
+}
+
+/// The task.
+pub(super) struct Member {
+    consensus: Consensus,
+    node: String,
+    state: Arc<ClusterState>,
+    events: mpsc::UnboundedSender<Event>,
+    errands: mpsc::UnboundedSender<Errand>,
+    rollouts: mpsc::UnboundedSender<Call>,
+    host: Arc<Host>,
+    controller: Controller,
+    fencing: Service,
+    /// Nodes that a plan has fenced, for its answer.
+    fenced: BTreeMap<String, execution::Ticket>,
+    /// Fencing devices that are watched from here.
+    watched: BTreeSet<String>,
+    addresses: Option<Addresses>,
+    /// Services that have addresses here.
+    held: BTreeMap<String, hands::Loan>,
+    /// How often their time was over, and it is not known yet what the others did meanwhile.
+    lapses: usize,
+    /// The configuration that devices go by.
+    revision: Option<u64>,
+    /// Until when this node may live by what it has heard.
+    quorate_until: Instant,
+    /// Holders that wait for the renewal of their leases.
+    renewing: BTreeMap<String, Call>,
+    timing: Timing,
+    has_quorum: bool,
+    admission: admission::Admission,
+    duel: duel::Duel,
+    veto: veto::Veto,
+    readiness: watch::Sender<Readiness>,
+    guard: guard::Guard,
+    news: news::Herald,
+}
+
+impl Member {
+    /// Runs until consensus ends.
+    pub(super) async fn run(
+        consensus: Consensus,
+        mut calls: mpsc::Receiver<Call>,
+        mut entries: mpsc::UnboundedReceiver<Followed>,
+        mut words: mpsc::UnboundedReceiver<Word>,
+        surroundings: Surroundings,
+    ) {
+        let Surroundings {
+            timing,
+            host,
+            errands,
+            rollouts,
+            fencing: (fencing, mut reports),
+            mut asks,
+            readiness,
+            mut alarm,
+        } = surroundings;
+        let (events, mut inbox) = mpsc::unbounded_channel();
+        let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
+        let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
+        let is_untouched = !host.run.join(hands::TOUCHED).exists();
+        let news = news::Herald::begin(&states.borrow());
+        let own = Grantee { node: node.clone(), incarnation };
+        let mut member = Self {
+            state: seen(&mut states),
+            controller: Controller::new(node.clone(), incarnation, timing, is_untouched),
+            consensus,
+            node,
+            events,
+            errands,
+            rollouts,
+            host: Arc::new(host),
+            fencing,
+            fenced: BTreeMap::new(),
+            watched: BTreeSet::new(),
+            addresses: Addresses::begin().map_err(|error| tracing::warn!("no addresses can be held: {error}")).ok(),
+            held: BTreeMap::new(),
+            lapses: 0,
+            revision: None,
+            quorate_until: clock::now(),
+            renewing: BTreeMap::new(),
+            timing,
+            has_quorum: false,
+            admission: admission::Admission::default(),
+            duel: duel::Duel::new(own),
+            veto: veto::Veto::default(),
+            readiness,
+            guard: guard::Guard::default(),
+            news,
+        };
+        member.follow_configuration();
+        member.on_quorum(seen(&mut quorum));
+        member.on_leader(&seen(&mut leaders));
+        loop {
+            let deadline = member.controller.next_deadline();
+            tokio::select! {
+                Some(event) = inbox.recv() => {
+                    // What a majority has confirmed, or the log decided, is in the state that the event is judged by.
+                    member.state = Arc::clone(&states.borrow_and_update());
+                    member.on_event(event);
+                }
+                followed = entries.recv() => match followed {
+                    Some(followed) => {
+                        // An entry is judged by the state that it has led to.
+                        member.state = member.consensus.latest();
+                        member.on_entry(&followed);
+                    }
+                    None => return,
+                },
+                Some(call) = calls.recv() => member.on_call(call),
+                Some(word) = words.recv() => member.tell_controller(controller::Event::Word(word)),
+                Some(ask) = asks.recv() => member.on_ask(ask),
+                Some(report) = reports.recv() => member.on_fencing(report),
+                Ok(()) = states.changed() => {}
+                Ok(()) = leaders.changed() => member.on_leader(&seen(&mut leaders)),
+                Ok(()) = quorum.changed() => member.on_quorum(seen(&mut quorum)),
+                () = alarm.at(deadline) => {}
+            }
+            member.state = member.consensus.latest();
+            member.settle();
+        }
+    }
+
+    /// What has become possible, or due.
+    fn settle(&mut self) {
+        self.follow_configuration();
+        self.settle_duel();
+        self.settle_veto();
+        self.settle_admission();
+        self.prolong();
+        self.tell_controller(controller::Event::Look(self.sight()));
+        self.stand_guard();
+        self.tell_guard();
+        self.tell_of_happenings();
+    }
+
+    fn sight(&self) -> Sight {
+        let members = self.controller.is_leading().then(|| self.consensus.members()).into_iter().flatten();
+        let contacts = members.filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
+        Sight {
+            charter: self.consensus.charter(),
+            has_quorum: self.has_quorum,
+            freezes: self.freezes(),
+            is_vetoed: self.is_vetoed(),
+            contacts: contacts.collect(),
+        }
+    }
+
+    /// By the state and not by entries: a member that was long away hears of none.
+    fn follow_configuration(&mut self) {
+        if self.revision.replace(self.state.revision()) != self.revision {
+            self.equip();
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Controller(event) => self.tell_controller(*event),
+            Event::Written(entry) => self.tell_controller(controller::Event::Written(&entry)),
+            Event::CaughtUp => self.on_caught_up(),
+            Event::Switches { is_possible } => self.on_switches(is_possible),
+            Event::Marked { disk, found } => self.on_marked(&disk, found),
+            Event::Looked { begun, why } => self.on_looked(begun, why),
+            Event::Admission(attempt) => self.on_admission(attempt),
+            Event::Alone => self.on_alone(),
+            Event::Listens { disk, watcher } => self.on_listens(disk, watcher),
+        }
+    }
+
+    fn on_entry(&mut self, Followed { entry, is_news, .. }: &Followed) {
+        self.tell_controller(controller::Event::Followed { entry, is_news: *is_news });
+        match entry {
+            // A plan that has heard the report waits for nothing any more.
+            Entry::Report(Report::Fenced { node, .. }) => {
+                self.give_up(node, "it has started again meanwhile".to_owned())
+            }
+            _ if !is_news => {}
+            Entry::Report(Report::Joined { .. }) => self.on_healed(),
+            Entry::Report(report) => self.tell_of_attribute(report),
+            Entry::Start { node, incarnation } => self.on_started(node, *incarnation),
+            _ => {}
+        }
+    }
+
+    fn on_call(&mut self, call: Call) {
+        match call.kind.as_str() {
+            message::RENEW | message::FORCE if !self.controller.is_leading() => call.refuse("this node does not lead"),
+            message::RENEW => self.on_renewal(call),
+            message::FORCE => self.pass_on(call, controller::Event::Force),
+            message::DEMAND => self.pass_on(call, controller::Event::Demand),
+            message::DECLINE => self.pass_on(call, controller::Event::Declined),
+            message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
+            message::FENCED => self.tell_fenced(call),
+            message::SURVEY => super::survey::answer(call, &self.host, self.fencing.agents()),
+            message::ROLLOUT => drop(self.rollouts.send(call)),
+            message::WORK => call.answer(message::encode(&self.controller.work())),
+            kind => {
+                let why = format!("{kind:?} is nothing that this version knows");
+                call.refuse(why);
+            }
+        }
+    }
+
+    /// A call whose answer says only that it was understood.
+    fn pass_on<T: DeserializeOwned>(&mut self, call: Call, event: fn(T) -> controller::Event<'static>) {
+        match message::decode(&call.body) {
+            Ok(said) => {
+                call.answer(Vec::new());
+                self.tell_controller(event(said));
+            }
+            Err(why) => call.refuse(why),
+        }
+    }
+
+    fn on_renewal(&mut self, call: Call) {
+        match message::decode::<Renewal>(&call.body) {
+            Ok(renewal) => {
+                self.renewing.insert(renewal.node.clone(), call);
+                self.tell_controller(controller::Event::Renewal(renewal));
+            }
+            Err(why) => call.refuse(why),
+        }
+    }
+
+    fn on_ask(&mut self, ask: Ask) {
+        match ask {
+            Ask::Force { resource, answer } => self.force(&resource, answer),
+            Ask::Bury { answer } => self.bury(answer),
+            Ask::StandDown { answer } => {
+                self.stand_down();
+                let _ = answer.send(());
+            }
+            Ask::Rest { answer } => {
+                self.thaw();
+                let _ = answer.send(self.controller.rest());
+            }
+        }
+    }
+
+    fn on_leader(&mut self, leadership: &Leadership) {
+        let reign = leadership.reign.map(|reign| Reign { number: reign.number, id: reign.id, since: reign.since });
+        if reign.is_none() {
+            self.renewing.clear();
+        }
+        self.tell_controller(controller::Event::Reign(reign));
+    }
+
+    fn on_quorum(&mut self, has_quorum: bool) {
+        // What held until now counts, however long ago it was looked at.
+        self.prolong();
+        self.has_quorum = has_quorum;
+    }
+
+    /// How often this node has joined, if this start of it takes part as far as the log was followed.
+    fn joins(&self) -> Option<u64> {
+        self.state.joins_of(&self.node, self.consensus.incarnation())
+    }
+
+    fn announce(&mut self, name: &str, value: Option<String>) {
+        self.tell_controller(controller::Event::Attribute { name, value });
+    }
+
+    /// Has an entry followed, whoever leads, and does not let go before that is certain. It must do no harm if it is followed twice.
+    fn insist(&self, entry: Entry, after: impl FnOnce() -> Option<Event> + Send + 'static) {
+        let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        tokio::spawn(async move {
+            while let Err(error) = consensus.propose(entry.clone()).await {
+                tracing::debug!("not followed yet: {error}");
+                if tokio::time::timeout(LOOK, events.closed()).await.is_ok() {
+                    return;
+                }
+            }
+            if let Some(event) = after() {
+                let _ = events.send(event);
+            }
+        });
+    }
+}
+
+/// A copy, so that no lock is held while it is looked at: who takes that a second time waits behind a writer that waits for the first.
+fn seen<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
+    watched.borrow_and_update().clone()
+}

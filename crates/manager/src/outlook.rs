@@ -1,0 +1,183 @@
+//! What people and programs are shown about the cluster.
+//!
+//! Not here: how it looks (`cluster::{picture, overview, quorum}`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Manager;
+use super::consensus::{MemberStatus, PathState, PathStatus};
+use super::member::message;
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::fencing::unfencing;
+use shimai_cluster::forecast::{Trouble, forecast};
+use shimai_cluster::overview::{MemberLine, Overview, PathLine, Stranger, Work};
+use shimai_cluster::plan::Plan;
+use shimai_cluster::quorum::Electorate;
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_cluster::status::{Moment, Status};
+use shimai_cluster::{doubt, effective, picture, schedule, why};
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// How long a member may be silent and still count as heard. Leaders judge earlier; a person looks at a picture that is older anyway.
+const SILENCE: Duration = Duration::from_millis(1500);
+
+pub(super) fn now() -> Moment {
+    Moment(clock::time_of_day().as_secs())
+}
+
+impl Manager {
+    /// What is agreed on, what plans are made from, and what would be done now.
+    pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
+        let state = self.consensus().state().borrow().clone();
+        let configuration = effective::configuration(&state);
+        let plan = schedule(&configuration, &self.known(&state, &configuration), now());
+        (state, configuration, plan)
+    }
+
+    /// The status that plans are made from, as it looks from here.
+    fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
+        let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
+        let members = self.consensus().members().into_iter();
+        let heard = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
+        doubt::note(configuration, &mut status, &heard, (clock::now(), now()), self.timing);
+        status
+    }
+
+    /// What runs where, and who is there. Words name what is shown of it; without any, everything is.
+    #[must_use]
+    pub fn status(&self, words: &[String]) -> String {
+        let (state, configuration, plan) = self.plan();
+        let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
+        let heading = picture::Heading {
+            cluster: state.name.clone(),
+            leader: self.consensus().leadership().borrow().leader.clone(),
+            has_quorum: *self.consensus().has_quorum().borrow(),
+            arbiters: arbiters.map(|(name, _)| name.clone()).collect(),
+            revision: state.revisions.last().map(|revision| {
+                (revision.number, shimai_io::date::date(revision.at.0), revision.by.clone(), revision.sentence.clone())
+            }),
+            warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
+        };
+        match words {
+            [] => picture::draw(&heading, &configuration, &state, &plan),
+            words => picture::draw_parts(&heading, &configuration, &plan, words),
+        }
+    }
+
+    /// Everything as values.
+    pub async fn overview(&self) -> Overview {
+        let seen = self.glance();
+        Overview { work: self.work().await, ..seen }
+    }
+
+    /// The same but for what the leader does: nobody is asked.
+    #[must_use]
+    pub fn glance(&self) -> Overview {
+        let (state, _, plan) = self.plan();
+        let (consensus, now) = (self.consensus(), clock::now());
+        let leader = consensus.leadership().borrow().leader.clone();
+        let ago = |at: Instant| now.since(at).as_secs_f64();
+        let (strangers, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
+        let mut overview = Overview {
+            seen_by: consensus.node().to_owned(),
+            has_quorum,
+            survives_any_loss: self.electorate(&state).survives_any_loss(),
+            failure: consensus.failure(),
+            members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
+            turned_away: strangers
+                .into_iter()
+                .map(|(who, it)| Stranger { who, why: it.why, ago_s: ago(it.at) })
+                .collect(),
+            leader,
+            ..Overview::default()
+        };
+        overview.describe(&state, &plan);
+        overview
+    }
+
+    /// What the leader does, in its own words.
+    pub(super) async fn work(&self) -> Work {
+        let leader = self.consensus().leadership().borrow().leader.clone();
+        let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
+        let Some(leader) = leader else {
+            return idle("nobody leads; `shimai quorum status` says who is missing".into());
+        };
+        let answer = self.consensus().call(&leader, message::WORK, Vec::new(), message::PROMPT).await;
+        let work = answer.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
+        work.unwrap_or_else(|why| idle(format!("{leader} leads, and does not say what it does: {why}")))
+    }
+
+    pub(super) fn electorate(&self, state: &ClusterState) -> Electorate {
+        let now = clock::now();
+        let members = self.consensus().members().into_iter();
+        let voters = members.map(|(name, it)| (name, (it.votes, is_heard(now, &it)))).collect();
+        Electorate::of(state, &voters, self.readiness.borrow().clone())
+    }
+
+    /// Members that are not heard here.
+    #[must_use]
+    pub fn missing(&self) -> Vec<String> {
+        let members = self.consensus().members().into_iter();
+        members.filter(|(_, member)| !is_heard(clock::now(), member)).map(|(name, _)| name).collect()
+    }
+
+    /// Who has a vote, who is missing; explained, what would follow if one more were lost.
+    #[must_use]
+    pub fn votes(&self, is_explained: bool) -> String {
+        let electorate = self.electorate(&self.consensus().latest());
+        if is_explained { electorate.explain() } else { electorate.status() }
+    }
+
+    /// What would follow if members were lost, did not hear each other, or had disks that fail.
+    pub(super) fn forecast(&self, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<String, String> {
+        let state = self.consensus().state().borrow().clone();
+        let trouble = Trouble::parse(&state, lost, cuts, bad_disks)?;
+        Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
+    }
+
+    /// Whether grants say who writes to this replicated resource; `None` if no service looks after it.
+    #[must_use]
+    pub fn has_grants(&self, resource: &str) -> Option<bool> {
+        let state = self.consensus().latest();
+        let configuration = state.configuration()?;
+        let (service, _) = effective::volumes(configuration).into_iter().find(|(_, found)| found == resource)?;
+        Some(effective::granted_volumes(configuration).contains_key(&service))
+    }
+
+    /// Why a service is where it is, or runs nowhere; `None` if there is no such service.
+    #[must_use]
+    pub fn why(&self, service: &str) -> Option<String> {
+        let state = self.consensus().state().borrow().clone();
+        let configuration = effective::configuration(&state);
+        why(&configuration, &self.known(&state, &configuration), now(), service)
+    }
+}
+
+pub(super) fn is_heard(now: Instant, member: &MemberStatus) -> bool {
+    member.heard.is_some_and(|at| now.since(at) < SILENCE)
+}
+
+fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine {
+    MemberLine {
+        name,
+        number: member.number,
+        start: member.start.map(|start| start.to_string()),
+        is_arbiter: member.kind == MemberKind::Arbiter,
+        is_voter: member.votes > 0,
+        is_leaving: member.is_leaving,
+        is_heard: is_heard(now, member),
+        silent_for_s: member.heard.map(|at| now.since(at).as_secs_f64()),
+        paths: member.paths.iter().map(|path| path_line(now, path)).collect(),
+    }
+}
+
+fn path_line(now: Instant, path: &PathStatus) -> PathLine {
+    let (round_trip_ms, why) = match &path.state {
+        PathState::Up { round_trip } => (Some(round_trip.as_secs_f64() * 1000.0), None),
+        PathState::Down { why } => (None, Some(why.clone())),
+    };
+    let for_s = now.since(path.since).as_secs_f64();
+    PathLine { address: path.address.to_string(), is_up: why.is_none(), for_s, round_trip_ms, why }
+}

@@ -1,0 +1,205 @@
+//! What operators say about fencing: cut a node off, say that it is dead, ask whether it would work.
+//!
+//! Whoever is asked does it, with the devices of the configuration; the log hears when the node does nothing any more, and services are
+//! started elsewhere because of that.
+//!
+//! Not here: which device is used when (`cluster::fencing`).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::desk::{DeskError, Tell};
+use super::fencing::check::Finding;
+use super::fencing::pill;
+use super::member::{Ask, message};
+use super::{Manager, outlook};
+use shimai_cluster::effective;
+use shimai_cluster::fencing::device::Device;
+use shimai_cluster::fencing::machine::{Event, Fencing, Request};
+use shimai_cluster::fencing::report::End;
+use shimai_cluster::fencing::steps::Wish;
+use shimai_cluster::state::Entry;
+use shimai_cluster::timeline::{self, Stage};
+use shimai_io::clock;
+
+/// How often is looked at how far it is.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// How long a single voter may take to elect itself.
+const ELECTION: Duration = Duration::from_secs(10);
+
+impl Manager {
+    /// Cuts a node off, and waits until it does nothing any more, or nothing has helped.
+    pub(super) async fn fence(
+        &self,
+        node: String,
+        stays_off: bool,
+        by: &str,
+        tell: &Tell,
+    ) -> Result<String, DeskError> {
+        self.need_majority()?;
+        if node == self.consensus().node() {
+            return Err(DeskError::Unfit(format!("this is {node}: type it on another node")));
+        }
+        if self.fencing.look(|fencing, _| fencing.devices().is_empty()).await {
+            let why = "there is no device that could do it: `shimai stonith create` makes one";
+            let by_hand =
+                format!("if you have made sure yourself that {node} is off, `shimai stonith confirm {node}` says so");
+            return Err(DeskError::Unfit(format!("{why}; {by_hand}")));
+        }
+        let state = self.consensus().state().borrow().clone();
+        let known = effective::written(&state).nodes.into_iter().find(|known| known.name == node);
+        let begun = clock::now();
+        self.fencing.tell(Event::Requested(Request {
+            node: node.clone(),
+            incarnation: state.members.get(&node).and_then(|member| member.incarnation),
+            wish: if stays_off { Wish::Off } else { Wish::Reboot },
+            by: by.to_owned(),
+            attributes: known.map(|node| node.attributes).unwrap_or_default(),
+            wait: Duration::ZERO,
+            is_persistent: false,
+            chance: self.consensus().incarnation().random ^ begun.as_nanos(),
+        }));
+        // It is done whether people hear of it or not.
+        let (by, at) = (by.to_owned(), outlook::now());
+        let fencing = timeline::Fencing { node: node.clone(), by, at, stage: Stage::Begun };
+        let _ = self.consensus().propose(Entry::Fencing(fencing)).await;
+        loop {
+            let wanted = node.clone();
+            let look = move |fencing: &Fencing, now| {
+                let record =
+                    fencing.history().filter(|record| record.node == wanted && record.begun + record.took >= begun);
+                let end = record.last().map(|record| record.end.clone()).filter(|_| !fencing.is_busy_with(&wanted));
+                let is_confirmed = fencing.confirmation(&wanted).is_some_and(|known| known.asked >= begun);
+                (end, is_confirmed, fencing.history_lines(now).into_iter().next().unwrap_or_default())
+            };
+            match self.fencing.look(look).await {
+                (_, true, _) => return Ok(format!("{node} is fenced")),
+                (Some(end @ End::Confirmed(_)), ..) => return Ok(format!("{node} is {end}")),
+                (Some(end), ..) => {
+                    return Err(DeskError::Unfit(format!(
+                        "{node} could not be fenced: {end}; `shimai stonith history` has all tries"
+                    )));
+                }
+                (None, _, words) => tell(words),
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// An operator has made sure that a node is dead.
+    pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, DeskError> {
+        let members = self.consensus().members();
+        if members.get(&node).is_some_and(|member| outlook::is_heard(clock::now(), member)) {
+            let why = format!("{node} is alive: it was heard just now. `shimai stonith fence {node}` cuts it off");
+            return Err(DeskError::Unfit(why));
+        }
+        match self.need_majority() {
+            Err(_) if self.consensus().other_half().as_ref() == Some(&node) => self.survive().await?,
+            enough => enough?,
+        }
+        let incarnation = self.consensus().latest().start_of(&node);
+        self.fencing.tell(Event::Acknowledged {
+            node: node.clone(),
+            incarnation,
+            typed: node.clone(),
+            by: by.to_owned(),
+        });
+        Ok(format!("{node} counts as dead; what ran there is started elsewhere"))
+    }
+
+    /// The other half is dead, as an operator says: this node is the only voter from now on.
+    async fn survive(&self) -> Result<(), DeskError> {
+        let (answer, outcome) = oneshot::channel();
+        let _ = self.asks.send(Ask::Bury { answer });
+        if let Ok(Ok(Err(why))) = tokio::time::timeout(ELECTION, outcome).await {
+            return Err(DeskError::Unfit(why));
+        }
+        let mut quorum = self.consensus().has_quorum();
+        let leads = tokio::time::timeout(ELECTION, quorum.wait_for(|has_quorum| *has_quorum)).await.is_ok();
+        if leads { Ok(()) } else { Err(DeskError::NoMajority) }
+    }
+
+    /// What was fenced, as each member remembers it.
+    pub(super) async fn fencing_history(&self, node: Option<&str>) -> String {
+        let mut lines = Vec::new();
+        for (name, member) in self.consensus().members() {
+            if !outlook::is_heard(clock::now(), &member) {
+                lines.push(format!("{name} cannot be asked now"));
+                continue;
+            }
+            let answer = self.consensus().call(&name, message::FENCED, Vec::new(), message::PROMPT).await;
+            let told = answer.ok().and_then(|body| message::decode::<Vec<String>>(&body).ok()).unwrap_or_default();
+            let mut is_meant = true;
+            for line in told {
+                // What was tried stands below the node that it is about.
+                if !line.starts_with(' ') {
+                    is_meant = node.is_none_or(|node| line.starts_with(&format!("{node}: ")));
+                }
+                lines.extend(is_meant.then_some(line));
+            }
+        }
+        if lines.is_empty() { "nobody was fenced since the daemons have started".to_owned() } else { lines.join("\n") }
+    }
+
+    /// Whether fencing would work.
+    pub(super) async fn check_fencing(&self) -> Result<String, DeskError> {
+        let mut findings = self.fencing.check(&self.nodes()).await;
+        let written = effective::written(&self.consensus().state().borrow());
+        let mut problem = |words: String| findings.push(Finding { subject: "cluster".into(), is_good: false, words });
+        let (devices, errors) = Device::all_of(&written, self.consensus().node());
+        errors.iter().for_each(|error| problem(error.to_string()));
+        if devices.is_empty() {
+            problem("there is no device: `shimai stonith create` makes one".into());
+        }
+        if !written.options.fences {
+            problem("no lost node is fenced until `shimai property set stonith-enabled=true`".into());
+        }
+        let text = findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        match findings.iter().all(|finding| finding.is_good) {
+            true => Ok(text),
+            false => Err(DeskError::Unfit(format!("fencing is not as it should be\n{text}"))),
+        }
+    }
+
+    /// The devices, how each node is fenced, and what was done.
+    pub(super) async fn fencing_devices(&self) -> String {
+        let nodes = self.nodes();
+        let lines = self.fencing.look(move |fencing, _| {
+            let levels = nodes.iter().flat_map(|(node, attributes)| fencing.level_lines(node, attributes));
+            fencing.device_lines().into_iter().chain(levels).collect::<Vec<_>>()
+        });
+        format!("{}\n{}", lines.await.join("\n"), self.fencing_history(None).await)
+    }
+
+    /// All nodes with what is said about them.
+    fn nodes(&self) -> BTreeMap<String, BTreeMap<String, String>> {
+        let written = effective::written(&self.consensus().state().borrow());
+        written.nodes.into_iter().map(|node| (node.name, node.attributes)).collect()
+    }
+
+    /// Which agents there are here.
+    pub(super) async fn fencing_agents(&self) -> String {
+        let lines = self.fencing.agent_lines().await;
+        if lines.is_empty() {
+            "there is none on this node (Debian's package is fence-agents)".to_owned()
+        } else {
+            lines.join("\n")
+        }
+    }
+
+    /// What is done without a majority would count for nobody.
+    fn need_majority(&self) -> Result<(), DeskError> {
+        if *self.consensus().has_quorum().borrow() { Ok(()) } else { Err(DeskError::NoMajority) }
+    }
+}
+
+/// Gives nodes places on a shared disk.
+pub(super) fn prepare(disk: &str, nodes: &[String], is_forced: bool) -> Result<String, DeskError> {
+    let prepared = pill::prepare(Path::new(disk), nodes, is_forced);
+    let directory = prepared.map_err(|error| DeskError::Unfit(error.to_string()))?;
+    Ok(format!("{disk} has places for {}", directory.names.join(", ")))
+}

@@ -1,0 +1,126 @@
+//! A service is stopped and started again.
+//!
+//! It is disabled for that, and what was said about it before holds again in any case: also if it does not stop in time, or whoever has
+//! asked is gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Manager;
+use super::desk::{DeskError, Tell};
+use shimai_cluster::domain::Restart;
+use shimai_cluster::effective;
+use shimai_cluster::plan::Fate;
+use shimai_io::clock;
+
+/// How long a service may take to stop, and then to start.
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// How often is looked at how far it is, if nothing is heard.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// What is waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Goal {
+    Stopped,
+    Started,
+}
+
+impl Manager {
+    /// Stops a service, everywhere or on one node, and starts it.
+    pub(super) async fn restart(
+        self: Arc<Self>,
+        service: String,
+        node: Option<String>,
+        by: String,
+        tell: Tell,
+    ) -> Result<String, DeskError> {
+        let state = self.consensus().state().borrow().clone();
+        let written = effective::written(&state);
+        if let Some(outer) = effective::disabled(&written, &service) {
+            return Err(DeskError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
+        }
+        let restart = Restart::new(&written, &self.plan().2, &service, node.as_deref())?;
+        self.amend(|it| restart.stop(it), &format!("resource restart {service}: it stops"), &by).await?;
+        let stopped = self.wait(&service, node.as_deref(), Goal::Stopped, &tell).await;
+        self.amend(|it| restart.start(it), &format!("resource restart {service}: it starts"), &by).await?;
+        stopped?;
+        self.wait(&service, node.as_deref(), Goal::Started, &tell).await?;
+        Ok(format!("{service} was stopped and runs again"))
+    }
+
+    async fn wait(&self, service: &str, node: Option<&str>, goal: Goal, tell: &Tell) -> Result<(), DeskError> {
+        let (begun, mut states) = (clock::now(), self.consensus().state());
+        loop {
+            let (_, configuration, plan) = self.plan();
+            let parts = effective::primitives(&configuration, service);
+            let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
+            let Some(awaited) = awaited(&fates, node, goal)? else { return Ok(()) };
+            if clock::now().since(begun) >= PATIENCE {
+                return Err(DeskError::Unfit(format!("after {} s still: {awaited}", PATIENCE.as_secs())));
+            }
+            tell(awaited);
+            let _ = tokio::time::timeout(LOOK, states.changed()).await;
+        }
+    }
+}
+
+/// What has yet to happen.
+fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<String>, DeskError> {
+    for fate in fates {
+        let Fate { service, before, after, reason } = fate;
+        let is_there =
+            |nodes: &[String]| node.map_or(!nodes.is_empty(), |node| nodes.iter().any(|other| other == node));
+        match goal {
+            Goal::Stopped if is_there(&before.nodes) => return Ok(Some(format!("{service} to stop: it is {before}"))),
+            Goal::Started if before != after => return Ok(Some(format!("{service} to be {after}: it is {before}"))),
+            // A clone may have more instances than nodes to run on.
+            Goal::Started if !fates.iter().any(|other| other.service == *service && is_there(&other.after.nodes)) => {
+                let why = reason.as_ref().map_or("no node is left for it".to_owned(), ToString::to_string);
+                return Err(DeskError::Unfit(format!(
+                    "{service} has stopped, and is not started{}: {why}",
+                    node.map_or("", |_| " there")
+                )));
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shimai_cluster::configuration::Role;
+    use shimai_cluster::plan::{Place, Reason};
+
+    fn place(nodes: &[&str]) -> Place {
+        let role = if nodes.is_empty() { Role::Stopped } else { Role::Started };
+        Place { nodes: nodes.iter().map(|node| (*node).to_owned()).collect(), role }
+    }
+
+    fn fate(before: &[&str], after: &[&str], reason: Option<Reason>) -> Fate {
+        Fate { service: "web".into(), before: place(before), after: place(after), reason }
+    }
+
+    #[test]
+    fn what_is_waited_for_is_said() {
+        let case = |fate: &Fate, node: Option<&str>, goal: Goal| match awaited(&[fate], node, goal) {
+            Ok(None) => "nothing".to_owned(),
+            Ok(Some(words)) => words,
+            Err(error) => format!("error: {error}"),
+        };
+        let runs = fate(&["a"], &[], None);
+        assert_eq!(case(&runs, None, Goal::Stopped), "web to stop: it is Started on a");
+        assert_eq!(case(&runs, Some("a"), Goal::Stopped), "web to stop: it is Started on a");
+        assert_eq!(case(&runs, Some("b"), Goal::Stopped), "nothing", "another instance is not meant");
+        assert_eq!(case(&fate(&[], &["a"], None), None, Goal::Stopped), "nothing");
+        assert_eq!(case(&fate(&[], &["a"], None), None, Goal::Started), "web to be Started on a: it is Stopped");
+        assert_eq!(case(&fate(&["a"], &["a"], None), None, Goal::Started), "nothing");
+        let hopeless = fate(&[], &[], Some(Reason::FailedTooOften));
+        assert_eq!(
+            case(&hopeless, None, Goal::Started),
+            "error: web has stopped, and is not started: it has failed too often"
+        );
+    }
+}

@@ -1,0 +1,293 @@
+//! The log on disk: what a member has promised to remember.
+//!
+//! The first record is the [`Head`], each further one a list of changes that became durable together. What they add up to is also
+//! in memory, since a cluster's log is short. When most of the file is past, a new one takes its place.
+//!
+//! Invariants: a change is in memory only after it is durable; after a failed write nothing is written any more, since nobody knows
+//! what the disk has.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use openraft::{LogId, Vote};
+use serde::{Deserialize, Serialize};
+
+use super::{StoreError, Types, folder, record};
+use shimai_cluster::state::{Charter, Incarnation, Member};
+
+/// Of the format.
+const VERSION: u32 = 1;
+
+/// A file that is shorter is not worth a new one.
+const RENEWED_AT: u64 = 1 << 20;
+
+/// A log may not be longer: it is read as a whole.
+const LOG_BYTES_MAX: u64 = 4 << 30;
+
+/// Starts that are remembered: more than a daemon that fails at once can have until somebody looks.
+const STARTS_MAX: usize = 512;
+
+/// An entry of raft's log.
+pub(super) type LogEntry = openraft::Entry<Types>;
+
+/// What a store is for, and where it belongs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    version: u32,
+    /// SHA-256 of the cluster's authority.
+    pub(crate) cluster: String,
+    /// The member's name.
+    pub(crate) node: String,
+    /// The member's number.
+    pub(crate) number: u64,
+    /// The history of the voter set that it takes part in.
+    pub(crate) charter: Charter,
+    /// All starts, the latest last.
+    pub(crate) starts: Vec<Incarnation>,
+    /// Who was there when it joined: whom to listen to until the log tells.
+    pub(crate) members: BTreeMap<String, Member>,
+    binding: Option<Binding>,
+}
+
+/// What a copy of the file does not have. The file system is known by the moment at which it made the file: its own number
+/// may be another one after the next boot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Binding {
+    machine: String,
+    inode: u64,
+    born: Option<(u64, u32)>,
+}
+
+/// What happens to a log.
+#[expect(clippy::large_enum_variant, reason = "nearly all of them are entries")]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Change {
+    Start(Incarnation),
+    Charter(Charter),
+    Vote(Vote<u64>),
+    Committed(Option<LogId<u64>>),
+    Append(LogEntry),
+    /// Entries from this index on are gone.
+    Truncate(u64),
+    /// Entries up to this one are in a snapshot.
+    Purge(LogId<u64>),
+}
+
+/// What all changes add up to.
+#[derive(Clone, Debug)]
+pub(super) struct Log {
+    pub(super) head: Head,
+    pub(super) vote: Option<Vote<u64>>,
+    pub(super) committed: Option<LogId<u64>>,
+    pub(super) purged: Option<LogId<u64>>,
+    pub(super) entries: BTreeMap<u64, LogEntry>,
+}
+
+impl Head {
+    /// A store for a member that has none.
+    pub(crate) fn new(cluster: String, node: String, number: u64, charter: Charter) -> Self {
+        let (starts, members) = (Vec::new(), BTreeMap::new());
+        Self { version: VERSION, cluster, node, number, charter, starts, members, binding: None }
+    }
+}
+
+impl Log {
+    fn new(head: Head) -> Self {
+        Self { head, vote: None, committed: None, purged: None, entries: BTreeMap::new() }
+    }
+
+    /// The last entry that there is, or was.
+    pub(super) fn last(&self) -> Option<LogId<u64>> {
+        self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
+    }
+
+    pub(super) fn follow(&mut self, change: Change) {
+        match change {
+            Change::Start(incarnation) => {
+                self.head.starts.push(incarnation);
+                let surplus = self.head.starts.len().saturating_sub(STARTS_MAX);
+                self.head.starts.drain(..surplus);
+            }
+            Change::Charter(charter) => self.head.charter = charter,
+            Change::Vote(vote) => self.vote = Some(vote),
+            Change::Committed(committed) => self.committed = committed,
+            Change::Append(entry) => drop(self.entries.insert(entry.log_id.index, entry)),
+            Change::Truncate(since) => drop(self.entries.split_off(&since)),
+            Change::Purge(upto) => {
+                self.entries = self.entries.split_off(&(upto.index + 1));
+                self.purged = self.purged.max(Some(upto));
+            }
+        }
+    }
+
+    /// The shortest list of changes that leads here from the head.
+    fn changes(&self) -> Vec<Change> {
+        let mut changes = vec![Change::Committed(self.committed)];
+        changes.extend(self.vote.map(Change::Vote));
+        changes.extend(self.purged.map(Change::Purge));
+        changes.extend(self.entries.values().cloned().map(Change::Append));
+        changes
+    }
+}
+
+/// The file.
+#[derive(Debug)]
+pub(super) struct Journal {
+    path: PathBuf,
+    file: File,
+    end: u64,
+    /// Where it ended when it was new.
+    base: u64,
+    is_broken: bool,
+}
+
+impl Journal {
+    /// Puts a new file in the place of whatever was there.
+    pub(super) fn create(path: &Path, head: Head, changes: Vec<Change>) -> Result<(Self, Log), StoreError> {
+        let mut log = Log::new(head);
+        changes.into_iter().for_each(|change| log.follow(change));
+        let journal = Self::write(path, &mut log).map_err(StoreError::at(path, "write"))?;
+        Ok((journal, log))
+    }
+
+    /// Reads what is there, and cuts off what a crash has left half written.
+    pub(super) fn open(path: &Path) -> Result<(Self, Log), StoreError> {
+        let fail = |action| StoreError::at(path, action);
+        let file = match File::options().read(true).write(true).open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(StoreError::Missing { path: path.display().to_string() });
+            }
+            file => file.map_err(fail("open"))?,
+        };
+        let size = file.metadata().map_err(fail("read"))?.len();
+        if size > LOG_BYTES_MAX {
+            return Err(fail("read")(io::ErrorKind::FileTooLarge.into()));
+        }
+        let mut bytes = vec![0; usize::try_from(size).unwrap_or(usize::MAX)];
+        file.read_exact_at(&mut bytes, 0).map_err(fail("read"))?;
+        let damaged = |what: String| StoreError::Damaged { path: path.display().to_string(), what };
+        let records = record::decode(&bytes).map_err(|damage| damaged(damage.to_string()))?;
+        let (head, changes) = records.payloads.split_first().ok_or_else(|| damaged("it is empty".into()))?;
+        let unreadable = |error: serde_json::Error| damaged(format!("it has something unknown: {error}"));
+        let mut log = Log::new(serde_json::from_slice(head).map_err(unreadable)?);
+        if log.head.version != VERSION {
+            return Err(damaged(format!("its format is {}, and this program knows {VERSION}", log.head.version)));
+        }
+        let found = binding(&file).map_err(fail("read"))?;
+        if let Some(what) = log.head.binding.as_ref().and_then(|binding| binding.difference(&found)) {
+            return Err(StoreError::Copied { path: path.display().to_string(), what });
+        }
+        for payload in changes {
+            let changes: Vec<Change> = serde_json::from_slice(payload).map_err(unreadable)?;
+            changes.into_iter().for_each(|change| log.follow(change));
+        }
+        let end = records.end as u64;
+        if end != size {
+            file.set_len(end).and_then(|()| file.sync_all()).map_err(fail("cut the end of"))?;
+        }
+        Ok((Self { path: path.to_owned(), file, end, base: 0, is_broken: false }, log))
+    }
+
+    /// Makes changes durable.
+    pub(super) fn append(&mut self, changes: &[Change]) -> io::Result<()> {
+        if self.is_broken {
+            return Err(io::Error::other("an earlier write failed; what the disk has is known after a restart"));
+        }
+        let bytes = record::encode(&serde_json::to_vec(changes)?);
+        let written = self.file.write_all_at(&bytes, self.end).and_then(|()| self.file.sync_data());
+        self.is_broken = written.is_err();
+        written?;
+        self.end += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Begins a new file if most of this one is past.
+    pub(super) fn renew(&mut self, log: &mut Log) -> io::Result<()> {
+        if self.is_broken || self.end < RENEWED_AT.max(2 * self.base) {
+            return Ok(());
+        }
+        let path = self.path.clone();
+        *self = Self::write(&path, log).inspect_err(|_| self.is_broken = true)?;
+        Ok(())
+    }
+
+    /// Nothing is written any more.
+    pub(super) fn close(&mut self) {
+        self.is_broken = true;
+    }
+
+    fn write(path: &Path, log: &mut Log) -> io::Result<Self> {
+        let file = folder::begin(path)?;
+        log.head.binding = Some(binding(&file)?);
+        let mut bytes = record::encode(&serde_json::to_vec(&log.head)?);
+        bytes.extend(record::encode(&serde_json::to_vec(&log.changes())?));
+        file.write_all_at(&bytes, 0)?;
+        folder::put_in_place(&file, path)?;
+        let end = bytes.len() as u64;
+        Ok(Self { path: path.to_owned(), file, end, base: end, is_broken: false })
+    }
+}
+
+impl Binding {
+    /// In words, why another file, or this one elsewhere, is not it.
+    fn difference(&self, found: &Self) -> Option<String> {
+        if self.machine != found.machine {
+            return Some(format!("it was written on the machine {}, and this is {}", self.machine, found.machine));
+        }
+        let is_another = self.inode != found.inode || self.born.zip(found.born).is_some_and(|(old, new)| old != new);
+        is_another.then(|| "it is not the file that was written, but a copy".to_owned())
+    }
+}
+
+fn binding(file: &File) -> io::Result<Binding> {
+    let metadata = file.metadata()?;
+    let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    // Without one, as in many containers, the file itself has to do.
+    let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
+    Ok(Binding { machine, inode: metadata.ino(), born: born.map(|born| (born.as_secs(), born.subsec_nanos())) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn journal(folder: &Path) -> (Journal, Log) {
+        let head = Head::new("cluster".into(), "a".into(), 1, Charter::default());
+        Journal::create(&folder.join("log"), head, Vec::new()).unwrap()
+    }
+
+    #[test]
+    fn a_full_disk_is_an_error_and_nothing_is_written_behind_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut journal, _) = journal(folder.path());
+        journal.append(&[Change::Truncate(5)]).unwrap();
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let file = std::mem::replace(&mut journal.file, full);
+        assert_eq!(journal.append(&[Change::Truncate(5)]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        journal.file = file;
+        let error = journal.append(&[Change::Truncate(5)]).unwrap_err();
+        assert!(error.to_string().contains("an earlier write failed"), "{error}");
+    }
+
+    #[test]
+    fn a_file_that_is_mostly_past_is_replaced_by_a_short_one_with_the_same_contents() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut journal, mut log) = journal(folder.path());
+        let path = journal.path.clone();
+        let mut longest = 0;
+        for term in 0..40 {
+            let changes = vec![Change::Vote(Vote::new(term, 1)); 1000];
+            journal.append(&changes).unwrap();
+            changes.into_iter().for_each(|change| log.follow(change));
+            journal.renew(&mut log).unwrap();
+            longest = longest.max(journal.end);
+        }
+        assert!(longest > RENEWED_AT / 2 && longest < 2 * RENEWED_AT, "{longest}");
+        let (again, found) = Journal::open(&path).unwrap();
+        assert_eq!((found.vote, found.head, again.end), (log.vote, log.head, journal.end));
+    }
+}

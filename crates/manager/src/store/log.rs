@@ -1,0 +1,146 @@
+//! The log as raft asks for it. Everything that it writes is durable when it hears of it.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+
+use openraft::storage::{LogFlushed, RaftLogStorage};
+use openraft::{
+    EntryPayload, ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
+};
+
+use super::journal::{Change, LogEntry};
+use super::{Shared, Types, held};
+use shimai_cluster::state::Entry;
+
+/// What is sent to a member at once, in bytes. Small, since a heartbeat waits for it.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// A handle; all of them are one log.
+#[derive(Clone, Debug)]
+pub(crate) struct LogStore(Arc<Shared>);
+
+impl LogStore {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self(shared)
+    }
+
+    /// Waits for a write under way, allows no other, and lets go of the folder.
+    pub(crate) fn close(&self) {
+        held(&self.0.journal).close();
+        held(&self.0.lock).take();
+    }
+
+    /// Whether that leader is the last one who was promised anything here, and this entry is durable.
+    pub(crate) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
+        let log = held(&self.0.log);
+        let is_here =
+            |id: LogId<u64>| Some(id) <= log.purged || log.entries.get(&id.index).is_some_and(|it| it.log_id == id);
+        log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_here)
+    }
+
+    /// Whether there is such an entry from this index on.
+    pub(crate) fn any_since(&self, index: u64, is_meant: impl Fn(&Entry) -> bool) -> bool {
+        let log = held(&self.0.log);
+        log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if is_meant(entry)))
+    }
+
+    /// Writes on a thread that may wait for a disk.
+    async fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+        let shared = Arc::clone(&self.0);
+        let written = tokio::task::spawn_blocking(move || {
+            let is_purge = matches!(changes[..], [Change::Purge(_)]);
+            let mut journal = held(&shared.journal);
+            journal.append(&changes)?;
+            let mut log = held(&shared.log);
+            changes.into_iter().for_each(|change| log.follow(change));
+            if is_purge { journal.renew(&mut log) } else { Ok(()) }
+        });
+        written.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+}
+
+fn failed(subject: ErrorSubject<u64>) -> impl Fn(io::Error) -> StorageError<u64> {
+    move |error| {
+        tracing::error!("the cluster's log cannot be written: {error}");
+        StorageError::from_io_error(subject.clone(), ErrorVerb::Write, error)
+    }
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<LogEntry>, StorageError<u64>> {
+        let log = held(&self.0.log);
+        // An empty range is a question like any other; the map would panic.
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
+        Ok(log.entries.iter().filter(|(index, _)| bounds.contains(*index)).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError<u64>> {
+        let log = held(&self.0.log);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        for (_, entry) in log.entries.range(start..end.max(start)) {
+            // One is sent in any case; how long it is matters only if there are more.
+            if end - start > 1 {
+                bytes += serde_json::to_vec(entry).map_or(0, |text| text.len());
+            }
+            if bytes > BATCH_BYTES_MAX && !batch.is_empty() {
+                break;
+            }
+            batch.push(entry.clone());
+        }
+        Ok(batch)
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
+        let log = held(&self.0.log);
+        Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+        self.write(vec![Change::Vote(*vote)]).await.map_err(failed(ErrorSubject::Vote))
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
+        Ok(held(&self.0.log).vote)
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
+        self.write(vec![Change::Committed(committed)]).await.map_err(failed(ErrorSubject::Logs))
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
+        Ok(held(&self.0.log).committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>
+    where
+        I: IntoIterator<Item = LogEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let changes = entries.into_iter().map(Change::Append).collect();
+        let written = self.write(changes).await;
+        let told = written.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()));
+        callback.log_io_completed(told);
+        written.map_err(failed(ErrorSubject::Logs))
+    }
+
+    async fn truncate(&mut self, since: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.write(vec![Change::Truncate(since.index)]).await.map_err(failed(ErrorSubject::Logs))
+    }
+
+    async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
+        self.write(vec![Change::Purge(upto)]).await.map_err(failed(ErrorSubject::Logs))
+    }
+}

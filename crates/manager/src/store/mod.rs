@@ -1,0 +1,227 @@
+//! What a member remembers of the cluster's log, safe against crashes, full disks and restored backups.
+//!
+//! In its folder are `log` (votes, entries, what is known to be agreed: see `journal`) and `snapshot` (the state up to some entry). A
+//! store may never go back to what it was: a member that has forgotten a promise can undo what the others have agreed on.
+//! So a store that is damaged, or is not where it was written, is refused; its member asks to be taken in anew.
+
+mod folder;
+mod journal;
+mod log;
+mod machine;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vote};
+use thiserror::Error;
+
+pub(crate) use folder::{FolderLock, create as create_folder, lock as lock_folder, remove, replace};
+pub(crate) use journal::Head;
+use journal::{Change, Journal, Log, LogEntry};
+pub(crate) use log::LogStore;
+pub use machine::Followed;
+pub(crate) use machine::Machine;
+use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
+use shimai_io::random::random_u64;
+
+openraft::declare_raft_types!(
+    /// What raft is made of here.
+    pub(crate) Types:
+        D = Entry,
+        R = Result<(), Refusal>,
+        NodeId = u64,
+        Node = EmptyNode,
+        SnapshotData = io::Cursor<Vec<u8>>,
+        AsyncRuntime = super::pulse::Paced,
+);
+
+/// Why a store cannot be used.
+#[derive(Debug, Error)]
+pub enum StoreError {
+    /// This node belongs to no cluster.
+    #[error("{path} is not there: this node has not joined a cluster")]
+    Missing {
+        /// Which file.
+        path: String,
+    },
+    /// Two would promise different things.
+    #[error("{path} is used by another daemon")]
+    InUse {
+        /// Which folder.
+        path: String,
+    },
+    /// The file system says no.
+    #[error("cannot {action} {path}: {source}")]
+    File {
+        /// Which file.
+        path: String,
+        /// What was attempted.
+        action: &'static str,
+        /// Why not.
+        source: io::Error,
+    },
+    /// What was promised may be lost.
+    #[error("{path} cannot be used: {what}. The member has to join anew")]
+    Damaged {
+        /// Which file.
+        path: String,
+        /// What is wrong.
+        what: String,
+    },
+    /// It may be older than what was promised since.
+    #[error("{path} was restored or moved: {what}. The member has to join anew")]
+    Copied {
+        /// Which file.
+        path: String,
+        /// How that shows.
+        what: String,
+    },
+    /// It has another cluster's log.
+    #[error("{path} belongs to another cluster than the certificates beside it")]
+    Foreign {
+        /// Which file.
+        path: String,
+    },
+}
+
+impl StoreError {
+    /// An error of the file system, with its place.
+    pub(crate) fn at(path: &Path, action: &'static str) -> impl Fn(io::Error) -> Self + use<> {
+        let path = path.display().to_string();
+        move |source| Self::File { path: path.clone(), action, source }
+    }
+}
+
+/// An open store.
+#[derive(Debug)]
+pub(crate) struct Store {
+    /// For raft.
+    pub(crate) log: LogStore,
+    /// For raft.
+    pub(crate) machine: Machine,
+    /// What it is for.
+    pub(crate) head: Head,
+}
+
+/// What the parts that raft owns share.
+#[derive(Debug)]
+struct Shared {
+    /// Taken before `log`, and for as long as a write takes.
+    journal: Mutex<Journal>,
+    log: Mutex<Log>,
+    lock: Mutex<Option<FolderLock>>,
+}
+
+impl Store {
+    /// Makes a store, in the place of what was there. `entries` are the beginning of a log, if this member begins one.
+    ///
+    /// # Errors
+    /// The file system's, or a daemon uses the folder.
+    pub(crate) fn create(folder: &Path, head: Head, entries: Vec<Entry>) -> Result<(), StoreError> {
+        let _lock = claim(folder)?;
+        let mut changes = Vec::new();
+        if !entries.is_empty() {
+            changes = alone(head.number, 0, 0, entries);
+        }
+        // In this order: a snapshot of another store beside a new log is told by its number, a log without its snapshot is damaged.
+        Journal::create(&folder.join("log"), head, changes)?;
+        let snapshot = folder.join("snapshot");
+        remove(&snapshot).map_err(StoreError::at(&snapshot, "remove"))
+    }
+
+    /// What a store is for, though it may not be used.
+    ///
+    /// # Errors
+    /// There is none, or it cannot be read.
+    pub(crate) fn head(folder: &Path) -> Result<Head, StoreError> {
+        let _lock = claim(folder)?;
+        Ok(Journal::open(&folder.join("log"))?.1.head)
+    }
+
+    /// Opens a store for a daemon that starts, and counts the start.
+    ///
+    /// # Errors
+    /// It must not be used.
+    pub(crate) fn open(folder: &Path, cluster: &str) -> Result<Self, StoreError> {
+        let (lock, path) = (claim(folder)?, folder.join("log"));
+        let (mut journal, mut log) = Journal::open(&path)?;
+        if log.head.cluster != cluster {
+            return Err(StoreError::Foreign { path: path.display().to_string() });
+        }
+        let counter = log.head.starts.last().map_or(0, |start| start.counter) + 1;
+        let random = random_u64().map_err(StoreError::at(&path, "find a random number for"))?;
+        let start = vec![Change::Start(Incarnation { counter, random })];
+        journal.append(&start).map_err(StoreError::at(&path, "write"))?;
+        start.into_iter().for_each(|change| log.follow(change));
+        // Raft would have a leader go on in its term. But others may have followed entries that this one does not know to be agreed yet;
+        // a new term begins with an entry behind them. As a promise to others its vote is as good.
+        log.vote = log.vote.map(|vote| match vote.leader_id().voted_for() == Some(log.head.number) {
+            true => Vote { committed: false, ..vote },
+            false => vote,
+        });
+        let machine = Machine::open(folder, log.head.number, log.purged)?;
+        Ok(Self::new(lock, journal, log, machine))
+    }
+
+    /// Opens a store again for a daemon that goes on, with the state that it has, and makes its member the only voter of a new history.
+    /// Whoever took part in the old one is refused from then on. Right only if the other voter can never do the same, and has agreed to
+    /// nothing that this one lacks. May be done again if it is not known whether it was.
+    ///
+    /// # Errors
+    /// The store cannot be used, or written.
+    pub(crate) fn rewrite(
+        folder: &Path,
+        charter: Charter,
+        dead: Option<String>,
+        machine: Machine,
+    ) -> Result<Self, StoreError> {
+        let (lock, path) = (claim(folder)?, folder.join("log"));
+        let (mut journal, mut log) = Journal::open(&path)?;
+        if log.head.charter != charter {
+            let last = log.last();
+            let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
+            let term = voted.max(last.map_or(0, |last| last.leader_id.term));
+            let next = last.map_or(0, |last| last.index + 1);
+            let mut changes = vec![Change::Charter(charter)];
+            changes.extend(alone(log.head.number, term, next, vec![Entry::Rewrite { charter, dead }]));
+            journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
+            changes.into_iter().for_each(|change| log.follow(change));
+        }
+        Ok(Self::new(lock, journal, log, machine))
+    }
+
+    fn new(lock: FolderLock, journal: Journal, log: Log, machine: Machine) -> Self {
+        let head = log.head.clone();
+        let shared = Shared { journal: Mutex::new(journal), log: Mutex::new(log), lock: Mutex::new(Some(lock)) };
+        Self { log: LogStore::new(Arc::new(shared)), machine, head }
+    }
+}
+
+/// What a member that votes alone writes after `term` to its log from `index` on.
+fn alone(number: u64, term: u64, index: u64, entries: Vec<Entry>) -> Vec<Change> {
+    let leader = CommittedLeaderId::new(term + 1, number);
+    let membership = Membership::new(vec![BTreeSet::from([number])], None);
+    let payloads = std::iter::once(EntryPayload::Membership(membership));
+    let payloads = payloads.chain(entries.into_iter().map(EntryPayload::Normal));
+    let append = |(index, payload)| Change::Append(LogEntry { log_id: LogId::new(leader, index), payload });
+    let vote = Change::Vote(Vote::new(term + 1, number));
+    std::iter::once(vote).chain((index..).zip(payloads).map(append)).collect()
+}
+
+fn claim(folder: &Path) -> Result<FolderLock, StoreError> {
+    lock_folder(folder).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StoreError::InUse { path: folder.display().to_string() },
+        io::ErrorKind::NotFound => StoreError::Missing { path: folder.display().to_string() },
+        _ => StoreError::at(folder, "lock")(error),
+    })
+}
+
+/// A lock that a panic has left is as good as any: what is behind it changes in one step.
+fn held<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

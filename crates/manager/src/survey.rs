@@ -1,0 +1,153 @@
+//! What only a node can see on its own machine: which agents it has, what they say, what is left of a service.
+//!
+//! Any member asks the nodes, so what is typed on an arbiter, which needs no agents, is judged like everything else.
+//!
+//! Not here: what follows from the answers (`cluster::agent::catalogue`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Manager;
+use super::agents::{DescribeError, Host};
+use super::consensus::Call;
+use super::desk::DeskError;
+use super::fencing::agents::{AgentError, Agents};
+use super::member::message;
+use super::outlook::is_heard;
+use shimai_cluster::agent::catalogue::{Catalogue, Description, concerned};
+use shimai_cluster::agent::{self, Native};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::effective;
+use shimai_cluster::state::MemberKind;
+use shimai_io::clock;
+
+/// How long a node may take: a little longer than it gives its agents to describe themselves.
+const PATIENCE: Duration = Duration::from_secs(35);
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Question {
+    /// Answered by names.
+    Agents,
+    /// Answered by a [`Description`].
+    Describe(String),
+    /// About the service that this call would look at; answered by lines.
+    Leftovers(Box<agent::Call>),
+}
+
+/// Answers a member's question, in a task of its own.
+pub(super) fn answer(call: Call, host: &Arc<Host>, devices: &Agents) {
+    let (host, devices) = (Arc::clone(host), devices.clone());
+    tokio::spawn(async move {
+        match message::decode(&call.body) {
+            Ok(Question::Agents) => call.answer(message::encode(&host.installed())),
+            Ok(Question::Describe(agent)) => call.answer(message::encode(&describe(&host, &devices, &agent).await)),
+            Ok(Question::Leftovers(look)) => call.answer(message::encode(&host.traces(*look).await)),
+            Err(why) => call.refuse(why),
+        }
+    });
+}
+
+async fn describe(host: &Host, devices: &Agents, agent: &str) -> Description {
+    if let Some(kind) = agent.strip_prefix("stonith:") {
+        return match devices.describe(kind).await {
+            Ok(metadata) => Description::Device(metadata),
+            Err(AgentError::Missing(_)) => Description::missing(kind, &devices.installed()),
+            Err(error) => Description::Unusable(error.to_string()),
+        };
+    }
+    match host.describe(agent).await {
+        Ok(metadata) => Description::Agent(metadata),
+        Err(DescribeError::Silent(_)) => Description::Silent,
+        Err(DescribeError::Missing(_)) => Description::missing(agent, &host.installed()),
+        Err(error) => Description::Unusable(error.to_string()),
+    }
+}
+
+impl Manager {
+    /// What the agents say that a change is about.
+    pub(super) async fn catalogue(&self, before: &Configuration, after: &Configuration) -> Catalogue {
+        let mut catalogue = Catalogue::new();
+        for agent in concerned(before, after) {
+            catalogue.extend(self.description(&agent).await.map(|found| (agent, found)));
+        }
+        catalogue
+    }
+
+    /// As the first node says that has the agent: a service need not be able to run everywhere.
+    async fn description(&self, agent: &str) -> Option<Description> {
+        let mut unusable = None;
+        for node in self.surveyed() {
+            match self.survey(&node, &Question::Describe(agent.to_owned())).await {
+                Ok(found @ Description::Unusable(_)) => unusable = unusable.or(Some(found)),
+                Ok(found) => return Some(found),
+                Err(why) => tracing::debug!("{why}"),
+            }
+        }
+        unusable
+    }
+
+    /// `resource describe`.
+    pub(super) async fn describe(&self, agent: &str) -> Result<String, DeskError> {
+        match self.description(agent).await {
+            None => Err(DeskError::Unfit("no node can be asked now".into())),
+            Some(Description::Unusable(why)) => Err(DeskError::Unfit(why)),
+            Some(found) => Ok(found.text(agent)),
+        }
+    }
+
+    /// `resource agents`.
+    pub(super) async fn agents(&self, part: &str) -> String {
+        let mut names: BTreeSet<String> = Native::all().map(|kind| format!("shimai:{}", kind.name())).collect();
+        let mut silent = Vec::new();
+        for node in self.surveyed() {
+            match self.survey::<Vec<String>>(&node, &Question::Agents).await {
+                Ok(found) => names.extend(found),
+                Err(why) => silent.push(why),
+            }
+        }
+        names.retain(|name| name.to_lowercase().contains(&part.to_lowercase()));
+        names.into_iter().chain(silent).collect::<Vec<_>>().join("\n")
+    }
+
+    /// `service leftovers`.
+    pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> String {
+        let mut lines = Vec::new();
+        for node in self.surveyed() {
+            let before = lines.len();
+            for service in services {
+                let Some(look) = effective::call_by_hand(configuration, service, "monitor", &node) else { continue };
+                match self.survey::<Vec<String>>(&node, &Question::Leftovers(Box::new(look))).await {
+                    Ok(found) => lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}"))),
+                    Err(why) => {
+                        lines.push(format!("{why}; anything may be left there"));
+                        break;
+                    }
+                }
+            }
+            if lines.len() == before {
+                lines.push(format!("{node}: nothing was found"));
+            }
+        }
+        lines.join("\n")
+    }
+
+    /// The members that run services, this one first.
+    fn surveyed(&self) -> Vec<String> {
+        let nodes = self.consensus.members().into_iter().filter(|(_, member)| member.kind == MemberKind::Node);
+        let mut names: Vec<String> = nodes.map(|(name, _)| name).collect();
+        names.sort_by_key(|name| name != self.consensus.node());
+        names
+    }
+
+    async fn survey<T: DeserializeOwned>(&self, node: &str, question: &Question) -> Result<T, String> {
+        if !self.consensus.members().get(node).is_some_and(|member| is_heard(clock::now(), member)) {
+            return Err(format!("{node} is not heard"));
+        }
+        let answer = self.consensus.call(node, message::SURVEY, message::encode(question), PATIENCE).await;
+        message::decode(&answer.map_err(|error| format!("{node} does not answer: {error}"))?)
+    }
+}

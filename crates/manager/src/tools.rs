@@ -1,0 +1,165 @@
+//! What agents are answered when they call their manager's tools.
+//!
+//! Agents say the same at every monitor: what changes nothing does not reach the log.
+//!
+//! Not here: the tools' command lines (`cluster::agent::tools`), the way from them to here (`cli`, `daemon`).
+
+use std::sync::Arc;
+
+use super::Manager;
+use super::desk::{DeskError, Tell};
+use shimai_cluster::agent::tools::{MemberLine, Reply, Request, Subject};
+use shimai_cluster::cib;
+use shimai_cluster::configuration::{Configuration, Role};
+use shimai_cluster::effective;
+use shimai_cluster::history::Report;
+use shimai_cluster::state::{Entry, MemberKind};
+use shimai_cluster::words;
+
+impl Manager {
+    /// Answers a tool.
+    pub async fn answer_tool(self: &Arc<Self>, request: Request) -> Reply {
+        let done = |result: Result<(), DeskError>| match result {
+            Ok(()) => Reply::Done,
+            Err(error) => Reply::Refused(error.to_string()),
+        };
+        match request {
+            Request::Read { subject, name } => self.read_attribute(&subject, &name),
+            Request::Write { subject, name, value } => self.write_attribute(subject, name, value).await,
+            Request::Members => self.tell_members(),
+            Request::Locate { service } => self.locate(&service),
+            Request::Cleanup { service, node } => done(self.propose(Report::Cleanup { service, node }).await),
+            Request::Ban { service, node } => {
+                let words = ["resource", "ban", &service].into_iter().chain(node.as_deref()).map(str::to_owned);
+                let silent: Tell = Arc::new(|_| {});
+                done(self.perform(&words.collect::<Vec<_>>(), &self.agent_here(), &silent).await.map(|_| ()))
+            }
+            Request::Status { is_xml: false } => Reply::Text(self.status(&[])),
+            Request::Status { is_xml: true } => {
+                Reply::Refused("the status as XML is not offered; `cluster status --json` has it as values".into())
+            }
+            Request::Cib => Reply::Text(cib::write(&effective::written(&self.consensus().state().borrow()))),
+            Request::Parameter { service, name } => {
+                let written = effective::written(&self.consensus().state().borrow());
+                match effective::call_by_hand(&written, &service, "monitor", self.consensus().node()) {
+                    Some(call) => Reply::Values(
+                        call.parameters.get(&name).map(|it| (String::new(), it.clone())).into_iter().collect(),
+                    ),
+                    None => Reply::Unknown(format!("resource {service}")),
+                }
+            }
+        }
+    }
+
+    fn agent_here(&self) -> String {
+        format!("an agent on {}", self.consensus().node())
+    }
+
+    async fn propose(&self, report: Report) -> Result<(), DeskError> {
+        Ok(self.consensus().propose(Entry::Report(report)).await??)
+    }
+
+    fn read_attribute(&self, subject: &Subject, name: &str) -> Reply {
+        let state = self.consensus().state().borrow().clone();
+        let written = effective::written(&state);
+        let lasting = |node: &str| written.nodes.iter().find(|known| known.name == node)?.attributes.get(name).cloned();
+        let passing = |node: &str| state.status.nodes.get(node)?.attributes.get(name).cloned();
+        let with = |node: &str, value: Option<String>| value.map(|value| (node.to_owned(), value));
+        Reply::Values(match subject {
+            Subject::Node { name: node, is_for_good } => {
+                let node = node.as_deref().unwrap_or(self.consensus().node());
+                if !state.members.contains_key(node) {
+                    return Reply::Unknown(format!("node {node}"));
+                }
+                with(node, if *is_for_good { lasting(node) } else { passing(node) }).into_iter().collect()
+            }
+            Subject::AllNodes => {
+                written.nodes.iter().filter_map(|node| with(&node.name, passing(&node.name))).collect()
+            }
+            Subject::Cluster => {
+                let of_nodes = written.nodes.iter().find_map(|node| lasting(&node.name));
+                with("", property(&written, name).or(of_nodes)).into_iter().collect()
+            }
+        })
+    }
+
+    async fn write_attribute(&self, subject: Subject, name: String, value: Option<String>) -> Reply {
+        if let Reply::Values(values) = self.read_attribute(&subject, &name)
+            && values.first().map(|(_, value)| value) == value.as_ref()
+        {
+            return Reply::Done;
+        }
+        let own = self.consensus().node().to_owned();
+        let state = self.consensus().state().borrow().clone();
+        let result = match subject {
+            Subject::Node { name: Some(node), .. } if !state.members.contains_key(&node) => {
+                return Reply::Unknown(format!("node {node}"));
+            }
+            Subject::Node { name: node, is_for_good: false } => {
+                self.propose(Report::Attribute { node: node.unwrap_or(own), name, value }).await
+            }
+            Subject::Node { name: node, is_for_good: true } => {
+                let node = node.unwrap_or(own);
+                self.note_for_good(&name, value.as_deref(), |other| other == node).await
+            }
+            // What the cluster has no option for is written down with every node, so that it lasts as long as any of them.
+            Subject::Cluster => self.note_for_good(&name, value.as_deref(), |_| true).await,
+            Subject::AllNodes => return Reply::Refused("only one node's attributes can be changed at a time".into()),
+        };
+        result.map_or_else(|error| Reply::Refused(error.to_string()), |()| Reply::Done)
+    }
+
+    async fn note_for_good(
+        &self,
+        name: &str,
+        value: Option<&str>,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Result<(), DeskError> {
+        let sentence = format!("{name}={}", value.unwrap_or_default());
+        let edit = |configuration: &mut Configuration| {
+            for node in configuration.nodes.iter_mut().filter(|node| is_meant(&node.name)) {
+                match value {
+                    Some(value) => node.attributes.insert(name.to_owned(), value.to_owned()),
+                    None => node.attributes.remove(name),
+                };
+            }
+        };
+        self.amend(edit, &sentence, &self.agent_here()).await
+    }
+
+    fn tell_members(&self) -> Reply {
+        let state = self.consensus().state().borrow().clone();
+        let nodes = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Node);
+        let line = |(name, member): (&String, &shimai_cluster::state::Member)| MemberLine {
+            name: name.clone(),
+            number: member.number,
+            is_member: state.status.nodes.get(name).is_some_and(|node| node.is_member),
+        };
+        Reply::Members {
+            own: self.consensus().node().to_owned(),
+            has_quorum: *self.consensus().has_quorum().borrow(),
+            all: nodes.map(line).collect(),
+        }
+    }
+
+    fn locate(&self, service: &str) -> Reply {
+        let (_, configuration, plan) = self.plan();
+        let Some(first) = effective::primitives(&configuration, service).into_iter().next() else {
+            return Reply::Unknown(format!("resource {service}"));
+        };
+        let fates = plan.fates.iter().filter(|fate| fate.service == first);
+        let place = |fate: &shimai_cluster::plan::Fate| {
+            let is_promoted = fate.before.role == Role::Promoted;
+            fate.before.nodes.iter().map(move |node| (node.clone(), is_promoted)).collect::<Vec<_>>()
+        };
+        Reply::Places(fates.flat_map(place).collect())
+    }
+}
+
+/// An option of the cluster, if somebody has set it or it has a default.
+fn property(written: &Configuration, name: &str) -> Option<String> {
+    let words = ["property", "show", name].map(str::to_owned);
+    let Ok(words::Command::Show(text)) = words::read(written, &words) else { return None };
+    let (_, value) = text.split_once('=')?;
+    Some(value.trim_end_matches(" (default)").to_owned())
+}

@@ -1,0 +1,132 @@
+//! How messages stand on a connection.
+//!
+//! ```text
+//! | length of the rest: 4 | id: 8 | kind: 1 | length of the topic: 1 | topic … | body … |
+//! ```
+//!
+//! Numbers are big-endian. Questions and answers go together by their ids, and may overtake each other.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// Longest message between members: a state with a hundred large configurations, or a piece of one.
+pub(super) const MESSAGE_MAX: usize = 64 << 20;
+
+/// Longest message from somebody who is not known yet.
+pub(super) const FIRST_MESSAGE_MAX: usize = 64 << 10;
+
+const HEADER_SIZE: usize = 10;
+
+/// What a message is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Question,
+    Answer,
+    /// The answer is that there is none; the body says why, in words.
+    Failure,
+}
+
+/// A message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Frame {
+    pub(crate) id: u64,
+    pub(crate) kind: Kind,
+    /// What a question is about; empty in answers.
+    pub(crate) topic: String,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Frame {
+    /// Writes it, and lets it leave at once.
+    pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let topic = u8::try_from(self.topic.len()).map_err(|_| invalid("a topic is too long"))?;
+        let length = HEADER_SIZE + self.topic.len() + self.body.len();
+        if length > MESSAGE_MAX {
+            return Err(invalid("a message is too long"));
+        }
+        let kind = match self.kind {
+            Kind::Question => 1,
+            Kind::Answer => 2,
+            Kind::Failure => 3,
+        };
+        let mut bytes = Vec::with_capacity(4 + length);
+        bytes.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+        bytes.extend_from_slice(&self.id.to_be_bytes());
+        bytes.extend_from_slice(&[kind, topic]);
+        bytes.extend_from_slice(self.topic.as_bytes());
+        bytes.extend_from_slice(&self.body);
+        to.write_all(&bytes).await?;
+        to.flush().await
+    }
+
+    /// Reads one that has at most `limit` bytes.
+    pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), limit: usize) -> io::Result<Self> {
+        let length = from.read_u32().await? as usize;
+        if !(HEADER_SIZE..=limit).contains(&length) {
+            return Err(invalid("a message has an impossible length"));
+        }
+        let id = from.read_u64().await?;
+        let kind = match from.read_u8().await? {
+            1 => Kind::Question,
+            2 => Kind::Answer,
+            3 => Kind::Failure,
+            _ => return Err(invalid("a message is of an unknown kind")),
+        };
+        let topic = usize::from(from.read_u8().await?);
+        let rest = length - HEADER_SIZE;
+        if topic > rest {
+            return Err(invalid("a topic is longer than its message"));
+        }
+        // Memory is taken as bytes come, not as the length promises.
+        let mut body = Vec::new();
+        let count = from.take(rest as u64).read_to_end(&mut body).await?;
+        if count < rest {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let behind = body.split_off(topic);
+        let topic = String::from_utf8(body).map_err(|_| invalid("a topic is no text"))?;
+        Ok(Self { id, kind, topic, body: behind })
+    }
+}
+
+fn invalid(what: &'static str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes_of(frame: &Frame) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        run(frame.write(&mut bytes)).unwrap();
+        bytes
+    }
+
+    fn run<T>(future: impl Future<Output = T>) -> T {
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    }
+
+    #[test]
+    fn a_message_is_read_as_it_was_written_and_never_in_part() {
+        let frame = Frame { id: 7, kind: Kind::Question, topic: "vote".into(), body: b"{}".to_vec() };
+        let bytes = bytes_of(&frame);
+        assert_eq!(bytes, b"\0\0\0\x10\0\0\0\0\0\0\0\x07\x01\x04vote{}");
+        assert_eq!(run(Frame::read(&mut &bytes[..], 100)).unwrap(), frame);
+        for cut in 0..bytes.len() {
+            assert!(run(Frame::read(&mut &bytes[..cut], 100)).is_err(), "{cut}");
+        }
+    }
+
+    #[test]
+    fn impossible_messages_are_refused() {
+        let good = bytes_of(&Frame { id: 7, kind: Kind::Answer, topic: "vote".into(), body: b"{}".to_vec() });
+        assert!(run(Frame::read(&mut &good[..], 15)).is_err(), "longer than allowed");
+        for (at, byte) in [(0, 0xff), (3, 9), (12, 0), (12, 4), (13, 7), (14, 0xff)] {
+            let mut bad = good.clone();
+            bad[at] = byte;
+            assert!(run(Frame::read(&mut &bad[..], MESSAGE_MAX)).is_err(), "byte {at}: {byte}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! One connection that this member has made, and makes again whenever it ends.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rustls::pki_types::ServerName;
+use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant as Deadline, sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::hello::{Hello, Rejection};
+use super::{Frame, HANDSHAKE_MAX, Kind, Lane, PathState, PathStatus, PeerStatus, Shared, frame, held};
+use crate::identity::fingerprint;
+use shimai_io::clock;
+use shimai_io::tcp::{self, StreamOptions};
+use shimai_model::time::Instant;
+
+/// Questions that wait for a connection. More would only be late.
+const QUEUE_MAX: usize = 64;
+
+/// How long to wait before the next attempt: first, and at most.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+
+/// After so long without a word a connection is given up, if there are urgent things to say on it.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// The same where long things are said.
+const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// While there is a leader a word is asked for after so many heartbeats, at the next calm one. That is before the leader gives a member
+/// up, after two thirds of a lease.
+const CALM_PAUSE_BEATS: u32 = 10;
+
+/// How old the round trip may be that the status shows: no connection goes untried for longer.
+const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Questions without an answer are looked through when there are so many.
+const PENDING_SWEPT_AT: usize = 256;
+
+/// Bytes that the kernel may hold back on an urgent connection: a heartbeat waits for them.
+const URGENT_BUFFER: usize = 64 << 10;
+
+/// A question on its way.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub(super) topic: String,
+    pub(super) body: Vec<u8>,
+    pub(super) reply: Reply,
+}
+
+type Reply = oneshot::Sender<Result<Vec<u8>, String>>;
+
+/// Why a connection has ended, or never began.
+#[derive(Debug, Error)]
+pub(super) enum Break {
+    #[error("no answer for {0:?}")]
+    Silent(Duration),
+    #[error("{0}")]
+    Network(#[from] io::Error),
+    #[error("{0}")]
+    Socket(#[from] tcp::SocketError),
+    #[error("turned away there: {0}")]
+    TurnedAway(Rejection),
+    #[error("not the one that was called: {0}")]
+    Wrong(Rejection),
+    #[error("it says something that is not understood")]
+    Nonsense,
+}
+
+/// A connection.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) address: SocketAddr,
+    pub(super) lane: Lane,
+    view: Mutex<View>,
+}
+
+#[derive(Debug)]
+struct View {
+    state: PathState,
+    since: Instant,
+    queue: Option<mpsc::Sender<Outgoing>>,
+    /// The first question since anything was heard.
+    asked: Option<Instant>,
+    heard: Option<Instant>,
+    has_leader: bool,
+}
+
+impl Link {
+    pub(super) fn new(address: SocketAddr, lane: Lane) -> Self {
+        let state = PathState::Down { why: "it was not called yet".into() };
+        let (since, queue, asked, heard) = (clock::now(), None, None, None);
+        Self { address, lane, view: Mutex::new(View { state, since, queue, asked, heard, has_leader: false }) }
+    }
+
+    /// Whether questions have waited here for so long that another way is better.
+    pub(super) fn is_stalled(&self, patience: Duration) -> bool {
+        held(&self.view).asked.is_some_and(|asked| clock::now().since(asked) > patience)
+    }
+
+    /// The other one has spoken on a connection of its own. That says nothing of this one, which is tried all the same when a question
+    /// is without its answer, or its round trip too old.
+    pub(super) fn overhear(&self) {
+        let mut view = held(&self.view);
+        if view.queue.is_some() && view.asked.is_none() {
+            view.heard = Some(clock::now());
+        }
+    }
+
+    /// Takes a question, or gives it back.
+    pub(super) fn send(&self, question: Outgoing) -> Result<(), Outgoing> {
+        let mut view = held(&self.view);
+        let Some(queue) = &view.queue else { return Err(question) };
+        queue.try_send(question).map_err(mpsc::error::TrySendError::into_inner)?;
+        view.asked.get_or_insert_with(clock::now);
+        Ok(())
+    }
+
+    pub(super) fn add_to(&self, status: &mut PeerStatus) {
+        let view = held(&self.view);
+        status.paths.push(PathStatus { address: self.address, state: view.state.clone(), since: view.since });
+        status.heard = status.heard.max(view.heard);
+        status.has_leader |= view.has_leader;
+    }
+
+    /// Connects, again and again.
+    pub(super) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, node: String) {
+        let mut pause = PAUSES.0;
+        loop {
+            let Err(reason) = self.talk(&shared, &node).await;
+            if let Break::TurnedAway(rejection) = &reason {
+                shared.supersede(rejection.ends_the_store());
+            }
+            let was_up = self.go_down(&node, reason.to_string());
+            pause = if was_up { PAUSES.0 } else { (2 * pause).min(PAUSES.1) };
+            sleep(pause).await;
+        }
+    }
+
+    fn go_down(&self, node: &str, why: String) -> bool {
+        let mut view = held(&self.view);
+        let was_up = matches!(view.state, PathState::Up { .. });
+        let state = PathState::Down { why };
+        if view.state != state {
+            if let (Lane::Urgent, PathState::Down { why }) = (self.lane, &state) {
+                tracing::info!(node, address = %self.address, "path: down ({why})");
+            }
+            view.since = if was_up { clock::now() } else { view.since };
+            view.state = state;
+        }
+        (view.queue, view.asked, view.has_leader) = (None, None, false);
+        was_up
+    }
+
+    fn go_up(&self, node: &str, queue: mpsc::Sender<Outgoing>, round_trip: Duration) {
+        let mut view = held(&self.view);
+        if self.lane == Lane::Urgent {
+            tracing::info!(node, address = %self.address, "path: up");
+        }
+        (view.state, view.since, view.queue) = (PathState::Up { round_trip }, clock::now(), Some(queue));
+        view.heard = Some(view.since);
+    }
+
+    /// Connects, and carries questions until something breaks.
+    async fn talk(&self, shared: &Arc<Shared>, node: &str) -> Result<Infallible, Break> {
+        let connected = timeout(HANDSHAKE_MAX, self.connect(shared, node)).await;
+        let (stream, round_trip) = connected.map_err(|_| Break::Silent(HANDSHAKE_MAX))??;
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let pending: Mutex<BTreeMap<u64, Reply>> = Mutex::default();
+        let (queue, mut questions) = mpsc::channel(QUEUE_MAX);
+        self.go_up(node, queue.clone(), round_trip);
+        let reading = async {
+            loop {
+                let answer = Frame::read(&mut reader, frame::MESSAGE_MAX).await?;
+                self.hear();
+                let reply = held(&pending).remove(&answer.id);
+                let body = match answer.kind {
+                    Kind::Answer => Ok(answer.body),
+                    Kind::Failure => Err(String::from_utf8_lossy(&answer.body).into_owned()),
+                    Kind::Question => return Err(Break::Nonsense),
+                };
+                // Who has asked may have lost patience.
+                reply.map(|reply| reply.send(body));
+            }
+        };
+        let writing = async {
+            let mut id = 0;
+            loop {
+                let Some(Outgoing { topic, body, reply }) = questions.recv().await else {
+                    return std::future::pending().await;
+                };
+                // A late heartbeat, or one more copy of a long message: nobody waits for it.
+                if reply.is_closed() {
+                    continue;
+                }
+                id += 1;
+                {
+                    let mut pending = held(&pending);
+                    if pending.len() >= PENDING_SWEPT_AT {
+                        pending.retain(|_, reply| !reply.is_closed());
+                    }
+                    pending.insert(id, reply);
+                }
+                Frame { id, kind: Kind::Question, topic, body }.write(&mut writer).await?;
+            }
+        };
+        tokio::select! {
+            broken = reading => broken,
+            broken = writing => broken,
+            silence = self.ask_for_words(&queue, shared) => Err(silence),
+        }
+    }
+
+    async fn connect(&self, shared: &Shared, node: &str) -> Result<(TlsStream<TcpStream>, Duration), Break> {
+        let socket = TcpStream::connect(self.address).await?;
+        let buffer = (self.lane == Lane::Urgent).then_some(URGENT_BUFFER);
+        let options = StreamOptions {
+            send_buffer: buffer,
+            receive_buffer: buffer,
+            user_timeout: Some(BULK_SILENCE_MAX),
+            keepalive: None,
+        };
+        tcp::configure(&socket, &options)?;
+        let name = ServerName::try_from(node.to_owned()).map_err(|_| Break::Nonsense)?;
+        let mut stream = TlsConnector::from(Arc::clone(&shared.tls.client)).connect(name, socket).await?;
+        let asked = clock::now();
+        let body = serde_json::to_vec(&shared.hello()).map_err(io::Error::from)?;
+        Frame { id: 0, kind: Kind::Question, topic: "hello".into(), body }.write(&mut stream).await?;
+        let answer = Frame::read(&mut stream, frame::FIRST_MESSAGE_MAX).await?;
+        if answer.kind == Kind::Failure {
+            return Err(serde_json::from_slice(&answer.body).map_or(Break::Nonsense, Break::TurnedAway));
+        }
+        let hello: Hello = serde_json::from_slice(&answer.body).map_err(|_| Break::Nonsense)?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let certificate = certificate.map(|certificate| fingerprint(certificate)).unwrap_or_default();
+        if hello.node != node {
+            return Err(Break::Wrong(Rejection::Stranger(hello.node)));
+        }
+        shared.judge(&hello, &certificate).map_err(Break::Wrong)?;
+        Ok((stream, clock::now().since(asked)))
+    }
+
+    fn hear(&self) {
+        let mut view = held(&self.view);
+        (view.asked, view.heard) = (None, Some(clock::now()));
+    }
+
+    /// Asks again and again how it goes, and ends when there is no answer. Whether the other one has a leader must be known soon only
+    /// while this one has none.
+    async fn ask_for_words(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> Break {
+        let (interval, patience) = match self.lane {
+            Lane::Urgent => (shared.heartbeat, SILENCE_MAX),
+            Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_SILENCE_MAX),
+        };
+        let mut has_leader = shared.has_leader.subscribe();
+        loop {
+            let (reply, answer) = oneshot::channel();
+            let asked = clock::now();
+            let answered = timeout(patience, async {
+                queue.send(Outgoing { topic: "ping".into(), body: Vec::new(), reply }).await.ok();
+                answer.await
+            });
+            let Ok(Ok(Ok(body))) = answered.await else { return Break::Silent(patience) };
+            {
+                let mut view = held(&self.view);
+                view.state = PathState::Up { round_trip: clock::now().since(asked) };
+                view.has_leader = body == [1];
+            }
+            let is_calm = *has_leader.borrow_and_update();
+            let calm = (shared.heartbeat * CALM_PAUSE_BEATS).min(SILENCE_MAX / 2);
+            let pause = if is_calm { interval.max(calm) } else { interval };
+            let mut rest = Some(pause);
+            while let Some(length) = rest {
+                tokio::select! {
+                    () = shared.pulse.rest_until(Deadline::now() + length) => {}
+                    _ = has_leader.changed() => {}
+                }
+                rest = self.rest(asked, pause).filter(|_| *has_leader.borrow_and_update());
+            }
+        }
+    }
+
+    /// How much longer nothing has to be asked since `asked`: answers to other questions are words, too.
+    fn rest(&self, asked: Instant, pause: Duration) -> Option<Duration> {
+        let view = held(&self.view);
+        let due = (view.heard? + pause).min(asked + ROUND_TRIP_AGE_MAX);
+        Some(due.since(clock::now())).filter(|rest| view.has_leader && !rest.is_zero())
+    }
+}

@@ -1,0 +1,99 @@
+//! Loads the sample configuration files and reduces dumps to comparable statements.
+
+use std::path::{Path, PathBuf};
+
+use shimai::config::{Config, Files, Unreadable};
+
+/// Options the tool reads and does not print: some of its own, what 9 gave up, and what 8.4 drops for other hosts.
+const IGNORED_OPTIONS: [&str; 6] = [
+    "udev-always-use-vnr",
+    "cmd-timeout-short",
+    "cmd-timeout-medium",
+    "cmd-timeout-long",
+    "become-primary-on",
+    "resync-after",
+];
+
+/// A node no file names, so that the tool does not look for addresses on this machine.
+pub(crate) const NODE: &str = "stranger";
+
+pub(crate) struct Disk;
+
+impl Files for Disk {
+    fn read(&self, path: &str) -> Result<Vec<u8>, Unreadable> {
+        std::fs::read(path).map_err(|error| Unreadable(error.to_string()))
+    }
+
+    /// Enough for these tests: a star in the last part.
+    fn glob(&self, pattern: &str) -> Vec<String> {
+        let (folder, name) = pattern.rsplit_once('/').expect("the tests give whole paths");
+        let Some((before, after)) = name.split_once('*') else {
+            return Path::new(pattern).exists().then(|| pattern.to_owned()).into_iter().collect();
+        };
+        let mut found: Vec<String> = std::fs::read_dir(folder)
+            .map(|entries| entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect())
+            .unwrap_or_default();
+        found.retain(|name| name.starts_with(before) && name.ends_with(after));
+        found.sort();
+        found.into_iter().map(|name| format!("{folder}/{name}")).collect()
+    }
+
+    fn canonical(&self, path: &str) -> String {
+        std::fs::canonicalize(path).map_or_else(|_| path.to_owned(), |path| path.to_string_lossy().into_owned())
+    }
+}
+
+pub(crate) fn data() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config")
+}
+
+/// The files of a folder, each with the version of the driver the tool shall believe in.
+pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
+    let mut found = Vec::new();
+    for (generation, version) in [("8", "8.4.11"), ("9", "9.2.0")] {
+        let folder = data().join(kind).join(generation);
+        let entries = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable folder").path()).collect();
+        paths.retain(|path| path.extension().is_some_and(|extension| extension == "res"));
+        paths.sort();
+        found.extend(paths.into_iter().map(|path| (path, version)));
+    }
+    found
+}
+
+pub(crate) fn load(path: &Path) -> Result<Config, String> {
+    Config::load(&path.to_string_lossy(), &Disk).map_err(|errors| {
+        let folder = format!("{}/", path.parent().expect("a file has a folder").display());
+        errors.iter().map(|error| error.to_string().replace(&folder, "")).collect::<Vec<_>>().join("\n")
+    })
+}
+
+/// The words of a dump, one statement or brace a line; without comments, and without node ids unless `with_ids`.
+pub(crate) fn words(dump: &str, with_ids: bool) -> Vec<String> {
+    let lines = dump.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let says_something = |words: &Vec<&str>| {
+        words.first().is_some_and(|first| {
+            let name = first.trim_end_matches(';');
+            !first.starts_with('#') && !IGNORED_OPTIONS.contains(&name) && (with_ids || name != "node-id")
+        })
+    };
+    let kept: Vec<String> = lines.filter(says_something).map(|words| words.join(" ")).collect();
+    // A section whose only lines are ignored is no section.
+    let mut statements: Vec<String> = Vec::new();
+    for line in kept {
+        let is_empty = |last: &String| ["startup {", "global {", "disk {"].contains(&last.as_str());
+        let closes_nothing = line == "}" && statements.last().is_some_and(is_empty);
+        if closes_nothing {
+            statements.pop();
+            continue;
+        }
+        if let Some(head) = statements.iter().rposition(|earlier| line == "}" && earlier == "disk {") {
+            let options = &mut statements[head + 1..];
+            if !options.iter().any(|option| option.contains(['{', '}'])) {
+                options.sort();
+            }
+        }
+        statements.push(line);
+    }
+    statements
+}

@@ -1,0 +1,104 @@
+//! Rules for every file: where unsafe code may be, forbidden words, length, and a module comment.
+//!
+//! Forbidden words are put together from halves, so that this file passes too.
+
+use crate::repository::{Fault, assert_clean, fault, lines, product_sources, sources};
+use crate::rust_text::{code_of, has_word, without_strings};
+
+/// What stands nowhere in the repository.
+const FORBIDDEN: &[&str] = &[
+    concat!("/", "work", "/"),
+    concat!("/", "tmp", "/", "wt"),
+    concat!("/root", "/"),
+    concat!("todo", "!"),
+    concat!("unimplemented", "!"),
+    concat!("TO", "DO"),
+    concat!("FIX", "ME"),
+    concat!("#[ign", "ore"),
+];
+
+/// A file past this many lines is hiding a second noun.
+const LINES_MAX: usize = 900;
+
+#[test]
+fn unsafe_code_lives_in_io_only() {
+    assert_clean(sources("", "rs"), unsafe_code);
+}
+
+#[test]
+fn forbidden_words_stand_nowhere() {
+    assert_clean(sources("", ""), forbidden_words);
+}
+
+#[test]
+fn no_file_is_longer_than_its_noun() {
+    assert_clean(sources("", "rs"), length);
+}
+
+#[test]
+fn every_source_file_begins_with_what_it_is() {
+    assert_clean(product_sources(), opening);
+}
+
+#[test]
+fn planted_unsafe_code_is_caught() {
+    let planted = format!("//! Words.\nfn f() {{ {} {{ g() }} }}\n", concat!("un", "safe"));
+    assert_eq!(lines(unsafe_code("src/wire/mod.rs", &planted)), [2]);
+    assert_eq!(unsafe_code("crates/io/src/ring.rs", &planted), []);
+    assert_eq!(unsafe_code("src/lib.rs", "#![deny(unsafe_code)]\n"), []);
+}
+
+#[test]
+fn planted_words_are_caught() {
+    for word in FORBIDDEN {
+        assert_eq!(lines(forbidden_words("docs/page.md", &format!("fine\nhere: {word}\n"))), [2], "{word}");
+    }
+    assert_eq!(forbidden_words("src/model/mod.rs", "a mastodon's work/main\n"), []);
+}
+
+#[test]
+fn a_planted_long_file_is_caught() {
+    assert_eq!(length("src/a.rs", &"x\n".repeat(LINES_MAX)), []);
+    assert_eq!(lines(length("src/a.rs", &"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);
+}
+
+#[test]
+fn a_planted_file_without_an_opening_is_caught() {
+    assert_eq!(opening("src/a.rs", "//! What it is.\n"), []);
+    assert_eq!(lines(opening("src/a.rs", "use std::fmt;\n")), [1]);
+}
+
+/// The keyword outside `crates/io`.
+fn unsafe_code(path: &str, text: &str) -> Vec<Fault> {
+    if path.starts_with("crates/io/src/") {
+        return Vec::new();
+    }
+    let keyword = concat!("un", "safe");
+    let code = code_of(text);
+    let hits = code.lines().enumerate().filter(|(_, line)| has_word(&without_strings(line), keyword));
+    hits.map(|(number, _)| fault(path, number + 1, format!("`{keyword}` outside crates/io"))).collect()
+}
+
+fn forbidden_words(path: &str, text: &str) -> Vec<Fault> {
+    let mut faults = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        for word in FORBIDDEN {
+            if has_word(line, word) {
+                faults.push(fault(path, number + 1, format!("`{word}`")));
+            }
+        }
+    }
+    faults
+}
+
+fn length(path: &str, text: &str) -> Vec<Fault> {
+    let count = text.lines().count();
+    if count <= LINES_MAX {
+        return Vec::new();
+    }
+    vec![fault(path, count, format!("{count} lines; a second noun is hiding in a file past {LINES_MAX}"))]
+}
+
+fn opening(path: &str, text: &str) -> Vec<Fault> {
+    if text.starts_with("//!") { Vec::new() } else { vec![fault(path, 1, "does not begin with `//!`".into())] }
+}

@@ -1,0 +1,12 @@
+//! Rules of the repository that the compiler does not check.
+//!
+//! Most rules are a function from a path and a text to faults. One test runs it over the repository, and another shows
+//! that it finds an inserted fault.
+
+mod docs;
+mod files;
+mod layers;
+mod purity;
+mod repository;
+mod rust_text;
+mod supported;

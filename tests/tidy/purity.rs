@@ -1,0 +1,174 @@
+//! Pure modules use no clock, file, socket, thread, process or randomness.
+
+use std::fs;
+
+use crate::repository::{Fault, assert_clean, fault, folder_of, lines, product_sources, root, sources};
+use crate::rust_text::{code_of, has_word, imports, without_strings, without_tests};
+
+/// Folders without clock, file, socket, thread, process, async or randomness.
+const PURE: &[&str] = &[
+    "model",
+    "metadata",
+    "wire",
+    "config",
+    "control",
+    "activity_log",
+    "bitmap",
+    "generation",
+    "replica",
+    "nbd",
+    "cluster",
+    "watch",
+];
+
+/// What pure code takes from the standard library: values, none of which knows where it runs.
+const PURE_STD: &[&str] =
+    &["array", "cmp", "collections", "fmt", "hint", "iter", "mem", "ops", "ptr", "slice", "str", "sync", "time"];
+
+/// Whose code pure code uses besides: bytes, numbers, names, digests. `proptest` is for tests.
+const PURE_CRATES: &[&str] = &[
+    "bytes",
+    "crc32c",
+    "hmac",
+    "lz4_flex",
+    "md5",
+    "quick_xml",
+    "serde",
+    "serde_json",
+    "sha1",
+    "sha2",
+    "slab",
+    "thiserror",
+];
+
+/// What pure code does not say, and what it says instead.
+const IMPURE_WORDS: &[(&str, &str)] = &[
+    ("Instant::now", "time is an argument"),
+    ("SystemTime", "time is an argument"),
+    ("HashMap", "BTreeMap: order must not depend on the run"),
+    ("HashSet", "BTreeSet: order must not depend on the run"),
+    ("async", "futures stay in engine, daemon and io"),
+    ("await", "futures stay in engine, daemon and io"),
+    ("rand", "randomness is a seed or an event"),
+    ("static mut", "state has an owner"),
+    ("thread_local", "state has an owner"),
+    ("OnceLock", "state has an owner"),
+    ("LazyLock", "state has an owner"),
+    ("Mutex", "one owner, no locks"),
+    ("RwLock", "one owner, no locks"),
+    ("Condvar", "one owner, no locks"),
+    ("mpsc", "ask for an action"),
+    ("atomic", "one owner, one loop"),
+    ("println", "ask for an action"),
+    ("eprintln", "ask for an action"),
+];
+
+/// The one exception: reads once which bug to plant, and is compiled to nothing without the feature `mutants`.
+const PURE_EXCEPTION: &str = "crates/model/src/mutants.rs";
+
+#[test]
+fn pure_folders_touch_nothing() {
+    assert_clean(product_sources(), impurities);
+}
+
+/// An unused permission would let a new import through unnoticed.
+#[test]
+fn everything_allowed_in_pure_code_is_used() {
+    let files = product_sources();
+    let is_pure = |path: &str| folder_of(path).is_some_and(|folder| PURE.contains(&folder));
+    let pure: Vec<String> = files.iter().filter(|(path, _)| is_pure(path)).map(|(_, text)| code_of(text)).collect();
+    for name in PURE_CRATES {
+        assert!(pure.iter().any(|code| has_word(code, &format!("{name}::"))), "no pure folder uses {name}");
+    }
+    for module in PURE_STD {
+        assert!(pure.iter().any(|code| imports(code, "std::").iter().any(|import| import.is_in(module))), "{module}");
+    }
+    assert!(
+        fs::read_to_string(root().join(PURE_EXCEPTION)).is_ok_and(|text| text.contains("std::env")),
+        "it is needed"
+    );
+}
+
+#[test]
+fn a_planted_clock_in_pure_code_is_caught() {
+    let clock = "//! Words.\nlet now = std::time::Instant::now();\n";
+    assert_eq!(lines(impurities("src/replica/peer.rs", clock)), [2]);
+    assert_eq!(lines(impurities("src/wire/mod.rs", "use std::{fmt, net::IpAddr};\n")), [1]);
+    assert_eq!(impurities("src/engine/resource.rs", clock), []);
+    let planted = [
+        "use tokio::time;",
+        "use tokio_uring::fs::File;",
+        "use io_uring::IoUring;",
+        "let pid = nix::unistd::getpid();",
+        "libc::getpid();",
+        "use memmap2::Mmap;",
+        "let home = std::env::var(\"HOME\");",
+        "use std::os::fd::AsFd;",
+        "use std as s;",
+        "static SEEN: std::sync::OnceLock<u32> = std::sync::OnceLock::new();",
+        "static COUNT: AtomicU64 = std::sync::atomic::AtomicU64::new(0);",
+        "let later = async { 1 };",
+        "let later = async move { 1 };",
+        "let now = later.await;",
+    ];
+    for line in planted {
+        let faults = impurities("src/replica/peer.rs", &format!("//! Words.\n{line}\n"));
+        assert!(!faults.is_empty() && faults.iter().all(|fault| fault.line == 2), "{line}: {faults:?}");
+        assert_eq!(impurities(PURE_EXCEPTION, line), [], "the exception");
+    }
+    let group = "//! Words.\nuse std::{\n    collections::BTreeMap,\n    fmt,\n    sync::{\n        Arc,\n        RwLock,\n    },\n    fs,\n};\n";
+    assert_eq!(lines(impurities("src/wire/mod.rs", group)), [7, 9]);
+    let pure = "//! Words.\nuse std::{cmp, collections::BTreeMap, sync::Arc};\nuse bytes::Bytes;\nlet nix = a.tokio;\n";
+    assert_eq!(impurities("src/wire/mod.rs", pure), []);
+    let only_in_tests =
+        "//! HashMap.\nfn operand() {}\n#[cfg(test)]\nmod tests {\n    use std::collections::HashMap;\n}\n";
+    assert_eq!(impurities("src/bitmap/mod.rs", only_in_tests), []);
+}
+
+/// What pure folders do not use or say; what stands in a test module may.
+fn impurities(path: &str, text: &str) -> Vec<Fault> {
+    let is_pure = folder_of(path).is_some_and(|folder| PURE.contains(&folder));
+    if !is_pure || path == PURE_EXCEPTION || path.ends_with("/tests.rs") || path.contains("/tests/") {
+        return Vec::new();
+    }
+    let code = code_of(text);
+    let code = without_tests(&code);
+    let mut faults = Vec::new();
+    for import in imports(code, "std::") {
+        if !PURE_STD.iter().any(|module| import.is_in(module)) {
+            faults.push(fault(path, import.line, format!("`std::{}` in a pure folder", import.path)));
+        }
+    }
+    let foreign: Vec<&String> = dependencies().iter().filter(|name| !PURE_CRATES.contains(&name.as_str())).collect();
+    for (number, line) in code.lines().enumerate() {
+        let plain = without_strings(line);
+        let of_others = foreign.iter().filter(|name| has_word(&plain, &format!("{name}::")));
+        faults.extend(of_others.map(|name| fault(path, number + 1, format!("`{name}` in a pure folder"))));
+        let words = IMPURE_WORDS.iter().filter(|(word, _)| has_word(&plain, word));
+        faults.extend(
+            words.map(|(word, instead)| fault(path, number + 1, format!("`{word}` in a pure folder: {instead}"))),
+        );
+        if has_word(&plain, "std as") {
+            faults.push(fault(path, number + 1, "the standard library goes by no other name".into()));
+        }
+    }
+    faults.sort_by_key(|fault| fault.line);
+    faults
+}
+
+/// The outside dependencies of all packages, as they are spelled in code.
+fn dependencies() -> &'static [String] {
+    static NAMES: std::sync::LazyLock<Vec<String>> = std::sync::LazyLock::new(|| {
+        let mut manifests: Vec<String> = sources("crates", "toml").into_iter().map(|(_, text)| text).collect();
+        manifests.push(fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest"));
+        let sections =
+            manifests.iter().flat_map(|text| text.split("\n[").filter_map(|it| it.strip_prefix("dependencies]")));
+        let names = sections.flat_map(str::lines).filter_map(|line| line.split_once(" = "));
+        let names =
+            names.map(|(name, _)| name.trim_end_matches(".workspace")).filter(|name| !name.starts_with("shimai"));
+        let names: std::collections::BTreeSet<String> =
+            names.map(|name| name.replace("md-5", "md5").replace('-', "_")).collect();
+        names.into_iter().collect()
+    });
+    &NAMES
+}

@@ -1,0 +1,93 @@
+//! Reads the files of the repository and reports the faults that a rule finds in them.
+
+use std::fmt;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Folders that are not ours to judge: built, fetched or generated.
+const SKIPPED: &[&str] = &["target", ".git", "fuzz/target", "fuzz/corpus", "fuzz/artifacts"];
+
+/// A broken rule.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) path: String,
+    pub(crate) line: usize,
+    pub(crate) what: String,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}: {}", self.path, self.line, self.what)
+    }
+}
+
+pub(crate) fn fault(path: &str, line: usize, what: String) -> Fault {
+    Fault { path: path.into(), line, what }
+}
+
+pub(crate) fn lines(faults: Vec<Fault>) -> Vec<usize> {
+    faults.into_iter().map(|fault| fault.line).collect()
+}
+
+pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) -> Vec<Fault>) {
+    assert!(!files.is_empty(), "there is nothing to look at");
+    let faults: Vec<String> =
+        files.iter().flat_map(|(path, text)| rule(path, text)).map(|fault| fault.to_string()).collect();
+    assert!(faults.is_empty(), "\n{}\n", faults.join("\n"));
+}
+
+/// Asked for at run time: a build shared between two clones must not look at the other one.
+pub(crate) fn root() -> PathBuf {
+    std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is").into()
+}
+
+/// Path and text of every text file below `folder` with that extension; any, if it is empty.
+pub(crate) fn sources(folder: &str, extension: &str) -> Vec<(String, String)> {
+    let mut files = Vec::new();
+    let mut folders = vec![root().join(folder)];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).expect("the repository can be read") {
+            let path = entry.expect("the folder can be read").path();
+            let name = relative(&path);
+            let is_link = path.is_symlink();
+            if SKIPPED.contains(&name.as_str()) || name.ends_with("/target") || is_link {
+                continue;
+            }
+            if path.is_dir() {
+                folders.push(path);
+            } else if extension.is_empty() || path.extension().is_some_and(|found| found == extension) {
+                // What is not UTF-8 is a sample of bytes, without words.
+                files.extend(fs::read_to_string(&path).ok().map(|text| (name, text)));
+            }
+        }
+    }
+    files.sort();
+    files
+}
+
+fn relative(path: &Path) -> String {
+    path.strip_prefix(root()).expect("files of the repository are below its root").to_string_lossy().replace('\\', "/")
+}
+
+/// Path and text of every Rust file of the product, in the root package and in `crates`.
+pub(crate) fn product_sources() -> Vec<(String, String)> {
+    [sources("src", "rs"), sources("crates", "rs")].concat()
+}
+
+/// The top-level module of a file: `wire` for `src/wire/data.rs` and `src/wire.rs`, `io` for `crates/io/src/tcp.rs`.
+pub(crate) fn folder_of(path: &str) -> Option<&str> {
+    let inside = path.strip_prefix("src/").or_else(|| path.strip_prefix("crates/"))?;
+    let folder = inside.split('/').next()?.trim_end_matches(".rs");
+    (folder != "lib").then_some(folder)
+}
+
+/// The names of all top-level modules.
+pub(crate) fn folders_of_src() -> Vec<String> {
+    let entries =
+        ["src", "crates"].into_iter().flat_map(|it| fs::read_dir(root().join(it)).expect("the directory exists"));
+    entries
+        .map(|entry| entry.expect("the directory can be read").path())
+        .filter(|path| path.is_dir())
+        .filter_map(|path| path.file_name().map(|name| name.to_string_lossy().into_owned()))
+        .collect()
+}
