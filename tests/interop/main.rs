@@ -31,7 +31,9 @@ const ROWS_FOR_TWO_LABS: usize = 8;
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let is_chosen = |row: &&Row| words.is_empty() || words.iter().any(|word| row.name().contains(word.as_str()));
+    let is_exact = std::env::args().any(|word| word == "--exact");
+    let matches = |name: String, word: &String| if is_exact { name == *word } else { name.contains(word.as_str()) };
+    let is_chosen = |row: &&Row| words.is_empty() || words.iter().any(|word| matches(row.name(), word));
     let rows: Vec<&Row> = TABLE.iter().filter(is_chosen).collect();
     if std::env::args().any(|word| word == "--list") {
         rows.iter().for_each(|row| println!("{}: test", row.name()));

@@ -1,7 +1,7 @@
 //! The project's own commands, run as `cargo xtask COMMAND`.
 //!
-//! Each command is a table of steps (`steps`); a step is a heading, a program and its arguments. `test` stops at the first
-//! step that fails and says which one it was; the long runs go on and say in the end which ones failed.
+//! Each command is a table of steps (`tiers`, `steps`). `quick` and `test` stop at the first step that fails. The long runs
+//! continue, and name the failed steps at the end.
 
 mod bench;
 mod dist;
@@ -11,23 +11,30 @@ mod packages;
 #[cfg(test)]
 mod pages;
 mod run;
+mod scripts;
 mod seeds;
 mod steps;
+mod suites;
+mod tiers;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use run::{AfterFailure, Plan};
 use std::process::ExitCode;
 
 const USAGE: &str = "\
-usage: cargo xtask test [STEP...]   everything that must hold before a change goes in, or only the named steps
-       cargo xtask full [NAME...]   the long runs: more seeds, more rounds, licences, fuzzing
-       cargo xtask interop          pairs of ours and the kernel's DRBD
-       cargo xtask mutants          planted bugs that the simulators must find
-       cargo xtask torture          real daemons on disks that lose power
-       cargo xtask bench [NAME...]  the benchmarks, and what other servers need for the same
-       cargo xtask dist [NAME...]   the Debian package, and a program that needs no library
-       cargo xtask messages         brings po/ja.po up to date with what the source says
-       cargo xtask steps            the names of all steps";
+usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden tests, 300 simulation runs
+       cargo xtask test               before a change is merged: also a smoke set and a share of each system suite
+       cargo xtask test STEP...       the named steps, each whole
+       cargo xtask test STEP -- NAME  the tests of a step whose names contain NAME
+       cargo xtask full system        every step of `test`, each whole
+       cargo xtask full [STEP...]     the long runs: more seeds, more rounds, fuzzing, licences
+       cargo xtask interop            shimai paired with kernel DRBD
+       cargo xtask mutants            inserted bugs that the simulators must find
+       cargo xtask torture            real daemons on disks that lose power
+       cargo xtask bench [STEP...]    the benchmarks, beside other servers
+       cargo xtask dist [STEP...]     the Debian package and a static program
+       cargo xtask messages           updates po/ja.po from the source
+       cargo xtask steps              lists all steps";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -59,7 +66,10 @@ enum Order {
 
 fn understand(words: &[&str]) -> Result<Order> {
     let plan = match words {
-        ["test", names @ ..] => Plan::of("test", steps::TEST, names, AfterFailure::Stop),
+        ["quick", names @ ..] => Plan::of("quick", tiers::QUICK, names, AfterFailure::Stop),
+        ["test", names @ ..] => {
+            Ok(Plan::of("test", tiers::TEST, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
+        }
         ["full", names @ ..] => Plan::of("full", steps::FULL, names, AfterFailure::GoOn),
         ["bench", names @ ..] => Plan::of("bench", steps::BENCH, names, AfterFailure::GoOn),
         ["dist", names @ ..] => Plan::of("dist", steps::DIST, names, AfterFailure::Stop),
@@ -71,4 +81,13 @@ fn understand(words: &[&str]) -> Result<Order> {
         _ => bail!("no such command\n{USAGE}"),
     };
     plan.map(Order::Run)
+}
+
+/// Chooses the share of the system suites. Steps that are named run whole, unless the variable is set.
+fn rotation(names: &[&str]) -> Result<Option<u64>> {
+    match std::env::var("SHIMAI_ROTATION") {
+        Ok(text) => text.parse().map(Some).with_context(|| format!("SHIMAI_ROTATION is `{text}`, not a whole number")),
+        Err(_) if names.is_empty() => steps::number_of_the_commit().map(Some),
+        Err(_) => Ok(None),
+    }
 }

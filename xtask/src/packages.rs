@@ -7,78 +7,141 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Debian's package and a file that shows it is there; several packages have no program of their own name.
-const PACKAGES: &[(&str, &[&str])] = &[
-    ("drbd-utils", &["/usr/sbin/drbdmeta", "/sbin/drbdmeta"]),
-    ("libnbd-bin", &["/usr/bin/nbdinfo"]),
-    ("python3-libnbd", &["/usr/lib/python3/dist-packages/nbd.py"]),
-    ("nbdkit", &["/usr/sbin/nbdkit", "/usr/bin/nbdkit"]),
-    ("fio", &["/usr/bin/fio"]),
-    ("qemu-utils", &["/usr/bin/qemu-img"]),
-    ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
-    ("iptables", &["/usr/sbin/iptables", "/sbin/iptables"]),
-    ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
-    ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
-    ("postgresql-contrib", &["/usr/share/postgresql/15/extension/amcheck.control"]),
-    ("fuse3", &["/usr/bin/fusermount3"]),
-    ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
-    ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
-    ("kmod", &["/usr/sbin/modprobe", "/sbin/modprobe"]),
-    ("cpio", &["/usr/bin/cpio", "/bin/cpio"]),
-    ("dmsetup", &["/usr/sbin/dmsetup", "/sbin/dmsetup"]),
-    ("nbd-client", &["/usr/sbin/nbd-client", "/sbin/nbd-client"]),
-    ("dbus-daemon", &["/usr/bin/dbus-daemon"]),
-    ("corosync", &["/usr/sbin/corosync"]),
-    ("pacemaker", &["/usr/sbin/pacemakerd"]),
-    ("pacemaker-cli-utils", &["/usr/sbin/crm_simulate"]),
-    ("pcs", &["/usr/sbin/pcs"]),
-    ("fence-agents", &["/usr/sbin/fence_ipmilan"]),
-    ("openipmi", &["/usr/bin/ipmi_sim"]),
-    ("ipmitool", &["/usr/bin/ipmitool"]),
-    ("shellcheck", &["/usr/bin/shellcheck"]),
-    ("snmp", &["/usr/bin/snmptrap"]),
-    ("snmptrapd", &["/usr/sbin/snmptrapd"]),
-    ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
-    ("nginx-light", &["/usr/sbin/nginx"]),
-    ("curl", &["/usr/bin/curl"]),
-    ("iputils-ping", &["/usr/bin/ping", "/bin/ping"]),
-    ("faketime", &["/usr/bin/faketime"]),
-    ("util-linux-extra", &["/usr/bin/fincore"]),
-    ("systemd", &["/usr/bin/systemd-socket-activate"]),
-    ("dbus", &["/lib/systemd/system/dbus.service"]),
-    ("procps", &["/usr/bin/pkill"]),
-    ("haproxy", &["/usr/sbin/haproxy"]),
-    ("keepalived", &["/usr/sbin/keepalived"]),
-    ("crmsh", &["/usr/sbin/crm"]),
-    ("libxml2-utils", &["/usr/bin/xmllint"]),
-    ("prometheus", &["/usr/bin/prometheus"]),
-    ("snmpd", &["/usr/sbin/snmpd"]),
-    ("lintian", &["/usr/bin/lintian"]),
-    ("debootstrap", &["/usr/sbin/debootstrap"]),
-    ("podman", &["/usr/bin/podman"]),
-    ("crun", &["/usr/bin/crun"]),
-    ("docker-compose", &["/usr/bin/docker-compose"]),
-    ("chromium", &["/usr/bin/chromium"]),
-    ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
-    ("python3-pip", &["/usr/bin/pip3"]),
-    ("npm", &["/usr/bin/npm", "/usr/local/bin/npm"]),
-    OPENSSL,
+/// A Debian package, and files of which one exists when it is installed.
+type Package = (&'static str, &'static [&'static str]);
+
+/// Packages, and the steps of `cargo xtask test` that need them.
+struct Group {
+    steps: &'static [&'static str],
+    packages: &'static [Package],
+}
+
+const GROUPS: &[Group] = &[
+    Group {
+        steps: &["scripts", "e2e"],
+        packages: &[
+            ("shellcheck", &["/usr/bin/shellcheck"]),
+            ("python3-pip", &["/usr/bin/pip3"]),
+            ("npm", &["/usr/bin/npm", "/usr/local/bin/npm"]),
+        ],
+    },
+    Group {
+        steps: &["unit", "e2e", "cluster"],
+        packages: &[
+            ("dbus-daemon", &["/usr/bin/dbus-daemon"]),
+            ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
+        ],
+    },
+    Group {
+        steps: &["drbd-utils", "e2e", "interop", "cluster"],
+        packages: &[("drbd-utils", &["/usr/sbin/drbdmeta", "/sbin/drbdmeta"])],
+    },
+    Group {
+        steps: &["scheduler", "e2e", "cluster"],
+        packages: &[("pacemaker", &["/usr/sbin/pacemakerd"]), ("pacemaker-cli-utils", &["/usr/sbin/crm_simulate"])],
+    },
+    Group {
+        steps: &["fencing", "e2e", "cluster"],
+        packages: &[
+            ("fence-agents", &["/usr/sbin/fence_ipmilan"]),
+            ("openipmi", &["/usr/bin/ipmi_sim"]),
+            ("ipmitool", &["/usr/bin/ipmitool"]),
+        ],
+    },
+    Group {
+        steps: &["address", "e2e", "interop", "cluster"],
+        packages: &[
+            ("iproute2", &["/usr/sbin/ip", "/sbin/ip", "/bin/ip"]),
+            ("iptables", &["/usr/sbin/iptables", "/sbin/iptables"]),
+            ("iputils-ping", &["/usr/bin/ping", "/bin/ping"]),
+        ],
+    },
+    Group {
+        steps: &["e2e", "interop", "cluster"],
+        packages: &[
+            ("libnbd-bin", &["/usr/bin/nbdinfo"]),
+            ("python3-libnbd", &["/usr/lib/python3/dist-packages/nbd.py"]),
+            ("nbdkit", &["/usr/sbin/nbdkit", "/usr/bin/nbdkit"]),
+            ("fio", &["/usr/bin/fio"]),
+            ("qemu-utils", &["/usr/bin/qemu-img"]),
+            ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
+            ("fuse3", &["/usr/bin/fusermount3"]),
+            ("faketime", &["/usr/bin/faketime"]),
+            ("procps", &["/usr/bin/pkill"]),
+        ],
+    },
+    Group {
+        steps: &["e2e", "cluster"],
+        packages: &[
+            ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
+            ("postgresql-contrib", &["/usr/share/postgresql/15/extension/amcheck.control"]),
+            ("corosync", &["/usr/sbin/corosync"]),
+            ("pcs", &["/usr/sbin/pcs"]),
+            ("util-linux-extra", &["/usr/bin/fincore"]),
+            ("systemd", &["/usr/bin/systemd-socket-activate"]),
+            ("dbus", &["/lib/systemd/system/dbus.service"]),
+            ("curl", &["/usr/bin/curl"]),
+        ],
+    },
+    Group {
+        steps: &["interop", "cluster"],
+        packages: &[
+            ("qemu-system-x86", &["/usr/bin/qemu-system-x86_64"]),
+            ("busybox-static", &["/usr/bin/busybox", "/bin/busybox"]),
+            ("kmod", &["/usr/sbin/modprobe", "/sbin/modprobe"]),
+            ("cpio", &["/usr/bin/cpio", "/bin/cpio"]),
+            ("dmsetup", &["/usr/sbin/dmsetup", "/sbin/dmsetup"]),
+            ("nbd-client", &["/usr/sbin/nbd-client", "/sbin/nbd-client"]),
+        ],
+    },
+    Group {
+        steps: &["ecosystem-packages", "cluster"],
+        packages: &[
+            ("debootstrap", &["/usr/sbin/debootstrap"]),
+            ("python3-pip", &["/usr/bin/pip3"]),
+            ("npm", &["/usr/bin/npm", "/usr/local/bin/npm"]),
+        ],
+    },
+    Group {
+        steps: &["cluster"],
+        packages: &[
+            ("snmp", &["/usr/bin/snmptrap"]),
+            ("snmptrapd", &["/usr/sbin/snmptrapd"]),
+            ("nginx-light", &["/usr/sbin/nginx"]),
+            ("haproxy", &["/usr/sbin/haproxy"]),
+            ("keepalived", &["/usr/sbin/keepalived"]),
+            ("crmsh", &["/usr/sbin/crm"]),
+            ("libxml2-utils", &["/usr/bin/xmllint"]),
+            ("prometheus", &["/usr/bin/prometheus"]),
+            ("snmpd", &["/usr/sbin/snmpd"]),
+            ("lintian", &["/usr/bin/lintian"]),
+            ("podman", &["/usr/bin/podman"]),
+            ("crun", &["/usr/bin/crun"]),
+            ("docker-compose", &["/usr/bin/docker-compose"]),
+            ("chromium", &["/usr/bin/chromium"]),
+            ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
+            OPENSSL,
+        ],
+    },
 ];
+
+/// The steps that boot the emulated machine.
+const EMULATING: [&str; 2] = ["interop", "cluster"];
 
 /// Names the kernel of the day, which has DRBD as a module.
 const KERNEL: &str = "linux-image-amd64";
 
-/// Where the kernel of the emulated machine is unpacked. It is not installed: nothing here boots from it, and what an
-/// installation does to the machine's own way of booting is nobody's wish.
+/// Where the kernel of the emulated machine is unpacked. It is not installed, because that would change
+/// the host's boot configuration.
 const KERNEL_FOLDER: &str = "target/kernel";
 
 /// From Debian 13 on `nbdfuse` is not in `libnbd-bin` any more.
-const NBDFUSE: (&str, &[&str]) = ("nbdfuse", &["/usr/bin/nbdfuse"]);
+const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
 
 /// libFuzzer is C++; only the fuzz targets need it.
-const COMPILER: (&str, &[&str]) = ("g++", &["/usr/bin/g++", "/usr/bin/c++"]);
+const COMPILER: Package = ("g++", &["/usr/bin/g++", "/usr/bin/c++"]);
 
-const OPENSSL: (&str, &[&str]) = ("openssl", &["/usr/bin/openssl"]);
+const OPENSSL: Package = ("openssl", &["/usr/bin/openssl"]);
 
 /// Where Debian's PostgreSQL packages look before they make a cluster of their own.
 const CLUSTER_POLICY: &str = "/etc/postgresql-common/createcluster.conf";
@@ -86,7 +149,7 @@ const CLUSTER_POLICY: &str = "/etc/postgresql-common/createcluster.conf";
 /// Debian's packages ask this program whether they may start their daemons.
 const START_POLICY: &str = "/usr/sbin/policy-rc.d";
 
-/// Packages whose daemons would run from the next boot on, as a cluster of one or with the door open.
+/// Packages whose daemons would run from the next boot on, as a cluster of one or with an open port.
 const DAEMONS: &[(&str, &str)] = &[
     ("corosync", "corosync"),
     ("pacemaker", "pacemaker"),
@@ -109,8 +172,19 @@ const DAEMONS: &[(&str, &str)] = &[
 /// Cargo's own parts, by the command that needs them.
 const COMPONENTS: &[(&str, &str)] = &[("fmt", "rustfmt"), ("clippy", "clippy")];
 
-/// Makes sure that everything is there.
+/// Installs what every step of every tier needs.
 pub(crate) fn install() -> Result<()> {
+    install_for(|_| true)
+}
+
+/// Lists the packages that the chosen steps need, then installs the missing ones.
+pub(crate) fn install_for(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
+    let needed = needed_by(&is_chosen);
+    let names =
+        |keep: &dyn Fn(&Package) -> bool| needed.iter().filter(|it| keep(it)).map(|it| it.0).collect::<Vec<_>>();
+    println!("Debian packages that these steps need: {}", names(&|_| true).join(" "));
+    let missing = names(&|it| !is_there(it));
+    println!("to be installed: {}", if missing.is_empty() { "none".into() } else { missing.join(" ") });
     for (command, component) in COMPONENTS {
         let version = Command::new("cargo").args([command, "--version"]).output();
         if !version.is_ok_and(|output| output.status.success()) {
@@ -118,10 +192,9 @@ pub(crate) fn install() -> Result<()> {
         }
     }
     let mut installed: Vec<&str> = Vec::new();
-    // What is there of another release (a backport) goes when a new package does not fit it; that of this release comes then.
+    // Installing a package can remove a backport that conflicts with it. The next round installs this release's version.
     loop {
-        let is_new = |row: &&(&'static str, &[&str])| !is_there(row) && !installed.contains(&row.0);
-        let missing: Vec<&str> = PACKAGES.iter().filter(is_new).map(|(package, _)| *package).collect();
+        let missing = names(&|it| !is_there(it) && !installed.contains(&it.0));
         if missing.is_empty() {
             break;
         }
@@ -131,18 +204,21 @@ pub(crate) fn install() -> Result<()> {
         apt_install(&missing)?;
         installed.extend(missing);
     }
-    if !is_there(&NBDFUSE) {
-        installed.push(NBDFUSE.0);
-        apt_install(&[NBDFUSE.0])?;
+    if needed.iter().any(|it| it.0 == "libnbd-bin") {
+        install_missing(&[NBDFUSE])?;
     }
-    if let Some((package, _)) = PACKAGES.iter().find(|row| !is_there(row)) {
-        bail!("{package} does not go with the other packages that the tests need: installing these has removed it");
+    if let Some(package) = names(&|it| !is_there(it)).first() {
+        bail!("{package} conflicts with the other packages that the tests need: installing those removed it");
     }
-    match installed.as_slice() {
-        [] => println!("all {} packages are there", PACKAGES.len() + 1),
-        installed => println!("installed: {}", installed.join(" ")),
-    }
-    unpack_kernel()
+    if EMULATING.into_iter().any(is_chosen) { unpack_kernel() } else { Ok(()) }
+}
+
+fn needed_by(is_chosen: &impl Fn(&str) -> bool) -> Vec<Package> {
+    let groups = GROUPS.iter().filter(|group| group.steps.iter().any(|step| is_chosen(step)));
+    let mut needed: Vec<Package> = groups.flat_map(|group| group.packages).copied().collect();
+    needed.sort_unstable();
+    needed.dedup();
+    needed
 }
 
 /// Makes sure of a kernel for the emulated machine.
@@ -195,7 +271,7 @@ pub(crate) fn build_outside() -> Result<()> {
     run(Command::new("tests/tools/build-outside").arg("target/outside"))
 }
 
-fn install_missing(rows: &[(&str, &[&str])]) -> Result<()> {
+fn install_missing(rows: &[Package]) -> Result<()> {
     rows.iter().filter(|row| !is_there(row)).try_for_each(|(package, _)| apt_install(&[package]))
 }
 
@@ -211,7 +287,7 @@ fn want_no_cluster() -> Result<()> {
     Ok(())
 }
 
-fn is_there((_, files): &(&str, &[&str])) -> bool {
+fn is_there((_, files): &Package) -> bool {
     files.iter().any(|file| Path::new(file).exists())
 }
 
@@ -251,4 +327,24 @@ fn may_install() -> bool {
 
 fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout.trim_ascii() == b"0")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_gets_only_its_own_packages() {
+        let names = |step: &str| needed_by(&|it| it == step).into_iter().map(|it| it.0).collect::<Vec<_>>();
+        assert_eq!(names("drbd-utils"), ["drbd-utils"]);
+        assert_eq!(names("sim"), [""; 0]);
+        assert!(names("cluster").contains(&"chromium") && !names("e2e").contains(&"chromium"));
+    }
+
+    #[test]
+    fn every_group_names_existing_steps() {
+        for name in GROUPS.iter().flat_map(|group| group.steps).chain(&EMULATING) {
+            assert!(crate::tiers::TEST.iter().any(|step| step.name == *name), "there is no step {name}");
+        }
+    }
 }

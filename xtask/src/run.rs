@@ -1,13 +1,15 @@
-//! Running steps: headings, times, and a clear word about those that fail.
+//! Runs the steps of a table: prints headings and times, and names the steps that failed.
 
-use crate::steps::{Step, Work, run as run_command};
+mod background;
+mod tally;
+
+use crate::steps::{Step, Work, cargo_with, optimised};
 use anyhow::{Context, Result, bail, ensure};
-use std::collections::BTreeMap;
-use std::io::Write as _;
+use background::Background;
 use std::path::Path;
-use std::process::{Command, Output};
-use std::thread::Scope;
+use std::process::Command;
 use std::time::{Duration, Instant};
+use tally::Tally;
 
 /// Goes to the root of the workspace, wherever the command was typed.
 pub(crate) fn enter_workspace() -> Result<()> {
@@ -16,92 +18,145 @@ pub(crate) fn enter_workspace() -> Result<()> {
     std::env::set_current_dir(root).with_context(|| format!("cannot enter {}", root.display()))
 }
 
-/// What comes after a step that failed.
+/// What happens after a step has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AfterFailure {
-    /// Nothing: the rest would say the same, or nothing anybody trusts.
+    /// The run ends.
     Stop,
-    /// The rest: each step takes hours and has its own answer. The run fails in the end.
+    /// The remaining steps run, and the run fails at the end. For long steps that do not depend on each other.
     GoOn,
+}
+
+/// What a run covers.
+#[derive(Debug)]
+pub(crate) struct Scope {
+    /// The names of the chosen steps.
+    pub(crate) steps: Vec<&'static str>,
+    /// Chooses the share of each system suite. With `None` the suites run whole.
+    pub(crate) rotation: Option<u64>,
+    /// Arguments for the test programs, such as the name of one test.
+    pub(crate) filter: Vec<String>,
 }
 
 /// Steps that are to be run.
 pub(crate) struct Plan<'a> {
     command: &'static str,
     chosen: Vec<&'a Step>,
+    scope: Scope,
     after_failure: AfterFailure,
 }
 
 impl<'a> Plan<'a> {
-    /// All steps, or the named ones in the table's order.
+    /// Reads `[STEP...] [-- FILTER...]`. Chooses all steps, or the named ones in the order of the table.
     pub(crate) fn of(
         command: &'static str,
         steps: &'a [Step],
-        names: &[&str],
+        words: &[&str],
         after_failure: AfterFailure,
     ) -> Result<Self> {
-        Ok(Self { command, chosen: choose(steps, names)?, after_failure })
+        let mut parts = words.splitn(2, |word| *word == "--");
+        let (names, filter) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        ensure!(
+            filter.is_empty() || !names.is_empty(),
+            "name the step too: cargo xtask {command} STEP -- {}",
+            filter.join(" ")
+        );
+        let chosen = choose(steps, names)?;
+        let filter = filter.iter().map(ToString::to_string).collect();
+        let scope = Scope { steps: chosen.iter().map(|step| step.name).collect(), rotation: None, filter };
+        Ok(Self { command, chosen, scope, after_failure })
+    }
+
+    pub(crate) fn with_rotation(mut self, rotation: Option<u64>) -> Self {
+        self.scope.rotation = rotation;
+        self
     }
 
     pub(crate) fn run(&self) -> Result<()> {
-        std::thread::scope(|scope| run_chosen(scope, self.command, &self.chosen, self.after_failure))
-    }
-}
-
-fn run_chosen<'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    command: &str,
-    chosen: &[&Step],
-    after_failure: AfterFailure,
-) -> Result<()> {
-    let mut times: Vec<(&str, Duration)> = Vec::new();
-    let mut failed: Vec<&str> = Vec::new();
-    let mut beside = BTreeMap::new();
-    for (index, step) in chosen.iter().enumerate() {
-        let is_last = index + 1 == chosen.len();
-        if is_last && !times.is_empty() {
-            print_times(&times);
+        if self.scope.rotation.is_some() {
+            println!("The system suites run their smoke set and one share of their other tests.");
+            println!("To repeat this choice: {}", self.again("").trim_end());
         }
-        println!("\n== {}: {}", step.name, step.heading);
-        std::io::stdout().flush()?;
-        let begin = Instant::now();
-        for later in &chosen[index..] {
+        let mut tally = Tally::default();
+        let mut times = Vec::new();
+        let result = self.run_steps(&mut tally, &mut times);
+        print_times(&times);
+        tally.print();
+        result?;
+        let filter = self.scope.filter.join(" ");
+        ensure!(filter.is_empty() || !tally.is_empty(), "no test of these steps matches `{filter}`");
+        Ok(())
+    }
+
+    fn run_steps(&self, tally: &mut Tally, times: &mut Vec<(&'static str, Duration)>) -> Result<()> {
+        let mut failed: Vec<&str> = Vec::new();
+        let mut background = Background::default();
+        for step in &self.chosen {
+            println!("\n== {}: {}", step.name, step.heading);
+            let begin = Instant::now();
+            background.start(self.starting_with(step)?);
+            let result = match background.wait_for(step.name) {
+                Some(ended) => ended.and_then(|output| tally.replay(&output)),
+                None => self.perform(&step.work, tally),
+            };
+            times.push((step.name, begin.elapsed()));
+            match result.with_context(|| format!("step `{}` failed", step.name)) {
+                Ok(()) => println!("== {}: passed in {:.1} s", step.name, begin.elapsed().as_secs_f64()),
+                Err(error) if self.after_failure == AfterFailure::Stop => {
+                    return Err(error.context(format!("again: {}", self.again(step.name))));
+                }
+                Err(error) => {
+                    eprintln!("== {}: {error:#}", step.name);
+                    failed.push(step.name);
+                }
+            }
+        }
+        let again = self.again(&failed.join(" "));
+        ensure!(failed.is_empty(), "{} of {} steps failed; again: {again}", failed.len(), self.chosen.len());
+        Ok(())
+    }
+
+    /// The commands of the background steps that start with `step`.
+    fn starting_with(&self, step: &Step) -> Result<Vec<(&'static str, Command)>> {
+        let mut commands = Vec::new();
+        for later in &self.chosen {
             if let Work::Beside { from, command } = later.work
                 && from == step.name
             {
-                beside.insert(later.name, scope.spawn(move || run_humbly(&command()?)));
+                commands.push((later.name, self.filtered(command(&self.scope)?)));
             }
         }
-        let result = match beside.remove(step.name) {
-            Some(running) => tell(running.join().expect("it does not panic")),
-            None => perform(&step.work),
+        Ok(commands)
+    }
+
+    fn perform(&self, work: &Work, tally: &mut Tally) -> Result<()> {
+        let (mut command, environment): (Command, &[(&str, &str)]) = match work {
+            Work::Function(function) => return function(),
+            Work::Scoped(function) => return function(&self.scope),
+            Work::Suite(suite) => (suite.command(&self.scope)?, &[]),
+            Work::Beside { command, .. } => (self.filtered(command(&self.scope)?), &[]),
+            Work::Cargo { arguments, environment } => (self.filtered(cargo_with(arguments)), environment),
+            Work::Target { target, environment } => (self.filtered(optimised(&["--test", target])), environment),
         };
-        let result = result.with_context(|| format!("step `{}` failed", step.name));
-        let elapsed = begin.elapsed();
-        match result {
-            Ok(()) => {
-                times.push((step.name, elapsed));
-                if !is_last {
-                    println!("== {}: passed in {:.1} s", step.name, elapsed.as_secs_f64());
-                }
+        tally.run(with_defaults(&mut command, environment))
+    }
+
+    /// Passes the filter on if the command is `cargo test`.
+    fn filtered(&self, mut command: Command) -> Command {
+        if !self.scope.filter.is_empty() && command.get_args().next().is_some_and(|first| first == "test") {
+            if command.get_args().all(|word| word != "--") {
+                command.arg("--");
             }
-            Err(error) if after_failure == AfterFailure::Stop => {
-                if !beside.is_empty() {
-                    eprintln!("== {}: {error:#}; waiting for {:?} to end", step.name, beside.keys());
-                }
-                return Err(error.context(format!("again: cargo xtask {command} {}", step.name)));
-            }
-            Err(error) => {
-                eprintln!("== {}: {error:#}", step.name);
-                failed.push(step.name);
-            }
+            command.args(&self.scope.filter);
         }
+        command
     }
-    if failed.is_empty() {
-        return Ok(());
+
+    /// The command line that runs the named steps with the same tests.
+    fn again(&self, steps: &str) -> String {
+        let rotation = self.scope.rotation.map(|it| format!("SHIMAI_ROTATION={it} ")).unwrap_or_default();
+        format!("{rotation}cargo xtask {} {steps}", self.command)
     }
-    let names = failed.join(" ");
-    bail!("{} of {} steps failed; again: cargo xtask {command} {names}", failed.len(), chosen.len())
 }
 
 fn choose<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
@@ -112,56 +167,17 @@ fn choose<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
     Ok(steps.iter().filter(|step| names.is_empty() || names.contains(&step.name)).collect())
 }
 
-/// Printed before the last step, so that the test runner's own summary ends the run.
+/// For a background step this is how long the run waited for it.
 fn print_times(times: &[(&str, Duration)]) {
-    println!("\n== passed so far");
+    println!("\n== times");
     for (name, time) in times {
-        println!("   {name:11} {:8.1} s", time.as_secs_f64());
+        println!("   {name:18} {:8.1} s", time.as_secs_f64());
     }
     let total: Duration = times.iter().map(|(_, time)| *time).sum();
-    println!("   {:12} {:8.1} s", "total", total.as_secs_f64());
+    println!("   {:18} {:8.1} s", "total", total.as_secs_f64());
 }
 
-fn perform(work: &Work) -> Result<()> {
-    match work {
-        Work::Function(function) => function(),
-        Work::Beside { command, .. } => run_command(&mut command()?),
-        Work::Cargo { arguments, environment } => run_command(with_defaults(cargo().args(*arguments), environment)),
-        Work::Target { target, environment } => {
-            let folder = format!("tests/{target}/main.rs");
-            let file = format!("tests/{target}.rs");
-            if !Path::new(&folder).exists() && !Path::new(&file).exists() {
-                bail!("there is neither {folder} nor {file}");
-            }
-            let mut command = cargo();
-            command.args(["test", "--locked", "--release", "--test", target]);
-            run_command(with_defaults(&mut command, environment))
-        }
-    }
-}
-
-/// At the lowest priority, and without a word until it has ended.
-fn run_humbly(command: &Command) -> Result<Output> {
-    let mut nice = Command::new("nice");
-    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
-    for (name, value) in command.get_envs() {
-        match value {
-            Some(value) => nice.env(name, value),
-            None => nice.env_remove(name),
-        };
-    }
-    nice.output().with_context(|| format!("cannot run {nice:?}"))
-}
-
-fn tell(ended: Result<Output>) -> Result<()> {
-    let Output { status, stdout, stderr } = ended?;
-    std::io::stderr().write_all(&stderr)?;
-    std::io::stdout().write_all(&stdout)?;
-    ensure!(status.success(), "it has ended with {status}");
-    Ok(())
-}
-
-/// Build scripts see the same environment as under a cargo that was typed; else each would build everything anew for the other.
+/// Cargo without the variables that `cargo run` gave this program. Build scripts watch them, so they would cause rebuilds.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     let is_ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
@@ -211,11 +227,23 @@ mod tests {
             Step {
                 name: "beside",
                 heading: "fails",
-                work: Work::Beside { from: "first", command: || Ok(Command::new("false")) },
+                work: Work::Beside { from: "first", command: |_| Ok(Command::new("false")) },
             },
         ];
         let error = Plan::of("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();
         assert_eq!(error.to_string(), "again: cargo xtask all beside");
+    }
+
+    #[test]
+    fn a_test_name_that_matches_nothing_fails_the_run() {
+        let plan = Plan::of("all", STEPS, &["second", "--", "no_such_test"], AfterFailure::Stop).unwrap();
+        assert!(plan.run().unwrap_err().to_string().starts_with("no test of these steps matches `no_such_test`"));
+    }
+
+    #[test]
+    fn the_command_to_repeat_a_step_names_the_rotation() {
+        let plan = Plan::of("all", STEPS, &[], AfterFailure::Stop).unwrap().with_rotation(Some(7));
+        assert_eq!(plan.run().unwrap_err().to_string(), "again: SHIMAI_ROTATION=7 cargo xtask all first");
     }
 
     #[test]

@@ -1,15 +1,18 @@
-//! What is run: one row a step.
+//! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
 use crate::bench::{curves, lines, watching};
-use crate::{dist, fuzz, messages, packages};
+use crate::run::Scope;
+use crate::suites::Suite;
+use crate::tiers::{self, BUT_UNITS, ECOSYSTEM_PACKAGES};
+use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 
 /// One step of a run.
 pub(crate) struct Step {
-    /// As typed.
+    /// The name on the command line.
     pub(crate) name: &'static str,
-    /// What it shows.
+    /// What the step checks.
     pub(crate) heading: &'static str,
     pub(crate) work: Work,
 }
@@ -18,31 +21,33 @@ pub(crate) struct Step {
 pub(crate) enum Work {
     /// Cargo with these arguments, and these variables where they are not set already.
     Cargo { arguments: &'static [&'static str], environment: &'static [(&'static str, &'static str)] },
-    /// `cargo test --release` of `tests/NAME/main.rs` or `tests/NAME.rs`, with these variables as above. A target that is not there
-    /// fails the step: a test that is not run must not look like one that passed.
+    /// `cargo test --release` of one test target, with these variables as above.
     Target { target: &'static str, environment: &'static [(&'static str, &'static str)] },
+    /// A system suite: all of it, or its smoke set and one share of the rest.
+    Suite(&'static Suite),
     /// Rust code of this program.
     Function(fn() -> Result<()>),
-    /// A program that begins with an earlier step, and takes what the steps `from` there on leave of the processors.
-    Beside { from: &'static str, command: fn() -> Result<Command> },
+    /// Rust code of this program that depends on what else is run.
+    Scoped(fn(&Scope) -> Result<()>),
+    /// A program that starts with the earlier step `from`, at the lowest priority. It uses the processor time that the
+    /// steps in between leave idle. Programs that start with the same step run one after the other.
+    Beside { from: &'static str, command: fn(&Scope) -> Result<Command> },
 }
 
-const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
+pub(crate) const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
     Step { name, heading, work: Work::Cargo { arguments, environment: &[] } }
 }
 
-const fn function(name: &'static str, heading: &'static str, work: fn() -> Result<()>) -> Step {
+pub(crate) const fn function(name: &'static str, heading: &'static str, work: fn() -> Result<()>) -> Step {
     Step { name, heading, work: Work::Function(work) }
 }
 
-const fn target(name: &'static str, heading: &'static str) -> Step {
+pub(crate) const fn target(name: &'static str, heading: &'static str) -> Step {
     Step { name, heading, work: Work::Target { target: name, environment: &[] } }
 }
 
-/// The simulator's seeds from 1 to this one must hold every law; docs/simulator.md has the last run.
-const SEEDS: u64 = 1_000_000;
-/// About what two processors try in eight minutes.
-const SEEDS_OF_A_COMMIT: u64 = 100_000;
+/// The simulator must pass every seed from 1 to this one.
+pub(crate) const SEEDS: u64 = 1_000_000;
 /// From this seed on it draws only storms.
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// And from this one on pairs with two Primaries, of which so many are known to hold.
@@ -58,127 +63,33 @@ const RESTLESS_HELD: u64 = 20_000;
 const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
 const AMONG_OURS_HELD: u64 = 50_000;
 
-const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
+/// Installs the packages of every step.
+const PACKAGES: Step = function("packages", "Debian packages that the tests use", packages::install);
 
-/// Looks at the fuzz targets with the toolchain at hand and without libFuzzer, which would need a C++ compiler; the folder
-/// is the workspace's own, since most dependencies are there already.
-const FUZZ_CLIPPY: &[&str] = &[
-    "clippy",
-    "--manifest-path",
-    FUZZ_MANIFEST,
-    "--target-dir",
-    "target",
-    "--no-default-features",
-    "--all-targets",
-    "--locked",
-    "--",
-    "-D",
-    "warnings",
-];
-
-/// Our code with its assertions and not optimised, over the dependencies that the other steps have: they are built once.
-const UNIT: &[&str] = &[
-    "test",
-    "--locked",
-    "--release",
-    "--lib",
-    "--config=profile.release.package.shimai.opt-level=0",
-    "--config=profile.release.package.shimai.debug-assertions=true",
-    // Only so does it check the definitions of options.
-    "--config=profile.release.package.clap_builder.debug-assertions=true",
-];
-
-/// Comes first: whatever needs a program finds it there.
-const PACKAGES: Step =
-    Step { name: "packages", heading: "programs that the tests use", work: Work::Function(packages::install) };
-
-/// Before a change goes in. The last step's summary is the last thing printed.
-pub(crate) const TEST: &[Step] = &[
-    PACKAGES,
-    cargo("fmt", "the layout of the code", &["fmt", "--all", "--check"]),
-    function("messages", "the catalogue has what the source says, and nothing else", messages::check),
-    cargo(
-        "clippy",
-        "lints, warnings denied; also of the planted bugs, which nothing else of this run compiles",
-        &["clippy", "--workspace", "--all-targets", "--features", "shimai/mutants", "--locked", "--", "-D", "warnings"],
-    ),
-    cargo("fuzz-fmt", "the layout of the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
-    Step {
-        name: "build",
-        heading: "what the remaining steps run, optimised",
-        work: Work::Beside { from: "packages", command: || Ok(optimised(&["--no-run", "--test=*"])) },
-    },
-    target("tidy", "layers, pure folders, words, sizes"),
-    cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
-    cargo("unit", "tests beside the code", UNIT),
-    target("golden", "exact bytes and text"),
-    target("scheduler", "the manager's plans beside Pacemaker's (SHIMAI_SCHEDULER_CASES)"),
-    target("fencing", "fence agents, a BMC, a shared disk, a watchdog"),
-    target("address", "virtual addresses between hosts made of namespaces"),
-    target("replay", "a kernel's words, changed at random"),
-    INTEROP,
-    Step {
-        name: "e2e",
-        heading: "real daemons, real clients",
-        work: Work::Target { target: "e2e", environment: &[("RUST_TEST_THREADS", "3")] },
-    },
-    Step {
-        name: "sim",
-        heading: "seeded worlds and their laws, without the manager and with it",
-        work: Work::Beside { from: "tidy", command: || Ok(optimised(&["--test", "sim"])) },
-    },
-    Step {
-        name: "seeds",
-        heading: "eight minutes of worlds that the commit picks",
-        work: Work::Beside { from: "interop", command: some_seeds },
-    },
-    Step {
-        name: "fuzz-clippy",
-        heading: "lints of the fuzz targets, which are a workspace of their own",
-        work: Work::Beside { from: "e2e", command: || Ok(cargo_with(FUZZ_CLIPPY)) },
-    },
-    Step { name: "doc", heading: "documentation, warnings denied", work: Work::Beside { from: "e2e", command: doc } },
-    ECOSYSTEM_PACKAGES,
-    CLUSTER,
-];
-
-const ECOSYSTEM_PACKAGES: Step = Step {
-    name: "ecosystem-packages",
-    heading: "a clean Debian, what drives the browser, OpenTelemetry's definitions",
-    work: Work::Beside {
-        from: "interop",
-        command: || {
-            let mut command = Command::new("tests/tools/fetch-ecosystem");
-            command.arg("target");
-            Ok(command)
-        },
-    },
-};
-
-/// Pairs with a kernel's node.
-const INTEROP: Step = target("interop", "pairs of ours and the kernel's DRBD, in an emulated machine");
-
-/// Minutes of emulation, which would starve the other stories: the step `units` has them.
-const BUT_UNITS: &str = "--skip=ecosystem::units::";
-const STORIES: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS];
-
-/// Its stories wait most of the time, so more of them are told at once than there are cores.
-const CLUSTER: Step = Step {
-    name: "cluster",
-    heading: "clusters of real daemons that lose nodes and links; under systemd, Pacemaker, balancers and monitors",
-    work: Work::Cargo { arguments: STORIES, environment: &[("RUST_TEST_THREADS", "6")] },
-};
+const CLUSTER_TESTS: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS];
 
 /// What `cargo xtask interop` runs.
-pub(crate) const INTEROP_ONLY: &[Step] = &[PACKAGES, INTEROP];
+pub(crate) const INTEROP_ONLY: &[Step] = &[
+    function("packages", "Debian packages that the tests use", || packages::install_for(|step| step == "interop")),
+    tiers::INTEROP,
+];
 
 /// The long runs. Counts are taken from the environment where it has them.
 pub(crate) const FULL: &[Step] = &[
     PACKAGES,
+    function("system", "every step of `test`, with all tests of every system suite", tiers::run_system),
     cargo(
         "assertions",
         "the short tests that `test` runs optimised, with debug assertions",
-        &["test", "--locked", "--test=golden", "--test=scheduler", "--test=fencing", "--test=address"],
+        &[
+            "test",
+            "--locked",
+            "--test=golden",
+            "--test=drbd_utils",
+            "--test=scheduler",
+            "--test=fencing",
+            "--test=address",
+        ],
     ),
     Step {
         name: "sim",
@@ -352,7 +263,7 @@ pub(crate) const FULL: &[Step] = &[
         name: "cluster",
         heading: "clusters of real daemons, many misfortunes and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
         work: Work::Cargo {
-            arguments: STORIES,
+            arguments: CLUSTER_TESTS,
             environment: &[
                 // Five clusters, one with two at a time, a pair that fences and one with a quorum disk.
                 ("SHIMAI_CLUSTER_ROUNDS", "100"),
@@ -374,7 +285,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "asan",
-        heading: "the tests of src/io under AddressSanitizer",
+        heading: "the tests of crates/io under AddressSanitizer",
         work: Work::Function(address_sanitizer),
     },
     // Last, since they need the network.
@@ -414,49 +325,38 @@ pub(crate) const DIST: &[Step] = &[
 
 /// Prints the names of all steps.
 pub(crate) fn print() {
-    for (command, steps) in [("test", TEST), ("full", FULL), ("bench", BENCH), ("dist", DIST)] {
+    for (command, steps) in
+        [("quick", tiers::QUICK), ("test", tiers::TEST), ("full", FULL), ("bench", BENCH), ("dist", DIST)]
+    {
         for step in steps {
-            println!("{command} {:12} {}", step.name, step.heading);
+            println!("{command:5} {:18} {}", step.name, step.heading);
         }
     }
 }
 
-/// Each commit tries other worlds than the one before, and the same ones wherever it is tried.
-fn number_of_the_commit() -> Result<u64> {
-    let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("git does not name the commit")?;
+/// A number taken from the commit hash, so that each commit runs other tests, and the same ones on every machine.
+pub(crate) fn number_of_the_commit() -> Result<u64> {
+    let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("cannot run git")?;
     let commit = String::from_utf8_lossy(&said.stdout);
     let number = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    number.context("this is no checkout of git")
+    number.context("cannot read the commit hash: this is not a git checkout")
 }
 
-fn cargo_with(arguments: &[&str]) -> Command {
+pub(crate) fn cargo_with(arguments: &[&str]) -> Command {
     let mut command = crate::run::cargo();
     command.args(arguments);
     command
 }
 
-fn optimised(arguments: &[&str]) -> Command {
+pub(crate) fn optimised(arguments: &[&str]) -> Command {
     cargo_with(&[&["test", "--locked", "--release"], arguments].concat())
 }
 
-fn doc() -> Result<Command> {
-    let mut command = cargo_with(&["doc", "--workspace", "--no-deps", "--locked"]);
-    command.env("RUSTDOCFLAGS", "-Dwarnings");
-    Ok(command)
-}
-
-fn seeds(first: u64, count: u64) -> Command {
+pub(crate) fn seeds(first: u64, count: u64) -> Command {
     let mut command = optimised(&["--test", "sim", "seeds_hold_every_law", "--", "--nocapture"]);
     let [first, count] = [first, count].map(|number| number.to_string());
     crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &first), ("SHIMAI_SIM_SEEDS", &count)]);
     command
-}
-
-/// A stretch of those that hold. A change of the machines or of the world makes other histories of them.
-fn some_seeds() -> Result<Command> {
-    let mut command = seeds(1 + number_of_the_commit()? % (SEEDS - SEEDS_OF_A_COMMIT), SEEDS_OF_A_COMMIT);
-    crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_SECONDS", "480")]);
-    Ok(command)
 }
 
 fn deny() -> Result<()> {
@@ -473,7 +373,15 @@ fn advisories() -> Result<()> {
 /// The one folder that has `unsafe`; leaks count too.
 fn address_sanitizer() -> Result<()> {
     let mut command = crate::run::cargo();
-    command.args(["test", "--locked", "--lib", "--target", fuzz::TRIPLE, "--", "io::"]);
+    command.args([
+        "test",
+        "--locked",
+        "--package=shimai-io",
+        "--features=system-tests",
+        "--lib",
+        "--target",
+        fuzz::TRIPLE,
+    ]);
     run(command.env("RUSTC_BOOTSTRAP", "1").env("RUSTFLAGS", "-Zsanitizer=address"))
 }
 
@@ -509,25 +417,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_can_be_named() {
-        for steps in [TEST, FULL, BENCH, DIST] {
+    fn step_names_are_unique() {
+        for steps in [tiers::QUICK, tiers::TEST, FULL, BENCH, DIST] {
             for (index, step) in steps.iter().enumerate() {
-                assert!(steps[..index].iter().all(|other| other.name != step.name), "{} stands twice", step.name);
+                assert!(steps[..index].iter().all(|other| other.name != step.name), "{} appears twice", step.name);
             }
         }
-    }
-
-    #[test]
-    fn what_runs_beside_begins_with_an_earlier_step() {
-        for (index, step) in TEST.iter().enumerate() {
-            if let Work::Beside { from, .. } = step.work {
-                assert!(TEST[..index].iter().any(|earlier| earlier.name == from), "{} is never early", step.name);
-            }
-        }
-    }
-
-    #[test]
-    fn a_test_run_ends_with_the_test_runners_summary() {
-        assert!(matches!(TEST.last(), Some(Step { work: Work::Cargo { arguments: ["test", ..], .. }, .. })));
     }
 }

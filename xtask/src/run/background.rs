@@ -1,0 +1,57 @@
+//! Runs steps at the lowest priority while other steps run in the foreground.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+use std::sync::mpsc::{Receiver, channel};
+use std::thread::JoinHandle;
+
+use anyhow::{Context, Result};
+
+/// The background steps that have been started. Dropping it waits for the running ones and skips the queued ones.
+#[derive(Default)]
+pub(super) struct Background {
+    results: BTreeMap<&'static str, Receiver<Result<Output>>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Background {
+    /// Starts a thread that runs the commands one after the other and keeps their output.
+    pub(super) fn start(&mut self, commands: Vec<(&'static str, Command)>) {
+        let mut queue = Vec::new();
+        for (name, command) in commands {
+            let (sender, receiver) = channel();
+            self.results.insert(name, receiver);
+            queue.push((command, sender));
+        }
+        self.threads.push(std::thread::spawn(move || {
+            let _ = queue.iter().try_for_each(|(command, sender)| sender.send(run_niced(command)).map_err(drop));
+        }));
+    }
+
+    /// Waits for the named step. `None` if it was not started in the background.
+    pub(super) fn wait_for(&mut self, name: &str) -> Option<Result<Output>> {
+        Some(self.results.remove(name)?.recv().expect("the thread sends a result for each command"))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        if !self.results.is_empty() {
+            eprintln!("== waiting for the step that runs in the background");
+        }
+        self.results.clear();
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+fn run_niced(command: &Command) -> Result<Output> {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => nice.env(name, value),
+            None => nice.env_remove(name),
+        };
+    }
+    nice.output().with_context(|| format!("cannot run {nice:?}"))
+}

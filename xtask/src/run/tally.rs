@@ -1,0 +1,73 @@
+//! Passes on the output of test programs and adds up their results.
+
+use std::io::{BufRead, BufReader, Write, stderr, stdout};
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Context, Result, ensure};
+
+/// How many tests of a run have passed and failed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Tally {
+    passed: u64,
+    failed: u64,
+}
+
+impl Tally {
+    /// Runs a program in the foreground, and fails if it does.
+    pub(super) fn run(&mut self, command: &mut Command) -> Result<()> {
+        let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run {command:?}"))?;
+        self.forward(BufReader::new(child.stdout.take().expect("it is piped")))?;
+        let status = child.wait()?;
+        ensure!(status.success(), "{command:?} ended with {status}");
+        Ok(())
+    }
+
+    /// Prints the output of a program that ran in the background, and fails if it did.
+    pub(super) fn replay(&mut self, output: &Output) -> Result<()> {
+        stderr().write_all(&output.stderr)?;
+        self.forward(output.stdout.as_slice())?;
+        ensure!(output.status.success(), "it ended with {}", output.status);
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.passed + self.failed == 0
+    }
+
+    pub(super) fn print(&self) {
+        if !self.is_empty() {
+            println!("\ntests: {} passed, {} failed", self.passed, self.failed);
+        }
+    }
+
+    fn forward(&mut self, output: impl BufRead) -> Result<()> {
+        for line in output.split(b'\n') {
+            let line = line?;
+            let line = String::from_utf8_lossy(&line);
+            writeln!(stdout(), "{line}")?;
+            self.count(&line);
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, line: &str) {
+        let words: Vec<&str> = line.strip_prefix("test result:").unwrap_or_default().split([' ', ';']).collect();
+        let before = |word: &str| words.windows(2).find(|pair| pair[1] == word).and_then(|pair| pair[0].parse().ok());
+        self.passed += before("passed").unwrap_or(0);
+        self.failed += before("failed").unwrap_or(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_summary_lines_are_counted() {
+        let mut tally = Tally::default();
+        tally.count("test result: FAILED. 12 passed; 1 failed; 0 ignored; 0 measured; 3 filtered out");
+        tally.count("test result: 7 passed; 0 failed");
+        tally.count("seeds: 300 passed; 2 failed");
+        assert_eq!(tally, Tally { passed: 19, failed: 1 });
+    }
+}

@@ -1,0 +1,107 @@
+//! The system suites that take too long to run whole for every commit, and the choice of their tests.
+//!
+//! `cargo xtask test` runs the smoke set of a suite and one share of its other tests. The other tests are dealt into the
+//! shares in the order of their names, so consecutive rotation numbers together run every test.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::run::{Scope, with_defaults};
+use crate::steps::{optimised, output};
+use crate::tiers::BUT_UNITS;
+
+/// A test target with a smoke set.
+pub(crate) struct Suite {
+    pub(crate) target: &'static str,
+    /// Arguments that every run passes to the test program.
+    arguments: &'static [&'static str],
+    environment: &'static [(&'static str, &'static str)],
+    /// Full names of the tests that always run.
+    smoke: &'static [&'static str],
+    /// Into how many shares the other tests are dealt. With `None` only the smoke set runs, in every tier.
+    shares: Option<u64>,
+}
+
+const E2E_SMOKE: &[&str] = &[];
+
+pub(crate) const E2E: Suite = Suite {
+    target: "e2e",
+    arguments: &[],
+    environment: &[("RUST_TEST_THREADS", "3")],
+    smoke: E2E_SMOKE,
+    shares: Some(6),
+};
+
+pub(crate) const E2E_THREADS: Suite =
+    Suite { environment: &[("RUST_TEST_THREADS", "3"), ("SHIMAI_IO_BACKEND", "threads")], shares: None, ..E2E };
+
+pub(crate) const INTEROP: Suite =
+    Suite { target: "interop", arguments: &[], environment: &[], smoke: &[], shares: Some(12) };
+
+/// These tests wait most of the time, so more of them run at once than there are cores.
+pub(crate) const CLUSTER: Suite = Suite {
+    target: "cluster",
+    arguments: &[BUT_UNITS],
+    environment: &[("RUST_TEST_THREADS", "6")],
+    smoke: &[],
+    shares: Some(12),
+};
+
+impl Suite {
+    /// The command that runs the tests that `scope` chooses. Prints their names unless it runs the whole suite.
+    pub(crate) fn command(&self, scope: &Scope) -> Result<Command> {
+        let mut command = self.program();
+        with_defaults(&mut command, self.environment);
+        if !scope.filter.is_empty() || (scope.rotation.is_none() && self.shares.is_some()) {
+            command.args(&scope.filter);
+            return Ok(command);
+        }
+        let listed = output(self.program().arg("--list"))?;
+        let all: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+        let share = self.share(&all, scope.rotation)?;
+        println!("{} of {} tests: the smoke set of {}", self.smoke.len() + share.len(), all.len(), self.smoke.len());
+        share.iter().for_each(|name| println!("  and {name}"));
+        command.arg("--exact").args(self.smoke).args(share);
+        Ok(command)
+    }
+
+    fn program(&self) -> Command {
+        optimised(&[&["--test", self.target, "--"], self.arguments].concat())
+    }
+
+    /// The tests of `all` that run in addition to the smoke set.
+    fn share<'a>(&self, all: &[&'a str], rotation: Option<u64>) -> Result<Vec<&'a str>> {
+        for name in self.smoke {
+            ensure!(
+                all.contains(name),
+                "the smoke set in xtask/src/suites.rs names {name}, which {} lacks",
+                self.target
+            );
+        }
+        let (Some(rotation), Some(shares)) = (rotation, self.shares) else { return Ok(Vec::new()) };
+        let mut others: Vec<&str> = all.iter().copied().filter(|name| !self.smoke.contains(name)).collect();
+        others.sort_unstable();
+        Ok((0..).zip(others).filter(|(index, _)| index % shares == rotation % shares).map(|(_, name)| name).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUITE: Suite = Suite { target: "e2e", arguments: &[], environment: &[], smoke: &["c"], shares: Some(3) };
+
+    #[test]
+    fn consecutive_rotations_run_every_other_test_exactly_once() {
+        let all = ["g", "a", "b", "c", "d", "e", "f", "h"];
+        let mut run: Vec<&str> = (70..73).flat_map(|rotation| SUITE.share(&all, Some(rotation)).unwrap()).collect();
+        run.sort_unstable();
+        assert_eq!(run, ["a", "b", "d", "e", "f", "g", "h"]);
+    }
+
+    #[test]
+    fn a_renamed_smoke_test_fails_the_step() {
+        assert!(SUITE.share(&["a", "b"], Some(0)).unwrap_err().to_string().contains("names c, which e2e lacks"));
+    }
+}

@@ -1,0 +1,208 @@
+//! The test tiers `quick`, `test` and `full system`.
+//!
+//! There are two builds. Lints, unit tests and `quick` use the development profile, as a plain `cargo test` does. All other
+//! steps use the release build, which is also the one that runs the demo.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::run::{AfterFailure, Plan, Scope, with_defaults};
+use crate::steps::{SEEDS, Step, Work, cargo, cargo_with, function, number_of_the_commit, optimised, seeds, target};
+use crate::{messages, packages, scripts, suites};
+
+const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
+
+/// The feature `mutants` is on because no other step of these tiers compiles that code.
+const CLIPPY: &[&str] =
+    &["clippy", "--workspace", "--all-targets", "--test=*", "--all-features", "--locked", "--", "-D", "warnings"];
+
+/// Checks the fuzz targets without libFuzzer, which would need a C++ compiler. It uses the workspace's target directory,
+/// where most dependencies are already checked.
+const FUZZ_CLIPPY: &[&str] = &[
+    "clippy",
+    "--manifest-path",
+    FUZZ_MANIFEST,
+    "--target-dir",
+    "target",
+    "--no-default-features",
+    "--all-targets",
+    "--locked",
+    "--",
+    "-D",
+    "warnings",
+];
+
+const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
+
+/// These tests take minutes of emulation, which would starve the others. `full units` runs them.
+pub(crate) const BUT_UNITS: &str = "--skip=ecosystem::units::";
+
+const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
+const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
+
+/// For use after each edit. It needs no root and no package.
+pub(crate) const QUICK: &[Step] = &[
+    FMT,
+    MESSAGES,
+    cargo("clippy", "lints, warnings denied", CLIPPY),
+    cargo("tidy", "layers, pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]),
+    cargo("unit", "unit tests", &["test", "--locked", "--lib"]),
+    cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]),
+    Step {
+        name: "seeds",
+        heading: "300 simulation runs (SHIMAI_SIM_SEEDS)",
+        work: Work::Cargo {
+            arguments: &["test", "--locked", "--test=sim", "seeds_hold_every_law"],
+            environment: &[("SHIMAI_SIM_SEEDS", "300")],
+        },
+    },
+];
+
+/// The steps of `test` and of `full system`, which differ only in [`Scope::rotation`].
+///
+/// The system suites mostly wait, so the steps that only need processor time run beside them.
+pub(crate) const TEST: &[Step] = &[
+    Step {
+        name: "packages",
+        heading: "Debian packages that the chosen steps use",
+        work: Work::Scoped(|scope| {
+            packages::install_for(|step| scope.steps == ["packages"] || scope.steps.contains(&step))
+        }),
+    },
+    FMT,
+    cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
+    MESSAGES,
+    function("scripts", "shellcheck, ruff, mypy and eslint", scripts::lint),
+    beside("build", "the programs and test suites, optimised", "packages", |_| {
+        Ok(optimised(&["--no-run", "--test=*"]))
+    }),
+    target("tidy", "layers, pure modules, file sizes, links"),
+    target("golden", "exact bytes and text"),
+    target("compat", "data, messages and Rust paths of the release"),
+    Step {
+        name: "drbd-utils",
+        heading: "configurations and metadata, compared with the real drbdadm and drbdmeta",
+        work: Work::Target { target: "drbd_utils", environment: &[] },
+    },
+    target("scheduler", "the manager's plans, compared with Pacemaker's (SHIMAI_SCHEDULER_CASES)"),
+    target("fencing", "fence agents, a BMC, a shared disk, a watchdog"),
+    target("address", "virtual IPs between hosts made of namespaces"),
+    target("replay", "captures of kernel DRBD, changed at random"),
+    suite("e2e", "real daemons and real clients", &suites::E2E),
+    suite("e2e-threads", "the smoke set of e2e, on the I/O back end without io_uring", &suites::E2E_THREADS),
+    INTEROP,
+    ECOSYSTEM_PACKAGES,
+    suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
+    beside("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
+    beside("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
+    beside("doc", "rustdoc, warnings denied", "fencing", doc),
+    beside("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
+        Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
+    }),
+    beside("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
+        Ok(optimised(&["--test", "sim"]))
+    }),
+    beside("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
+    cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
+    cargo("unit", "unit tests, including those that need root", UNIT),
+];
+
+pub(crate) const INTEROP: Step =
+    suite("interop", "shimai paired with kernel DRBD in an emulated machine", &suites::INTEROP);
+
+pub(crate) const ECOSYSTEM_PACKAGES: Step =
+    beside("ecosystem-packages", "a clean Debian, the browser driver, OpenTelemetry's definitions", "tidy", |_| {
+        let mut command = Command::new("tests/tools/fetch-ecosystem");
+        command.arg("target");
+        Ok(command)
+    });
+
+const fn suite(name: &'static str, heading: &'static str, suite: &'static suites::Suite) -> Step {
+    Step { name, heading, work: Work::Suite(suite) }
+}
+
+const fn beside(
+    name: &'static str,
+    heading: &'static str,
+    from: &'static str,
+    command: fn(&Scope) -> Result<Command>,
+) -> Step {
+    Step { name, heading, work: Work::Beside { from, command } }
+}
+
+/// Runs `full system`.
+pub(crate) fn run_system() -> Result<()> {
+    Plan::of("test", TEST, &[], AfterFailure::GoOn)?.run()
+}
+
+fn doc(_: &Scope) -> Result<Command> {
+    let mut command = cargo_with(&["doc", "--workspace", "--no-deps", "--locked"]);
+    command.env("RUSTDOCFLAGS", "-Dwarnings");
+    Ok(command)
+}
+
+/// A range of the seeds that must pass. Any change to the state machines turns the same seeds into other histories.
+fn commit_seeds(scope: &Scope) -> Result<Command> {
+    // Two cores need about eight minutes for 100,000 seeds.
+    let (number, count) = match scope.rotation {
+        Some(rotation) => (rotation, 5_000),
+        None => (number_of_the_commit()?, 100_000),
+    };
+    let mut command = seeds(1 + number % (SEEDS - count), count);
+    with_defaults(&mut command, &[("SHIMAI_SIM_SECONDS", "480")]);
+    Ok(command)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::steps::output;
+
+    #[test]
+    fn a_background_step_starts_with_an_earlier_step() {
+        for (index, step) in TEST.iter().enumerate() {
+            if let Work::Beside { from, .. } = step.work {
+                assert!(TEST[..index].iter().any(|earlier| earlier.name == from), "{} never starts early", step.name);
+            }
+        }
+    }
+
+    #[test]
+    fn every_test_target_is_run_by_a_step() {
+        let run: Vec<&str> = (TEST.iter())
+            .map(|step| match step.work {
+                Work::Target { target, .. } => target,
+                Work::Suite(suite) => suite.target,
+                _ => step.name,
+            })
+            .collect();
+        for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests")).unwrap() {
+            let path = entry.unwrap().path();
+            let name = path.file_name().unwrap().to_str().unwrap();
+            assert!(!path.join("main.rs").exists() || run.contains(&name), "no step runs tests/{name}");
+        }
+    }
+
+    /// A dev-dependency that turns on a feature of a shared dependency makes `cargo test` compile the library again.
+    #[test]
+    fn the_demo_and_the_tests_build_dependencies_with_the_same_features() {
+        let resolved = |edges: &str| -> BTreeSet<String> {
+            let tree = output(&mut cargo_with(&[
+                "tree",
+                "--locked",
+                "--prefix=none",
+                "--format={p} {f}",
+                edges,
+                "-p",
+                "shimai",
+            ]));
+            tree.unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+        };
+        let (demo, tests) = (resolved("--edges=normal,build"), resolved("--edges=normal,build,dev"));
+        let differing: Vec<&String> = demo.difference(&tests).collect();
+        assert!(differing.is_empty(), "name the features that tests add to these in Cargo.toml: {differing:?}");
+    }
+}
