@@ -5,7 +5,7 @@
 use super::{Report, ResourceReport};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// What is asked; docs/balancers.md has a sentence for each.
+/// A health check. `docs/guide/monitoring.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "NAMES says what each means")]
 pub enum Check {
@@ -22,15 +22,15 @@ pub enum Check {
 
 /// Each with its name, which is Patroni's where that has one, and when it holds.
 pub const NAMES: &[(Check, &str, &str)] = &[
-    (Check::Health, "health", "clients belong here: read-write, with quorum, and its services run"),
-    (Check::Primary, "primary", "Primary, and in a cluster with a lease"),
-    (Check::ReadWrite, "read-write", "primary, current data is in reach, and I/O is not suspended"),
-    (Check::Replica, "replica", "Secondary and connected, and UpToDate or no more than `lag` behind"),
+    (Check::Health, "health", "the node is read-write, has quorum and runs the volume's services"),
+    (Check::Primary, "primary", "the node is Primary and, in a cluster, holds the lease"),
+    (Check::ReadWrite, "read-write", "the node is Primary, can reach up-to-date data, and I/O is not suspended"),
+    (Check::Replica, "replica", "the node is a connected Secondary, and UpToDate or at most `lag` behind"),
     (Check::UpToDate, "uptodate", "this node's disks are UpToDate"),
-    (Check::Promotable, "promotable", "primary already; or `shimai primary` cannot make a second writer"),
-    (Check::Quorum, "quorum", "a majority is heard, or there is no cluster"),
-    (Check::Liveness, "liveness", "the daemon and the thread of each resource answer"),
-    (Check::Readiness, "readiness", "read-write or replica, and the daemon is not ending"),
+    (Check::Promotable, "promotable", "the node is Primary, or promoting it cannot cause a second writer"),
+    (Check::Quorum, "quorum", "the node has quorum, or is not in a cluster"),
+    (Check::Liveness, "liveness", "the daemon and every resource thread respond"),
+    (Check::Readiness, "readiness", "read-write or replica passes, and the daemon is not shutting down"),
 ];
 
 impl Check {

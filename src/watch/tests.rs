@@ -89,10 +89,13 @@ fn a_name_cannot_forge_a_metric() {
 #[test]
 fn pages_and_rules_name_the_metrics_and_checks_that_there_are() {
     for (name, help) in metrics::FAMILIES {
-        assert!(include_str!("../../docs/monitoring.md").contains(&format!("| `{name}` | {help} |")), "{name}");
+        assert!(include_str!("../../docs/guide/monitoring.md").contains(&format!("| `{name}` | {help} |")), "{name}");
     }
     for (_, name, meaning) in NAMES {
-        assert!(include_str!("../../docs/balancers.md").contains(&format!("| `/{name}` | {meaning} |")), "{name}");
+        assert!(
+            include_str!("../../docs/guide/monitoring.md").contains(&format!("| `/{name}` | {meaning} |")),
+            "{name}"
+        );
     }
     let users =
         [include_str!("../../packaging/share/grafana.json"), include_str!("../../packaging/share/alerts.yml")].concat();

@@ -1,11 +1,11 @@
-//! The recipes of `docs/recipes.md`, typed as they stand there on three fresh machines. Then somebody uses the service, and the machine that
+//! The recipes of `docs/guide/examples.md`, typed as they stand there on three fresh machines. Then somebody uses the service, and the machine that
 //! serves it loses its power.
 
 use crate::harness::wait::{LONG, until};
 use crate::site::{ADDRESSES, Site, commands, section};
 use std::collections::BTreeSet;
 
-const PAGE: &str = include_str!("../../docs/recipes.md");
+const PAGE: &str = include_str!("../../docs/guide/examples.md");
 
 fn build(title: &str) -> Site {
     Site::build(PAGE, title, &["alpha", "bravo", "charlie"])
@@ -51,7 +51,7 @@ fn postgresql_in_ten_commands_survives_its_machine() {
 
 #[test]
 fn the_web_cluster_of_guides_survives_its_machine() {
-    let mut site = build("A web server");
+    let mut site = build("Web server");
     let url = format!("http://{}100/", ADDRESSES[1]);
     let get = |site: &Site| {
         until("the page is there", LONG, || {
@@ -65,5 +65,5 @@ fn the_web_cluster_of_guides_survives_its_machine() {
 
 #[test]
 fn the_postgresql_cluster_of_guides_survives_its_machine() {
-    lose_no_row(build("PostgreSQL as guides for Pacemaker have it"));
+    lose_no_row(build("PostgreSQL with OCF agents"));
 }

@@ -156,9 +156,10 @@ fn good(machine: &Machine, command: &str, answer: &Output) -> String {
     String::from_utf8_lossy(&answer.stdout).into_owned()
 }
 
-/// The section of a page whose title begins so.
+/// The first section of a page whose title starts with `title`, or else the first such subsection.
 pub(crate) fn section<'a>(page: &'a str, title: &str) -> &'a str {
-    page.split("\n## ").find(|section| section.starts_with(title)).expect("the page has it")
+    let mut sections = page.split("\n## ").chain(page.split("\n### "));
+    sections.find(|section| section.starts_with(title)).unwrap_or_else(|| panic!("the page has no section {title:?}"))
 }
 
 /// The first fenced block of that language in a text.

@@ -1,10 +1,10 @@
-//! The examples of `docs/topologies.md`: who takes over when machines are lost, by forecast and in earnest.
+//! The examples of `docs/guide/examples.md`: who takes over when machines are lost, by forecast and in earnest.
 
 use crate::harness::wait::{LONG, until};
 use crate::site::{ADDRESSES, Site};
 use std::collections::BTreeSet;
 
-const PAGE: &str = include_str!("../../docs/topologies.md");
+const PAGE: &str = include_str!("../../docs/guide/examples.md");
 
 const FARM: [&str; 5] = ["alpha", "bravo", "charlie", "delta", "echo"];
 const SERVICES: [&str; 3] = ["mail", "shop", "wiki"];
@@ -64,7 +64,7 @@ fn forecast_all(site: &Site, homes: &[String], waiting: [usize; 2]) {
 
 #[test]
 fn one_machine_stands_in_for_any_of_three() {
-    let mut site = Site::build(PAGE, "Three services and one machine", &FARM);
+    let mut site = Site::build(PAGE, "N+1", &FARM);
     let homes = wait_apart(&site);
     forecast_all(&site, &homes, [0, 1]);
     // The first one is asked what runs where.
@@ -76,7 +76,7 @@ fn one_machine_stands_in_for_any_of_three() {
 
 #[test]
 fn two_machines_stand_in_for_any_two_of_three() {
-    let mut site = Site::build(PAGE, "Three services and two machines", &FARM);
+    let mut site = Site::build(PAGE, "N+M", &FARM);
     let homes = wait_apart(&site);
     forecast_all(&site, &homes, [0, 0]);
     let lost: Vec<&str> = homes.iter().map(String::as_str).filter(|home| *home != FARM[0]).take(2).collect();
@@ -90,7 +90,7 @@ fn two_machines_stand_in_for_any_two_of_three() {
 
 #[test]
 fn of_two_machines_with_a_service_each_one_serves_both() {
-    let mut site = Site::build(PAGE, "Two services, crossed", &["alpha", "bravo", "charlie"]);
+    let mut site = Site::build(PAGE, "Active/active", &["alpha", "bravo", "charlie"]);
     let wait_served = |site: &Site, homes: [&str; 2]| {
         until(&format!("mail and files are served by {homes:?}"), LONG, || {
             let status = site.says("shimai status");

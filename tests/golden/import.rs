@@ -31,30 +31,30 @@ fn loaded(text: &str) -> Configuration {
 fn every_hazard_of_the_guides_is_named_by_its_code() {
     let files = "setup.txt web.txt gfs2.txt database.txt fencing.txt runbook.txt keepalived.conf corosync.conf hosts";
     let (_, remarks, _) = import(files, &resource().replace("ha-node1", "ha01-1-heartbeat"));
-    let fixes: [&str; 15] = [
-        "take an arbiter",
-        "promoted-max=2",
-        "set fencing",
-        "VirtualIP --after WebServer",
-        "shimai why",
-        "needs no password",
-        "the same scripts",
-        "read from a file",
-        "correct the one",
-        "secauth: on",
-        "pcs cluster enable",
-        "shimai proc",
-        "more than half",
-        "symmetrical=false",
-        "Promoted and Unpromoted",
+    let fixes: [(&str, &str); 15] = [
+        ("UNSAFE-2NODE", "take an arbiter"),
+        ("DUAL-PRIMARY", "promoted-max=2"),
+        ("SB-DISCARD", "set fencing"),
+        ("VIP-FIRST", "VirtualIP --after WebServer"),
+        ("BLIND-INVALIDATE", "shimai why"),
+        ("VRRP-PASSWORD", "needs no password"),
+        ("VRRP-ONE-SIDED", "the same scripts"),
+        ("SECRET", "read from a file"),
+        ("HOST-ADDRESS", "correct the one"),
+        ("NO-AUTH", "secauth: on"),
+        ("NOT-AT-BOOT", "pcs cluster enable"),
+        ("PROC-DRBD", "shimai proc"),
+        ("WRONG-RULE", "more than half"),
+        ("VIP-OF-REPLICAS", "symmetrical=false"),
+        ("OLD-WORDS", "Promoted and Unpromoted"),
     ];
-    for (number, fix) in (1..).zip(fixes) {
-        let row = include_str!("../../docs/hazards.md").lines().find(|row| row.starts_with(&format!("| V{number} ")));
-        let code = row.unwrap().split(" | ").nth(2).unwrap().trim_matches('`');
-        let (_, said) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("V{number}:\n{remarks}"));
+    for (code, fix) in fixes {
+        let page = include_str!("../../docs/guide/troubleshooting.md");
+        assert!(page.contains(&format!("\n| `{code}` | ")), "{code} is not documented");
+        let (_, said) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("{code}:\n{remarks}"));
         // A command stands on a line of its own, indented.
         let said = said.replace("\n  ", " ");
-        assert!(said.lines().next().unwrap().contains(fix), "V{number}, {code} lacks {fix:?}:\n{remarks}");
+        assert!(said.lines().next().unwrap().contains(fix), "{code} lacks {fix:?}:\n{remarks}");
     }
 }
 

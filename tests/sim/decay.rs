@@ -4,7 +4,7 @@
 //! other laws go on around it. Law V1: in the end a verify marks those of them that differ, and a resync makes them equal.
 //!
 //! A disk is replaced, or restored from an image, only while the other one has everything. Who restores one invalidates it before it
-//! is connected, as `docs/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
+//! is connected, as `docs/guide/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
 
 use bytes::Bytes;
 use shimai::model::state::{ConnectionState, DiskState, Role};

@@ -1,4 +1,4 @@
-//! `backup`, `restore` and `checkpoint`: clients of the daemon and of its NBD exports like any other (`docs/backup.md`).
+//! `backup`, `restore` and `checkpoint`: clients of the daemon and of its NBD exports like any other (`docs/guide/backup.md`).
 //!
 //! ```text
 //!   FOLDER/RESOURCE/000001/volume-0.qcow2  ◄── backing file ──  000002/volume-0.qcow2  ◄── …

@@ -1,4 +1,4 @@
-//! What the command line says, in the language of who reads it (`docs/languages.md`).
+//! What the command line says, in the language of who reads it (`docs/install.md`).
 //!
 //! Most sentences are not made here: they come from the daemon, from other members, from the cluster's log, and are English there, as
 //! in the journal. So a sentence is translated where it is printed, by finding the message of the catalogue that it was made from

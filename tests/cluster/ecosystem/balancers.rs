@@ -2,7 +2,7 @@
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, NAMES, Room};
-use super::{BALANCERS, INSTALL, TUTORIAL, failovers, file};
+use super::{CLIENTS, INSTALL, TUTORIAL, failovers, file};
 use crate::harness::tools::find;
 use std::fs;
 
@@ -13,12 +13,12 @@ pub(super) const HTTPD: &str =
     "[Service]\nExecStart=/bin/busybox httpd -f -h /var/www\n[Install]\nWantedBy=multi-user.target\n";
 
 fn haproxy_configuration() -> String {
-    let ours = file(BALANCERS, "backend web_back");
+    let ours = file(CLIENTS, "backend web_back");
     let mut ours = ours.lines();
     let lines = GUIDE.lines().map(|line| if line.contains("server web") { ours.next().unwrap() } else { line });
     let text = lines.collect::<Vec<_>>().join("\n");
     assert_eq!(ours.next(), None, "three lines are changed");
-    format!("{text}\n{}", file(BALANCERS, "the volume"))
+    format!("{text}\n{}", file(CLIENTS, "the volume"))
 }
 
 #[test]
@@ -27,8 +27,8 @@ fn traffic_and_addresses_follow_the_primary() {
     let mut room = Room::of(3, 32).clustered();
     room.put("/etc/systemd/system/httpd.service", HTTPD);
     room.both("mkdir -p /var/www && hostname >/var/www/index.html && systemctl enable --now httpd");
-    room.put("/etc/keepalived/keepalived.conf", &file(BALANCERS, "follower"));
-    room.follow(BALANCERS, "keepalived follows");
+    room.put("/etc/keepalived/keepalived.conf", &file(CLIENTS, "follower"));
+    room.follow(CLIENTS, "keepalived as follower");
     fs::write(room.path(CHARLIE, "/etc/haproxy/haproxy.cfg"), haproxy_configuration()).unwrap();
     room.sh(
         CHARLIE,
@@ -86,10 +86,10 @@ fn haproxy_is_a_resource_beside_its_address() {
 fn a_master_of_vrrp_is_promoted_only_when_that_is_safe() {
     find("keepalived");
     let room = Room::of(2, 32);
-    room.follow(TUTORIAL, "One disk");
+    room.follow(TUTORIAL, "Replicate a disk");
     room.sh(0, "shimai secondary data && shimai check promotable | grep fencing");
-    room.both("sed -i '1s/{/{ net { fencing resource-only; }/' /etc/drbd.d/data.res && systemctl reload shimai@data");
-    room.put("/etc/keepalived/keepalived.conf", &file(BALANCERS, "decider"));
+    room.both("sed -i 's/net {/net { fencing resource-only;/' /etc/drbd.d/data.res && systemctl reload shimai@data");
+    room.put("/etc/keepalived/keepalived.conf", &file(CLIENTS, "decider"));
     room.put("/etc/systemd/system/keepalived.service.d/last.conf", "[Service]\nKillMode=process\n");
     room.both("systemctl daemon-reload && systemctl start keepalived");
     let (master, has_address) = (room.primary(), "ip address | grep 10.77.0.101");

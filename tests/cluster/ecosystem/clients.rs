@@ -11,7 +11,7 @@ use crate::site::{commands, section};
 use std::fs;
 use std::path::PathBuf;
 
-pub(super) const PACEMAKER: &str = include_str!("../../../docs/pacemaker.md");
+pub(super) const PACEMAKER: &str = include_str!("../../../docs/guide/pacemaker.md");
 
 /// Each round reads what the one before has written, through one qemu-io. It ends with its parent.
 const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
@@ -106,7 +106,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     let kernel = emulated(&room, 16);
     ["QEMU", "libnbd"].iter().for_each(|title| drop(room.follow(CLIENTS, title)));
     room.sh(CHARLIE, DATABASE);
-    let (program, log) = (file(CLIENTS, "staying.py") + BLOCKS, room.folder.path().join("libnbd.log"));
+    let (program, log) = (file(CLIENTS, "reconnecting.py") + BLOCKS, room.folder.path().join("libnbd.log"));
     let _libnbd = Server(spawn(inside(&room.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
     let follow = |title| {
         for line in commands(section(CLIENTS, title)) {
@@ -115,7 +115,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
         }
     };
     kernel.sh("cd / && cpio -idu </dev/vdc");
-    ["QEMU", "The kernel", "nbd-client"].into_iter().for_each(follow);
+    ["QEMU", "Kernel block device", "nbd-client"].into_iter().for_each(follow);
     let on_both = |line| DEVICES.iter().for_each(|device| drop(kernel.sh(&format!("d={device}; {line}"))));
     on_both(FILES);
     let rows = |room: &Room| room.sh(CHARLIE, "cat /committed").matches("INSERT").count();
@@ -137,7 +137,7 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     all_go_on(&room);
     // The failover is seen through by a `map` that has not made the device.
     kernel.sh(KILL_MAP);
-    follow("The kernel");
+    follow("Kernel block device");
     room.pull_plug(room.serving());
     all_go_on(&room);
 

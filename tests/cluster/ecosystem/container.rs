@@ -44,9 +44,11 @@ fn a_volume_and_its_address_fail_over_between_containers() {
     ["podman", "docker-compose"].into_iter().for_each(|program| drop(find(program)));
     let mut room = Room::of(3, 32);
     let _disks = [0, 1].map(|side| prepare(&room, side));
-    room.both(&commands(section(TUTORIAL, "One disk"))[1]);
+    // Without the package there is no group `shimai`.
+    room.sh(0, &commands(section(TUTORIAL, "Replicate a disk"))[1].replace(" -g shimai", ""));
+    room.put("/etc/drbd.d/data.res", &room.sh(0, "cat /etc/drbd.d/data.res"));
     room.follow(INSTALL, "Containers");
-    room.follow(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "A cluster");
+    room.follow(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
     room.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let client = Verifier::start(&room, "10.77.0.100");
     room.both("podman healthcheck run shimai && grep 'CapEff.*0003000$' /proc/$(podman inspect -f {{.State.Pid}} shimai)/status");

@@ -14,6 +14,7 @@ mod image;
 #[allow(dead_code, reason = "the pairs with a kernel use the rest")]
 mod machine;
 mod monitoring;
+mod operations;
 mod pacemaker;
 mod package;
 mod page;
@@ -29,9 +30,9 @@ use std::process::Child;
 const PREFIX: &str = "shimai-cluster-";
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 const INSTALL: &str = include_str!("../../../docs/install.md");
-const BALANCERS: &str = include_str!("../../../docs/balancers.md");
-const CLIENTS: &str = include_str!("../../../docs/clients.md");
-const MONITORING: &str = include_str!("../../../docs/monitoring.md");
+const OPERATIONS: &str = include_str!("../../../docs/guide/operations.md");
+const CLIENTS: &str = include_str!("../../../docs/guide/clients.md");
+const MONITORING: &str = include_str!("../../../docs/guide/monitoring.md");
 
 fn failovers(usual: usize, full: usize) -> usize {
     if std::env::var_os("SHIMAI_ECOSYSTEM_FULL").is_some() { full } else { usual }

@@ -3,7 +3,7 @@
 use super::balancers::HTTPD;
 use super::clients::grows;
 use super::room::{NAMES, Room, soon};
-use super::{BALANCERS, INSTALL, Server, TUTORIAL, failovers, file};
+use super::{INSTALL, MONITORING, Server, TUTORIAL, failovers, file};
 use crate::harness::manager::{CIB, corosync_configuration};
 use crate::harness::network::inside;
 use crate::harness::tools::{find, run, spawn};
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Instant;
 
-const PAGE: &str = include_str!("../../../docs/pacemaker.md");
+const PAGE: &str = include_str!("../../../docs/guide/pacemaker.md");
 const GUIDE: &str = include_str!("../../golden/data/guides/web.txt");
 
 /// Corosync's default.
@@ -36,7 +36,7 @@ const CLIENT: &str = "while n=$((n + 1)); do curl -sf -m 2 192.168.1.100/cgi-bin
 fn pair(resource: &str) -> Room {
     ["pcs", "crm", "pacemakerd", "nbdfuse"].into_iter().for_each(|program| drop(find(program)));
     let room = Room::of(2, 32);
-    room.follow(TUTORIAL, "One disk");
+    room.follow(TUTORIAL, "Replicate a disk");
     room.sh(0, "shimai attach-device data && mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /mnt");
     room.put("/mnt/cgi-bin/book", BOOK);
     room.sh(0, "umount /mnt && shimai detach-device data");
@@ -44,7 +44,10 @@ fn pair(resource: &str) -> Room {
     room.follow(INSTALL, "Privileges");
     let fencing =
         file(PAGE, "in the resource").replace("net {", "net { ping-int 4; ping-timeout 20; timeout 30; connect-int 4;");
-    let text = room.sh(0, "cat /etc/drbd.d/data.res").replace("data {", &format!("{resource} {{\n{fencing}"));
+    // The tutorial's resource has a `net` section, which the page's options join.
+    let (net, handlers) = fencing.split_once('}').expect("the page has a net section");
+    let text = room.sh(0, "cat /etc/drbd.d/data.res").replace("net {", &format!("{handlers}{net}"));
+    let text = text.replace("data {", &format!("{resource} {{"));
     room.put("/etc/drbd.d/data.res", &text);
     room
 }
@@ -190,7 +193,7 @@ fn the_pages_snippet_promotes_and_our_scheduler_reads_that_cluster() {
     let room = pair("webdata");
     start_cluster(&room);
     room.sh(0, "pcs resource create Web ocf:pacemaker:Dummy --group WebGroup");
-    room.follow(PAGE, "The snippet");
+    room.follow(PAGE, "Promotable resource");
     let side = promoted(&room, "Dummy");
     let plan = room.follow(include_str!("../../../docs/scheduler.md"), "# ");
     assert!(plan.contains(&format!("Web: Started on {}", NAMES[side])), "{plan}");
@@ -242,11 +245,11 @@ fn a_killed_agent_and_maintenance_do_no_harm_and_a_split_brain_is_refused() {
 fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
     ["ocf-tester", "xmllint"].into_iter().for_each(|program| drop(find(program)));
     let room = Room::of(2, 32);
-    room.follow(TUTORIAL, "One disk");
+    room.follow(TUTORIAL, "Replicate a disk");
     let agents = "/usr/lib/ocf/resource.d/shimai";
     // A client that says nothing would keep the volume open when its address has gone.
     let vip = format!("OCF_RESKEY_ip=10.77.0.100 {agents}/vip");
-    room.follow(BALANCERS, "Asking a node");
+    room.follow(MONITORING, "Health checks");
     room.wait(0, &format!("shimai check replica && shimai primary data; shimai check primary && {vip} start"));
     room.sh(1, "systemd-run qemu-io -f raw nbd://10.77.0.100/data -c 'write -P 5 0 4k' -c 'sleep 999999'");
     room.wait(0, "qemu-io -f raw nbd://localhost/data -c 'read -P 5 0 4k'");

@@ -2,7 +2,7 @@
 
 use super::clients::Verifier;
 use super::room::{CHARLIE, PACKAGE, Room, package};
-use super::{BALANCERS, INSTALL, MONITORING, TUTORIAL, own};
+use super::{CLIENTS, MONITORING, OPERATIONS, TUTORIAL, own};
 use crate::harness::clients::qemu_io;
 use crate::harness::tools::{run, tool};
 use crate::site::{commands, section};
@@ -13,12 +13,15 @@ const CLEAN: &str = "target/debian";
 
 #[test]
 fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing() {
-    assert!(commands(section(TUTORIAL, "One disk")).len() <= 6);
+    assert!(commands(section(TUTORIAL, "Replicate a disk")).len() <= 6);
     let mut room = Room::with(2, 32, &own(CLEAN), &PACKAGE);
-    room.follow(TUTORIAL, "One disk");
+    room.follow(TUTORIAL, "Replicate a disk");
     let uri =
         |room: &Room, side| format!("nbd+unix:///data?socket={}", room.path(side, "/run/shimai/data.nbd").display());
     qemu_io(&uri(&room, 0), &["write -P 7 0 1M"]);
+    room.both(
+        "grep -E 'shared-secret \"[0-9a-f]{32}\"' /etc/drbd.d/data.res && ! runuser -u nobody cat /etc/drbd.d/data.res",
+    );
     let status = room.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
     assert!(status.contains("CapEff:\t0000000000003000") && !status.contains("Uid:\t0"), "{status}");
     room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
@@ -54,7 +57,7 @@ fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
     let client = Verifier::start(&room, "10.77.0.100");
     (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, room.path(side, "/shimai.deb")).unwrap());
     room.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
-    assert_eq!(room.follow(INSTALL, "Upgrading").matches("shimaid goes on as it is").count(), 3);
+    assert_eq!(room.follow(OPERATIONS, "Upgrade").matches("shimaid goes on as it is").count(), 3);
     room.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
     room.both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
     client.goes_on();
@@ -72,19 +75,23 @@ const AWS: &str = "#!/bin/sh\ncase $2 in replace-route) echo \"$4 $6 $8\" >>/rou
 #[test]
 fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
     let mut room = Room::of(3, 192);
-    ["One disk", "A cluster"].iter().for_each(|title| drop(room.follow(TUTORIAL, title)));
+    ["Replicate a disk", "Create the cluster"].iter().for_each(|title| drop(room.follow(TUTORIAL, title)));
     room.serving();
-    room.follow(TUTORIAL, "PostgreSQL");
+    room.follow_all(TUTORIAL, "Run PostgreSQL");
+    room.sh(
+        CHARLIE,
+        "PGPASSWORD=wrong psql -h 10.77.0.100 -U postgres -l 2>&1 | grep 'password authentication failed'",
+    );
     room.put("/usr/local/sbin/aws", AWS);
     room.both("ln -sf /usr/local/sbin/aws /usr/sbin/aws && echo eni-$(hostname) >/etc/shimai/interface");
-    room.follow(BALANCERS, "In a cloud");
+    room.follow(CLIENTS, "Cloud routes");
     let lost = room.serving();
     room.pull_plug(lost);
-    assert!(room.follow(TUTORIAL, "Pull the plug").contains(" 42\n"));
+    assert!(room.follow(TUTORIAL, "Test a failover").contains(" 42\n"));
     room.wait(1 - lost, "[ \"$(cat /routes)\" = \"rtb-0123 192.168.9.9/32 eni-$(hostname)\" ]");
     room.switch_on(lost);
     room.wait(CHARLIE, "shimai top -1");
-    let journal = room.follow(MONITORING, "The journal");
+    let journal = room.follow(MONITORING, "Journal");
     assert!(
         journal.contains("up resource=data") && journal.contains(" is lost") && !journal.contains("run directory"),
         "{journal}"

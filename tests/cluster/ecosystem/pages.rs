@@ -1,10 +1,10 @@
-//! The commands of the administrator's guide, and of pages that have no story of their own.
+//! Runs the documented commands that no other test covers.
 //!
 //! Stand-ins: an editor, `ssh`, power strips. BMCs are OpenIPMI's, and the shared disk is a loop device.
 
 use super::pacemaker::start_cluster;
 use super::room::{CHARLIE, NAMES, Room, soon};
-use super::{INSTALL, LoopDevice, TUTORIAL, own};
+use super::{INSTALL, LoopDevice, OPERATIONS, TUTORIAL, own};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
@@ -13,21 +13,27 @@ use crate::operations::Beside;
 use crate::site::{ADDRESSES, block, commands, further, section};
 use std::fs;
 
-/// With the beginning of a section's title.
-const SECTIONS: [(&str, &str); 9] = [
-    ("backup.md", "# "),
+/// Pages, and the start of a section title in each, whose commands work on the tutorial's cluster.
+const SECTIONS: [(&str, &str); 15] = [
+    ("guide/operations.md", "Check health"),
+    ("guide/cluster.md", "Quorum"),
+    ("guide/cluster.md", "Configuration history"),
+    ("guide/services.md", "Create a service"),
+    ("guide/troubleshooting.md", "First steps"),
+    ("guide/troubleshooting.md", "A service does not start"),
+    ("guide/backup.md", "# "),
     ("nbd.md", "Block status"),
-    ("migration.md", "Importing"),
-    ("alerts.md", "Programs"),
-    ("alerts.md", "People"),
-    ("alerts.md", "SNMP"),
-    ("cluster.md", "Changing how a volume is replicated"),
-    ("cluster.md", "Many resources of one kind"),
-    ("quorum.md", "Several votes"),
+    ("guide/migration.md", "Import a configuration"),
+    ("guide/monitoring.md", "Alert programs"),
+    ("guide/monitoring.md", "Timeline"),
+    ("guide/monitoring.md", "SNMP traps"),
+    ("guide/operations.md", "Change replication settings"),
+    ("guide/services.md", "Templates"),
+    ("guide/cluster.md", "Weighted votes"),
 ];
 
 const BOTH: &str = "alpha, bravo";
-const VOLUME: &str = "'nbd+unix:///data?socket=/run/shimai/data.nbd'";
+pub(super) const VOLUME: &str = "'nbd+unix:///data?socket=/run/shimai/data.nbd'";
 
 fn read(page: &str) -> String {
     fs::read_to_string(own("docs").join(page)).unwrap()
@@ -37,10 +43,8 @@ fn read(page: &str) -> String {
 fn what_the_pages_say_can_be_typed() {
     let room = Room::of(3, 32).clustered();
     speaks_japanese(&room);
-    let guide = read("guide.md");
-    guide.split("\n## ").filter(|chapter| chapter.contains("```sh")).for_each(|chapter| drop(room.follow(chapter, "")));
     room.put("/keepalived.conf", &include_str!("../../golden/data/guides/keepalived.conf").replace("eth0", "wire0"));
-    room.wait(0, "shimai check health && mkdir /mnt/backups");
+    room.wait(0, "shimai check health && shimai top -1 && mkdir /mnt/backups");
     for (page, title) in SECTIONS {
         room.follow(&read(page), title);
     }
@@ -54,13 +58,13 @@ fn a_cluster_that_is_destroyed_is_built_anew_over_its_volume() {
     let resyncs = || room.sh(1, "journalctl -u shimaid | grep -o 'will sync [1-9][0-9]* KiB'");
     let before = resyncs();
     room.sh(0, "! shimai cluster destroy --force --confirm other");
-    room.follow(&read("cluster.md"), "Beginning anew");
+    room.follow(OPERATIONS, "Rebuild the cluster");
     room.sh(room.serving(), &format!("qemu-io -f raw {VOLUME} -c 'read -P 9 0 4k'"));
     assert_eq!(resyncs(), before);
 }
 
 fn speaks_japanese(room: &Room) {
-    let said = room.follow(&read("languages.md"), "# ");
+    let said = room.follow(INSTALL, "Language");
     for line in include_str!("../../golden/data/status.ja.txt").split(['\n', '…']) {
         assert!(said.contains(line), "{line} is not in:\n{said}");
     }
@@ -86,7 +90,7 @@ fn speaks_japanese(room: &Room) {
     assert!(!room.sh(0, "zgrep -A1 NAME /usr/share/man/ja/man8/shimai-up.8.gz").is_ascii());
 }
 
-const CERTIFICATES: &str = r#"set -e; echo 127.0.0.1 alpha.example.org >>/etc/hosts; mkdir -p /etc/pki/shimai; cd /etc/pki/shimai; ln -s shimai ../libnbd
+pub(super) const CERTIFICATES: &str = r#"set -e; echo 127.0.0.1 alpha.example.org >>/etc/hosts; mkdir -p /etc/pki/shimai; cd /etc/pki/shimai; ln -s shimai ../libnbd
     new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc'
     $new -subj /CN=ca -keyout ca-key.pem -out ca-cert.pem
     for it in server:alpha.example.org client:db.example.org; do
@@ -97,7 +101,7 @@ const CERTIFICATES: &str = r#"set -e; echo 127.0.0.1 alpha.example.org >>/etc/ho
 #[test]
 fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_say() {
     let (room, readme) = (Room::of(2, 32), read("../README.md"));
-    let tour = section(&readme, "A short tour");
+    let tour = section(&readme, "Example");
     let write = |side, pattern: u8| room.sh(side, &format!("qemu-io -f raw {VOLUME} -c 'write -P {pattern} 0 4k'"));
     let end = "shimai shutdown && while pgrep -x shimaid; do sleep 0.1; done";
     room.both("dpkg --unpack shimai.deb");
@@ -105,8 +109,7 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     room.follow_on(BOTH, &read("cli.md"), "A new pair");
     room.sh(0, "shimai wait-connect data");
     room.both(&format!("{end} && fallocate --punch-hole --length 32M /dev/vg/data"));
-    room.follow_on(BOTH, tour, "");
-    assert!(room.follow(further(tour), "").contains("data role:Primary"));
+    assert!(room.follow(tour, "").contains("data role:Primary"));
     room.primary();
     room.follow(&read("cli.md"), "Under the names of DRBD");
     assert_eq!(room.sh(0, "/usr/local/sbin/drbdadm role data"), "Primary/Secondary");
@@ -117,7 +120,7 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     let old = room.sh(0, &format!("shimai checkpoint create data >&2 && echo {}", name("head")));
     room.sh(0, &format!("shimai checkpoint release data {old}"));
     write(0, 1);
-    let page = read("backup.md").replace("OLD", &old).replace("NEW?", "'NEW'?").replace("NEW", &name("tail"));
+    let page = read("guide/backup.md").replace("OLD", &old).replace("NEW?", "'NEW'?").replace("NEW", &name("tail"));
     assert!(room.follow(&page, "Other backup programs").contains("1  dirty"));
 
     room.sh(1, "shimai disconnect data && shimai primary data");
@@ -125,9 +128,9 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     room.sh(1, "shimai secondary data");
     room.both("shimai connect data; :");
     room.wait(0, "shimai why data | grep -i 'split.brain'");
-    room.follow(&read("split-brain.md"), "# ");
+    room.follow(&read("guide/split-brain.md"), "# ");
     room.primary();
-    room.follow(&read("split-brain.md"), "The image");
+    room.follow(&read("guide/split-brain.md"), "Recover discarded data");
     room.sh(1, "qemu-io -f raw before.img -c 'read -P 3 0 4k'");
 
     room.sh(0, &format!("{end}; {CERTIFICATES}"));
@@ -177,23 +180,26 @@ impl Hardware {
 #[test]
 fn two_members_are_told_how_to_do_without_an_arbiter() {
     let mut room = Room::of(2, 32);
-    room.follow(TUTORIAL, "One disk");
+    room.follow(TUTORIAL, "Replicate a disk");
     room.follow(INSTALL, "Privileges");
-    room.follow(&TUTORIAL.split_inclusive('\n').filter(|it| !it.contains("charlie")).collect::<String>(), "A cluster");
-    let (_hardware, cluster, quorum) = (Hardware::of(&room), Hardware::page("cluster.md"), read("quorum.md"));
+    room.follow(
+        &TUTORIAL.split_inclusive('\n').filter(|it| !it.contains("charlie")).collect::<String>(),
+        "Create the cluster",
+    );
+    let (_hardware, cluster) = (Hardware::of(&room), Hardware::page("guide/cluster.md"));
     room.wait(0, "shimai status | grep -F 'up to date on [ alpha bravo ]'");
     room.both("editor /etc/shimai/bmc");
-    room.follow(&cluster, "What the arbiter");
+    room.follow(&cluster, "Two nodes with power fencing");
     room.wait(0, "shimai quorum explain | grep 'the other one cuts its power, and goes on alone'");
-    room.follow(&quorum, "A quorum disk");
+    room.follow(&cluster, "Quorum disk");
     room.wait(0, "shimai quorum explain | grep 'the other one claims the vote of the quorum disk'");
-    room.follow(&quorum, "Checks that forbid");
+    room.follow(&cluster, "Connectivity checks");
     room.wait(1, "shimai status | grep am-i-fit");
     room.put("/usr/local/bin/am-i-fit", "#!/bin/sh\n");
     room.sh(1, "shimai property set stonith-enabled=false quorum-disk=");
     room.pull_plug(0);
     // It is refused while alpha was heard a moment ago.
-    room.wait(1, &commands(further(section(&cluster, "What the arbiter")))[0]);
+    room.wait(1, &commands(further(section(&cluster, "Two nodes with power fencing")))[0]);
     room.wait(1, "shimai check primary");
 }
 
@@ -208,29 +214,29 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
     room.sh(CHARLIE, "dpkg -i shimai.deb");
     room.put("/etc/drbd.d/data.res", &block(&read("../README.md"), "").unwrap().replace(ADDRESSES[0], ADDRESSES[1]));
     room.follow(INSTALL, "Privileges");
-    room.follow(&read("cluster.md"), "From three machines");
+    room.follow(&read("guide/cluster.md"), "Create a cluster");
     room.serving();
 
     // Of its rows, those of one fault.
-    let drill = read("drill.md").replace("--confirm lab", "--confirm lab --only still");
-    fs::write(room.path(CHARLIE, "/hands"), block(section(&drill, "Hands"), "sh").unwrap()).unwrap();
+    let drill = read("guide/cluster.md").replace("--confirm lab", "--confirm lab --only still");
+    fs::write(room.path(CHARLIE, "/hands"), block(section(&drill, "Fault injector"), "sh").unwrap()).unwrap();
     room.sh(CHARLIE, &format!("{SSH} && chmod +x hands /usr/sbin/ssh"));
-    room.follow_on(NAMES[CHARLIE], &drill.replace("/health\n", "/health; [ $? = 1 ]\n"), "On your cluster");
+    room.follow_on(NAMES[CHARLIE], &drill.replace("/health\n", "/health; [ $? = 1 ]\n"), "Drill your cluster");
     room.sh(CHARLIE, "grep 'stands still' drill.xml");
     room.serving();
 
-    let (_hardware, fencing) = (Hardware::of(&room), Hardware::page("fencing.md"));
+    let (_hardware, fencing) = (Hardware::of(&room), Hardware::page("guide/fencing.md"));
     let said = room.follow(&fencing, "Two nodes with BMCs");
     assert!(block(section(&fencing, "Two nodes"), "text").unwrap().lines().all(|line| said.contains(line)), "{said}");
     start_cluster(&room);
-    room.sh(0, read("pacemaker.md").split('`').find(|it| it.starts_with("pcs stonith create shimai")).unwrap());
+    room.sh(0, read("guide/pacemaker.md").split('`').find(|it| it.starts_with("pcs stonith create shimai")).unwrap());
     room.wait(0, "crm_mon -1 | grep 'fence_shimai.*Started'");
     room.sh(0, "pcs stonith fence bravo --off");
     soon("it is off", || if room.has_power(1) { Err("it runs".into()) } else { Ok(()) });
     room.wait(0, "shimai timeline -1 | grep 'Fencing of bravo succeeded, as bmc2 says' && shimai check primary");
 
     room.sh(0, "for it in left right; do shimai stonith create pdu-$it fence_dummy pcmk_host_list=bravo || exit; done");
-    for title in ["When no device", "Levels", "Poison pill", "Watchdog"] {
+    for title in ["Manual confirmation", "Levels", "Poison pill", "Watchdog"] {
         room.follow(&fencing, title);
     }
     room.sh(0, "shimai stonith level list | grep pdu-right && shimai stonith delete pill && shimai stonith delete dog");
@@ -239,8 +245,8 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
     room.pull_plug(CHARLIE);
     room.wait(0, "shimai quorum status | grep '1 of 3' && ! shimai check quorum && ! shimai check primary");
     room.follow(
-        &read("quorum.md").replace("alpha charlie     # bravo", "bravo charlie # alpha"),
-        "When there is no majority",
+        &read("guide/troubleshooting.md").replace("alpha charlie     # bravo", "bravo charlie # alpha"),
+        "Quorum cannot be restored",
     );
     room.sh(0, &format!("qemu-io -f raw {VOLUME} -c 'write 0 4k'"));
 }

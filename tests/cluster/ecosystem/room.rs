@@ -1,13 +1,14 @@
 //! Machines that boot systemd (`tests/tools/boot`), at one switch, with our package at hand. They lose power, and come back.
 
-use super::{BALANCERS, PREFIX, TUTORIAL, own};
+use super::{MONITORING, PREFIX, TUTORIAL, own};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{assert_root, output, run, tool};
 use crate::harness::wait::{LONG, SHORT, until};
 use crate::network::Network;
-use crate::site::{commands, section};
+use crate::site::{commands, further, section};
+use std::cell::OnceCell;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -54,22 +55,36 @@ impl Room {
         let cgroups = run(tool("findmnt").args(["--first-only", "-n", "-t", "cgroup2", "-o", "TARGET"]));
         let (cgroup, machines) = (Path::new(cgroups.trim()).join(&network.hub), (0..count).map(|_| None).collect());
         let mut room = Self { machines, network, system: system.into(), cgroup, memory, folder };
-        for (side, name) in NAMES.iter().enumerate().take(count) {
-            let (disk, home) = (room.disk(side), room.memory.path().join(name));
-            make_sparse(&disk, disk_mib << 20);
-            fs::create_dir(&home).and_then(|()| std::os::unix::fs::symlink(disk, home.join("disk"))).unwrap();
-            room.switch_on(side);
-            room.sh(side, "chgrp disk /dev/vg/data && chmod 660 /dev/vg/data");
-            fs::copy(package, room.path(side, "/shimai.deb")).unwrap();
+        for side in 0..count {
+            room.set_up(side, disk_mib << 20, package);
         }
         room
     }
 
+    /// Boots a new machine that has a blank disk and a copy of the package file.
+    fn set_up(&mut self, side: usize, disk_bytes: u64, package: &Path) {
+        let (disk, home) = (self.disk(side), self.memory.path().join(NAMES[side]));
+        make_sparse(&disk, disk_bytes);
+        fs::create_dir(&home).and_then(|()| std::os::unix::fs::symlink(disk, home.join("disk"))).unwrap();
+        self.switch_on(side);
+        self.sh(side, "chgrp disk /dev/vg/data && chmod 660 /dev/vg/data");
+        fs::copy(package, self.path(side, "/shimai.deb")).unwrap();
+    }
+
+    /// Powers a machine off and boots a new one with the same name and address.
+    pub(super) fn replace(&mut self, side: usize) {
+        self.pull_plug(side);
+        let disk_bytes = fs::metadata(self.disk(side)).unwrap().len();
+        fs::remove_file(self.disk(side)).unwrap();
+        fs::remove_dir_all(self.memory.path().join(NAMES[side])).unwrap();
+        self.set_up(side, disk_bytes, &PACKAGE);
+    }
+
     /// The tutorial's cluster, with its ports open.
     pub(super) fn clustered(self) -> Self {
-        self.follow(TUTORIAL, "One disk");
-        self.follow(BALANCERS, "Asking a node");
-        self.follow(TUTORIAL, "A cluster");
+        self.follow(TUTORIAL, "Replicate a disk");
+        self.follow(MONITORING, "Health checks");
+        self.follow(TUTORIAL, "Create the cluster");
         self.serving();
         self
     }
@@ -160,14 +175,27 @@ impl Room {
         self.follow_on(NAMES[0], page, title)
     }
 
-    /// The same, with these machines for a command whose comment does not begin with any.
+    /// Runs every block of commands in a section; `follow` runs only the first.
+    pub(super) fn follow_all(&self, page: &str, title: &str) {
+        let mut rest = section(page, title);
+        while rest.contains("```sh") {
+            self.follow(rest, "");
+            rest = further(rest);
+        }
+    }
+
+    /// Like `follow`, but runs a command on the machines in `usual` unless its comment names machines or `Primary`.
     pub(super) fn follow_on(&self, usual: &str, page: &str, title: &str) -> String {
-        let mut printed = String::new();
+        let (mut printed, primary) = (String::new(), OnceCell::new());
         for line in commands(section(page, title)) {
             println!("{line}");
             let (command, comment) = line.split_once(" # ").unwrap_or((&line, ""));
             let comment = comment.split(':').next().unwrap_or_default();
-            let machines = if comment.split(", ").all(|it| NAMES.contains(&it)) { comment } else { usual };
+            let machines = match comment {
+                "Primary" => NAMES[*primary.get_or_init(|| self.primary())],
+                names if names.split(", ").all(|it| NAMES.contains(&it)) => names,
+                _ => usual,
+            };
             let (command, remote) = command.split_once(" | ssh ").unwrap_or((command, ""));
             for side in (0..NAMES.len()).filter(|side| machines.contains(NAMES[*side])) {
                 // Nobody types as fast as a daemon starts.
@@ -177,7 +205,8 @@ impl Room {
                     None => self.sh(side, command),
                 };
                 if let Some((name, command)) = remote.split_once(' ') {
-                    self.sh(NAMES.iter().position(|it| *it == name).unwrap(), &format!("echo {said} | {command}"));
+                    let line = format!("printf '%s\\n' '{}' | {command}", said.replace('\'', r"'\''"));
+                    self.sh(NAMES.iter().position(|it| *it == name).unwrap(), &line);
                 }
                 printed += &said;
             }

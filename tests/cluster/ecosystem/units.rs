@@ -57,7 +57,7 @@ fn postgresql_on_the_kernels_device_stays_through_a_failover_and_is_back_after_a
     let mut room = Room::of(3, 192).clustered();
     room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let client = System::beside(&room);
-    client.follow(CLIENTS, "At every boot");
+    client.follow(CLIENTS, "Mapping at boot");
     client.sh(&format!("{PSQL} -c 'CREATE TABLE book (number serial)' && sync"));
     // One connection, which ends at the first error.
     client.sh(&format!("yes 'INSERT INTO book DEFAULT VALUES; SELECT pg_sleep(0.1);' | {PSQL} >/run/committed 2>&1 &"));

@@ -1,5 +1,5 @@
 //! Two kernels are replaced by two of ours, one after the other, and the file system that is written on stays mounted all the
-//! time. What is done here is what `docs/interop.md` tells an operator to do, step by step.
+//! time. What is done here is what `docs/guide/migration.md` tells an operator to do, step by step.
 //!
 //! ```text
 //!           bravo: the mount is here             alpha
