@@ -27,9 +27,10 @@ fn links_lead_to_files_and_headings() {
             .replace(|it: char| !it.is_alphanumeric() && it != '-', "")
     };
     let pages = sources("docs", "md").into_iter().map(|(path, _)| path);
-    for page in
-        pages.chain(["README.md", "README.ja.md", "ARCHITECTURE.md"].map(String::from)).map(|it| root().join(it))
-    {
+    let top_level = fs::read_dir(root()).expect("the repository is readable").map(|entry| entry.unwrap().path());
+    let top_level = top_level.filter(|path| path.extension().is_some_and(|it| it == "md"));
+    let mut broken = Vec::new();
+    for page in pages.map(|it| root().join(it)).chain(top_level) {
         let text = fs::read_to_string(&page).expect("there is one");
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|it| !it.contains("://"))
         {
@@ -38,15 +39,37 @@ fn links_lead_to_files_and_headings() {
             let has_heading = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
             let is_there =
                 if heading.is_empty() { target.exists() } else { fs::read_to_string(target).is_ok_and(has_heading) };
-            assert!(is_there, "{}: {link}", page.display());
+            if !is_there {
+                broken.push(format!("{}: {link}", page.display()));
+            }
         }
     }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
-/// How many blocks of commands a page has. The tests of `tests/cluster` type each: one more needs a place there, see `ecosystem/pages.rs`.
-const TYPED: &str = "README 2, alerts 3, backup 2, balancers 3, cli 2, clients 5, cluster 6, drill 3, fencing 5, guide 9, install 3, \
-    languages 1, migration 1, monitoring 1, nbd 2, pacemaker 2, quorum 4, recipes 3, scheduler 1, split-brain 2, topologies 3, \
-    tutorial.ja 4, tutorial 4";
+/// The number of command blocks on each page. Tests in `tests/cluster` run every block, so before you raise a number, add
+/// the new block to one of them; `ecosystem/pages.rs` is the usual place.
+const COMMAND_BLOCKS: &[(&str, usize)] = &[
+    ("README.md", 1),
+    ("docs/cli.md", 2),
+    ("docs/guide/backup.md", 2),
+    ("docs/guide/clients.md", 7),
+    ("docs/guide/cluster.md", 11),
+    ("docs/guide/examples.md", 6),
+    ("docs/guide/fencing.md", 5),
+    ("docs/guide/migration.md", 1),
+    ("docs/guide/monitoring.md", 5),
+    ("docs/guide/operations.md", 19),
+    ("docs/guide/pacemaker.md", 2),
+    ("docs/guide/services.md", 2),
+    ("docs/guide/split-brain.md", 2),
+    ("docs/guide/troubleshooting.md", 3),
+    ("docs/install.md", 3),
+    ("docs/nbd.md", 2),
+    ("docs/scheduler.md", 1),
+    ("docs/tutorial.ja.md", 6),
+    ("docs/tutorial.md", 6),
+];
 
 #[test]
 fn no_block_of_commands_is_added_unnoticed() {
@@ -54,13 +77,13 @@ fn no_block_of_commands_is_added_unnoticed() {
     pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("there is one")));
     pages.sort();
     let counts = pages.iter().filter_map(|(path, text)| {
-        // Those that call cargo are how tests are started; `xtask/src/pages.rs` looks at them.
+        // `xtask/src/pages.rs` checks the blocks that call cargo.
         let blocks = text.split("```").skip(1).step_by(2).filter(|it| !it.contains("\ncargo "));
         let count =
             blocks.filter(|it| ["sh\n", "console", "\nshimai", "\n$ "].iter().any(|sign| it.starts_with(sign))).count();
-        (count > 0).then(|| format!("{} {count}", path.trim_start_matches("docs/").trim_end_matches(".md")))
+        (count > 0).then_some((path.as_str(), count))
     });
-    assert_eq!(counts.collect::<Vec<_>>().join(", "), TYPED);
+    assert_eq!(counts.collect::<Vec<_>>(), COMMAND_BLOCKS);
 }
 
 #[test]
