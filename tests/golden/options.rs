@@ -1,4 +1,4 @@
-//! The table of options in `docs/configuration.md`, written from the one in `src/config/options.rs`.
+//! The table of options in `docs/reference/configuration.md`, written from the one in `src/config/options.rs`.
 //!
 //! `UPDATE_GOLDEN=1` writes it anew.
 
@@ -13,7 +13,7 @@ const BEGIN: &str = "<!-- written from src/config/options.rs -->\n";
 const END: &str = "<!-- end -->\n";
 
 fn page() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/configuration.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/configuration.md")
 }
 
 fn tables() -> String {

@@ -334,7 +334,7 @@ impl World {
             if is_named { format!(" {name}=\"Promoted\"") } else { String::new() }
         };
         let topic = *self.random.pick(&kinds);
-        // Known difference "colocations in a circle" of `docs/scheduler.md`.
+        // Known difference "colocations in a circle" of `docs/dev/scheduler.md`.
         let names = [format!("=\"{first}\""), format!("=\"{then}\"")];
         let has_both = |known: &String| known.contains("colocation") && names.iter().all(|name| known.contains(name));
         // Known difference "two orders of the same services".
@@ -420,7 +420,7 @@ impl World {
         for (place, set) in [&names[..cut], &names[cut..]].into_iter().enumerate().filter(|(_, set)| !set.is_empty()) {
             let is_sequential = self.random.percent(60);
             let _ = write!(text, "<resource_set id=\"{id}-{place}\" sequential=\"{is_sequential}\"");
-            // Known difference "groups of which one is enough" of `docs/scheduler.md`.
+            // Known difference "groups of which one is enough" of `docs/dev/scheduler.md`.
             let has_groups = set.iter().any(|service| matches!(service.kind, Kind::Group | Kind::ClonedGroup));
             if is_order && !is_sequential && self.random.percent(50) && !has_groups {
                 text.push_str(" require-all=\"false\"");
@@ -432,7 +432,7 @@ impl World {
             text.push_str("</resource_set>");
         }
         if is_order {
-            // Known difference "two orders of the same services" of `docs/scheduler.md`.
+            // Known difference "two orders of the same services" of `docs/dev/scheduler.md`.
             let is_named = |known: &String, service: &Service| known.contains(&format!("=\"{}\"", service.id));
             let is_twice = |known: &String| names.iter().filter(|service| is_named(known, service)).count() > 1;
             let is_known = self.constraints.iter().any(|known| known.contains("<rsc_order") && is_twice(known));
@@ -444,7 +444,7 @@ impl World {
         if self.constraints.iter().any(|known| known.contains("colocation")) {
             return None;
         }
-        // Known difference "keeping away node by node" of `docs/scheduler.md`.
+        // Known difference "keeping away node by node" of `docs/dev/scheduler.md`.
         let are_paired = names.iter().any(|service| service.interleaves());
         let scores: &[&str] =
             if are_paired { &["INFINITY", "100"] } else { &["INFINITY", "INFINITY", "-INFINITY", "100", "-50"] };
@@ -606,7 +606,7 @@ impl World {
         text.push_str(">\n<configuration>\n<crm_config>");
         set(&mut text, "cluster_property_set", "options", &self.options);
         text.push_str("</crm_config>\n<nodes>\n");
-        // Known difference "equal room" of `docs/scheduler.md`: odd numbers lie in Pacemaker's table in the order of the names.
+        // Known difference "equal room" of `docs/dev/scheduler.md`: odd numbers lie in Pacemaker's table in the order of the names.
         let stride = if self.has(Topic::Capacity) { 2 } else { 1 };
         for (index, node) in self.nodes.iter().enumerate() {
             let _ = write!(text, "<node id=\"{}\" uname=\"{}\">", stride * index + 1, node.name);
@@ -739,7 +739,7 @@ fn random_rule(random: &mut Random, id: &str, score: &str, role: &str) -> String
     format!("<rule id=\"{id}-r\" boolean-op=\"{operation}\" {worth}{role}>{text}</rule>")
 }
 
-/// Known difference "cloned group that likes a node" of `docs/scheduler.md`.
+/// Known difference "cloned group that likes a node" of `docs/dev/scheduler.md`.
 fn is_left_out(kind: Kind, score: &str) -> bool {
     kind == Kind::ClonedGroup && !score.starts_with('-')
 }

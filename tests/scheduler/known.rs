@@ -1,4 +1,4 @@
-//! Differences whose reason is known, by their names in `docs/scheduler.md`.
+//! Differences whose reason is known, by their names in `docs/dev/scheduler.md`.
 //!
 //! They are looked for only after two plans have been found to differ, and each by what Pacemaker's own plan shows. A difference
 //! counts as known if nothing is left of it without the services that the mistake touches, or if Pacemaker's plan is unlawful.

@@ -51,7 +51,7 @@ fn links_lead_to_files_and_headings() {
 /// the new block to one of them; `ecosystem/pages.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 1),
-    ("docs/cli.md", 2),
+    ("docs/dev/scheduler.md", 1),
     ("docs/guide/backup.md", 2),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),
@@ -65,8 +65,8 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
     ("docs/install.md", 3),
-    ("docs/nbd.md", 2),
-    ("docs/scheduler.md", 1),
+    ("docs/reference/commands.md", 2),
+    ("docs/reference/nbd.md", 2),
     ("docs/tutorial.ja.md", 6),
     ("docs/tutorial.md", 6),
 ];

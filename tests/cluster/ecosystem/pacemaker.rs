@@ -195,7 +195,7 @@ fn the_pages_snippet_promotes_and_our_scheduler_reads_that_cluster() {
     room.sh(0, "pcs resource create Web ocf:pacemaker:Dummy --group WebGroup");
     room.follow(PAGE, "Promotable resource");
     let side = promoted(&room, "Dummy");
-    let plan = room.follow(include_str!("../../../docs/scheduler.md"), "# ");
+    let plan = room.follow(include_str!("../../../docs/dev/scheduler.md"), "# ");
     assert!(plan.contains(&format!("Web: Started on {}", NAMES[side])), "{plan}");
 
     // A constraint that no handler has taken away.

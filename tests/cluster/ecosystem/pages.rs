@@ -22,7 +22,7 @@ const SECTIONS: [(&str, &str); 15] = [
     ("guide/troubleshooting.md", "First steps"),
     ("guide/troubleshooting.md", "A service does not start"),
     ("guide/backup.md", "# "),
-    ("nbd.md", "Block status"),
+    ("reference/nbd.md", "Block status"),
     ("guide/migration.md", "Import a configuration"),
     ("guide/monitoring.md", "Alert programs"),
     ("guide/monitoring.md", "Timeline"),
@@ -106,12 +106,12 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     let end = "shimai shutdown && while pgrep -x shimaid; do sleep 0.1; done";
     room.both("dpkg --unpack shimai.deb");
     room.put("/etc/drbd.conf", &block(tour, "").unwrap().replace(ADDRESSES[0], ADDRESSES[1]));
-    room.follow_on(BOTH, &read("cli.md"), "A new pair");
+    room.follow_on(BOTH, &read("reference/commands.md"), "Setting up a pair by hand");
     room.sh(0, "shimai wait-connect data");
     room.both(&format!("{end} && fallocate --punch-hole --length 32M /dev/vg/data"));
     assert!(room.follow(tour, "").contains("data role:Primary"));
     room.primary();
-    room.follow(&read("cli.md"), "Under the names of DRBD");
+    room.follow(&read("reference/commands.md"), "Running as drbdadm");
     assert_eq!(room.sh(0, "/usr/local/sbin/drbdadm role data"), "Primary/Secondary");
 
     // OLD and NEW stand for names, which are known only when the checkpoints are.
@@ -134,7 +134,7 @@ fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_s
     room.sh(1, "qemu-io -f raw before.img -c 'read -P 3 0 4k'");
 
     room.sh(0, &format!("{end}; {CERTIFICATES}"));
-    assert!(room.follow(&read("nbd.md"), "TLS").contains("with TLS"));
+    assert!(room.follow(&read("reference/nbd.md"), "TLS").contains("with TLS"));
 }
 
 /// `$1`: the machine's cgroup.

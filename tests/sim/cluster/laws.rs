@@ -1,4 +1,4 @@
-//! What must hold besides the laws of the pair. Numbers are those of the cluster's laws in `docs/grants.md`.
+//! What must hold besides the laws of the pair. Numbers are those of the cluster's laws in `docs/dev/grants.md`.
 //!
 //! The truth is the log as far as anybody has committed it: it knows more than any member.
 

@@ -1,4 +1,4 @@
-//! What requests, resyncs and starts cost, each beside a peer or a limit in the same run (`docs/performance.md`).
+//! What requests, resyncs and starts cost, each beside a peer or a limit in the same run (`docs/guide/performance.md`).
 //!
 //! The sides of a line take turns, in both orders. A ratio is the median of the rounds' ratios. A goal that is missed is said so, and
 //! fails nothing: machines are shared.
