@@ -16,6 +16,7 @@ use super::consensus::ProposeError;
 use super::joining::{AdmissionError, Invitation};
 use super::outlook::{is_heard, now};
 use super::power::prepare;
+use crate::Boxed;
 use shimai_cluster::agent::answer;
 use shimai_cluster::agent::catalogue::{self, Objection};
 use shimai_cluster::configuration::Configuration;
@@ -113,23 +114,34 @@ impl Manager {
     /// # Errors
     /// It cannot be understood, or not be done.
     pub async fn perform(self: &Arc<Self>, words: &[String], by: &str, tell: &Tell) -> Result<String, DeskError> {
-        for _ in 0..TRIES {
-            let state = self.consensus.state().borrow().clone();
-            let written = effective::written(&state);
-            let change = match words::read(&written, words)? {
-                Command::Show(text) => return Ok(text),
-                Command::Edit(change) => self.advised(&written, *change, words).await?,
-                Command::Wish(wish) => match self.wish(wish, by, tell).await? {
-                    Outcome::Said(text) => return Ok(text),
-                    Outcome::Change(change) => *change,
-                },
-            };
-            match self.write(state.revision(), &change, words, by).await {
-                Err(DeskError::Refused(Refusal::Revision { .. })) => {}
-                written => return written.map(|()| said(&change)),
+        self.perform_boxed(words, by, tell).await
+    }
+
+    fn perform_boxed<'a>(
+        self: &'a Arc<Self>,
+        words: &'a [String],
+        by: &'a str,
+        tell: &'a Tell,
+    ) -> Boxed<'a, Result<String, DeskError>> {
+        Box::pin(async move {
+            for _ in 0..TRIES {
+                let state = self.consensus.state().borrow().clone();
+                let written = effective::written(&state);
+                let change = match words::read(&written, words)? {
+                    Command::Show(text) => return Ok(text),
+                    Command::Edit(change) => self.advised(&written, *change, words).await?,
+                    Command::Wish(wish) => match self.wish(wish, by, tell).await? {
+                        Outcome::Said(text) => return Ok(text),
+                        Outcome::Change(change) => *change,
+                    },
+                };
+                match self.write(state.revision(), &change, words, by).await {
+                    Err(DeskError::Refused(Refusal::Revision { .. })) => {}
+                    written => return written.map(|()| said(&change)),
+                }
             }
-        }
-        Err(DeskError::Busy)
+            Err(DeskError::Busy)
+        })
     }
 
     /// Which agents the words are about is known once they were read; with what these say they are read again.

@@ -51,6 +51,13 @@ use shimai_cluster::state::ClusterState;
 use shimai_io::alarm::Alarm;
 use shimai_io::urgent::UrgentThread;
 
+/// The future of an entry point of this crate.
+///
+/// The body of an `async fn` is compiled in the crate that awaits it, with everything that it awaits or spawns. The large
+/// entry points therefore create their futures in plain functions, so that Raft and its serialization are compiled once,
+/// here, and not again after each edit of the daemon.
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// Something to do with a replicated resource, for whoever runs it.
 #[derive(Debug)]
 pub struct Errand {
@@ -106,27 +113,38 @@ impl Manager {
         words: mpsc::UnboundedReceiver<Word>,
         rollouts: mpsc::UnboundedSender<consensus::Call>,
     ) -> Result<Self, StartError> {
-        let Settings { folder, listen, patience, timing, host } = settings;
-        let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
-        let started =
-            thread.runtime().spawn(Consensus::start(consensus::Settings { folder, listen, timing: patience }));
-        let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
-        let entries = consensus.entries();
-        let (fencing, reports) = Service::start(Agents::of_member(&consensus));
-        let (asks, asked) = mpsc::unbounded_channel();
-        let (told, readiness) = watch::channel(Readiness::default());
-        let surroundings = Surroundings {
-            timing,
-            host: host.clone(),
-            errands,
-            rollouts,
-            fencing: (fencing.clone(), reports),
-            asks: asked,
-            readiness: told,
-            alarm: Alarm::new().map_err(StartError::Thread)?,
-        };
-        let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
-        Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
+        Self::start_boxed(settings, errands, words, rollouts).await
+    }
+
+    fn start_boxed(
+        settings: Settings,
+        errands: mpsc::UnboundedSender<Errand>,
+        words: mpsc::UnboundedReceiver<Word>,
+        rollouts: mpsc::UnboundedSender<consensus::Call>,
+    ) -> Boxed<'static, Result<Self, StartError>> {
+        Box::pin(async move {
+            let Settings { folder, listen, patience, timing, host } = settings;
+            let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
+            let started =
+                thread.runtime().spawn(Consensus::start(consensus::Settings { folder, listen, timing: patience }));
+            let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
+            let entries = consensus.entries();
+            let (fencing, reports) = Service::start(Agents::of_member(&consensus));
+            let (asks, asked) = mpsc::unbounded_channel();
+            let (told, readiness) = watch::channel(Readiness::default());
+            let surroundings = Surroundings {
+                timing,
+                host: host.clone(),
+                errands,
+                rollouts,
+                fencing: (fencing.clone(), reports),
+                asks: asked,
+                readiness: told,
+                alarm: Alarm::new().map_err(StartError::Thread)?,
+            };
+            let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
+            Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
+        })
     }
 
     /// The log, and who takes part in it.

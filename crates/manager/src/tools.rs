@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::Manager;
 use super::desk::{DeskError, Tell};
+use crate::Boxed;
 use shimai_cluster::agent::tools::{MemberLine, Reply, Request, Subject};
 use shimai_cluster::cib;
 use shimai_cluster::configuration::{Configuration, Role};
@@ -19,36 +20,42 @@ use shimai_cluster::words;
 impl Manager {
     /// Answers a tool.
     pub async fn answer_tool(self: &Arc<Self>, request: Request) -> Reply {
-        let done = |result: Result<(), DeskError>| match result {
-            Ok(()) => Reply::Done,
-            Err(error) => Reply::Refused(error.to_string()),
-        };
-        match request {
-            Request::Read { subject, name } => self.read_attribute(&subject, &name),
-            Request::Write { subject, name, value } => self.write_attribute(subject, name, value).await,
-            Request::Members => self.tell_members(),
-            Request::Locate { service } => self.locate(&service),
-            Request::Cleanup { service, node } => done(self.propose(Report::Cleanup { service, node }).await),
-            Request::Ban { service, node } => {
-                let words = ["resource", "ban", &service].into_iter().chain(node.as_deref()).map(str::to_owned);
-                let silent: Tell = Arc::new(|_| {});
-                done(self.perform(&words.collect::<Vec<_>>(), &self.agent_here(), &silent).await.map(|_| ()))
-            }
-            Request::Status { is_xml: false } => Reply::Text(self.status(&[])),
-            Request::Status { is_xml: true } => {
-                Reply::Refused("the status as XML is not offered; `cluster status --json` has it as values".into())
-            }
-            Request::Cib => Reply::Text(cib::write(&effective::written(&self.consensus().state().borrow()))),
-            Request::Parameter { service, name } => {
-                let written = effective::written(&self.consensus().state().borrow());
-                match effective::call_by_hand(&written, &service, "monitor", self.consensus().node()) {
-                    Some(call) => Reply::Values(
-                        call.parameters.get(&name).map(|it| (String::new(), it.clone())).into_iter().collect(),
-                    ),
-                    None => Reply::Unknown(format!("resource {service}")),
+        self.answer_tool_boxed(request).await
+    }
+
+    fn answer_tool_boxed(self: &Arc<Self>, request: Request) -> Boxed<'_, Reply> {
+        Box::pin(async move {
+            let done = |result: Result<(), DeskError>| match result {
+                Ok(()) => Reply::Done,
+                Err(error) => Reply::Refused(error.to_string()),
+            };
+            match request {
+                Request::Read { subject, name } => self.read_attribute(&subject, &name),
+                Request::Write { subject, name, value } => self.write_attribute(subject, name, value).await,
+                Request::Members => self.tell_members(),
+                Request::Locate { service } => self.locate(&service),
+                Request::Cleanup { service, node } => done(self.propose(Report::Cleanup { service, node }).await),
+                Request::Ban { service, node } => {
+                    let words = ["resource", "ban", &service].into_iter().chain(node.as_deref()).map(str::to_owned);
+                    let silent: Tell = Arc::new(|_| {});
+                    done(self.perform(&words.collect::<Vec<_>>(), &self.agent_here(), &silent).await.map(|_| ()))
+                }
+                Request::Status { is_xml: false } => Reply::Text(self.status(&[])),
+                Request::Status { is_xml: true } => {
+                    Reply::Refused("the status as XML is not offered; `cluster status --json` has it as values".into())
+                }
+                Request::Cib => Reply::Text(cib::write(&effective::written(&self.consensus().state().borrow()))),
+                Request::Parameter { service, name } => {
+                    let written = effective::written(&self.consensus().state().borrow());
+                    match effective::call_by_hand(&written, &service, "monitor", self.consensus().node()) {
+                        Some(call) => Reply::Values(
+                            call.parameters.get(&name).map(|it| (String::new(), it.clone())).into_iter().collect(),
+                        ),
+                        None => Reply::Unknown(format!("resource {service}")),
+                    }
                 }
             }
-        }
+        })
     }
 
     fn agent_here(&self) -> String {

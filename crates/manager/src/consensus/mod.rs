@@ -43,6 +43,7 @@ pub use super::store::Followed;
 use super::store::{LogStore, Machine, Store, StoreError, Types};
 pub use super::transport::{CallError, PathState, PathStatus, TurnedAway};
 use super::transport::{Lane, Myself, Transport};
+use crate::Boxed;
 use network::Network;
 pub use reign::{Leadership, Reign};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
@@ -459,7 +460,11 @@ impl Consensus {
     /// # Errors
     /// There is no leader, or no answer.
     pub async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.inner().propose(entry).await
+        self.propose_boxed(entry).await
+    }
+
+    fn propose_boxed(&self, entry: Entry) -> Boxed<'_, Result<Result<(), Refusal>, ProposeError>> {
+        Box::pin(async move { self.inner().propose(entry).await })
     }
 
     /// Has an entry written by this member, if it leads, and by nobody else. The entry names the leader that it counts on (grants.md,
@@ -494,20 +499,32 @@ impl Consensus {
     /// # Errors
     /// There is no answer within `limit`. Only [`CallError::Unreachable`] says that it was not even heard.
     pub async fn call(&self, node: &str, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
-        if node != self.0.node {
-            let lane = if limit <= URGENT_LIMIT { lane_for(&body) } else { Lane::Bulk };
-            return self.inner().transport.ask(node, lane, &format!("call {kind}"), body, limit).await;
-        }
-        let (reply, answer) = oneshot::channel();
-        let call = Call { from: node.to_owned(), kind: kind.to_owned(), body, reply };
-        let unreachable =
-            |_| CallError::Unreachable { node: node.to_owned(), why: "it is busy, or about to stop".into() };
-        self.inner().ways.calls.try_send(call).map_err(unreachable)?;
-        match timeout(limit, answer).await {
-            Ok(Ok(answer)) => answer.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
-            Ok(Err(_)) => Err(CallError::Failed { node: node.to_owned(), why: "nobody has answered here".into() }),
-            Err(_) => Err(CallError::TimedOut { node: node.to_owned(), limit }),
-        }
+        self.call_boxed(node, kind, body, limit).await
+    }
+
+    fn call_boxed<'a>(
+        &'a self,
+        node: &'a str,
+        kind: &'a str,
+        body: Vec<u8>,
+        limit: Duration,
+    ) -> Boxed<'a, Result<Vec<u8>, CallError>> {
+        Box::pin(async move {
+            if node != self.0.node {
+                let lane = if limit <= URGENT_LIMIT { lane_for(&body) } else { Lane::Bulk };
+                return self.inner().transport.ask(node, lane, &format!("call {kind}"), body, limit).await;
+            }
+            let (reply, answer) = oneshot::channel();
+            let call = Call { from: node.to_owned(), kind: kind.to_owned(), body, reply };
+            let unreachable =
+                |_| CallError::Unreachable { node: node.to_owned(), why: "it is busy, or about to stop".into() };
+            self.inner().ways.calls.try_send(call).map_err(unreachable)?;
+            match timeout(limit, answer).await {
+                Ok(Ok(answer)) => answer.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
+                Ok(Err(_)) => Err(CallError::Failed { node: node.to_owned(), why: "nobody has answered here".into() }),
+                Err(_) => Err(CallError::TimedOut { node: node.to_owned(), limit }),
+            }
+        })
     }
 
     /// Has a member called at other addresses from now on, the best way first.

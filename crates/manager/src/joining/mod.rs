@@ -34,6 +34,7 @@ use super::identity::{self, Applicant, Authority, Identity, Pinned, TlsSettings}
 pub use super::store::StoreError;
 use super::store::{Head, Store};
 use super::transport::{Frame, HANDSHAKE_MAX, Kind};
+use crate::Boxed;
 pub(super) use host::Invitations;
 pub use host::{AdmissionError, Invitation};
 use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
@@ -152,14 +153,20 @@ pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), Joi
 /// # Errors
 /// The node belongs to a cluster, or the cluster does not take it.
 pub async fn join(folder: &Path, token: &Token, newcomer: &Newcomer) -> Result<(), JoinError> {
-    check(folder, newcomer)?;
-    let request = Applicant::open(folder)?.request()?;
-    let application = Application { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
-    let caller = Pinned::client(token.authority.clone())?;
-    let welcome = ask(&token.addresses, &caller, "join", &application).await?;
-    let papers = welcome.papers.as_ref().ok_or_else(|| JoinError::Refused("there is no certificate".into()))?;
-    Identity::write(folder, &papers.member, &papers.authority, papers.signs.as_deref())?;
-    settle(folder, &newcomer.node, welcome, Vec::new())
+    join_boxed(folder, token, newcomer).await
+}
+
+fn join_boxed<'a>(folder: &'a Path, token: &'a Token, newcomer: &'a Newcomer) -> Boxed<'a, Result<(), JoinError>> {
+    Box::pin(async move {
+        check(folder, newcomer)?;
+        let request = Applicant::open(folder)?.request()?;
+        let application = Application { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
+        let caller = Pinned::client(token.authority.clone())?;
+        let welcome = ask(&token.addresses, &caller, "join", &application).await?;
+        let papers = welcome.papers.as_ref().ok_or_else(|| JoinError::Refused("there is no certificate".into()))?;
+        Identity::write(folder, &papers.member, &papers.authority, papers.signs.as_deref())?;
+        settle(folder, &newcomer.node, welcome, Vec::new())
+    })
 }
 
 /// Gives a member a new store: its own is lost, damaged, restored, or of a history that the others have left behind. `through` are
@@ -174,17 +181,28 @@ pub async fn rejoin(
     through: &[SocketAddr],
     addresses: Option<Vec<SocketAddr>>,
 ) -> Result<(), JoinError> {
-    let identity = Identity::read(folder)?;
-    let old = match Store::head(folder) {
-        Err(error @ StoreError::InUse { .. }) => return Err(error.into()),
-        old => old.ok(),
-    };
-    let tls = TlsSettings::new(&identity)?;
-    let comeback = Comeback { addresses, charter: old.as_ref().map(|head| head.charter) };
-    let welcome = ask(through, &(tls.client, identity::any_member()), "return", &comeback).await?;
-    let own = welcome.members.iter().find(|(_, member)| member.number == welcome.number).map(|(node, _)| node.clone());
-    let node = own.ok_or_else(|| JoinError::Refused("this node is not in the list of members".into()))?;
-    settle(folder, &node, welcome, old.map(|head| head.starts).unwrap_or_default())
+    rejoin_boxed(folder, through, addresses).await
+}
+
+fn rejoin_boxed<'a>(
+    folder: &'a Path,
+    through: &'a [SocketAddr],
+    addresses: Option<Vec<SocketAddr>>,
+) -> Boxed<'a, Result<(), JoinError>> {
+    Box::pin(async move {
+        let identity = Identity::read(folder)?;
+        let old = match Store::head(folder) {
+            Err(error @ StoreError::InUse { .. }) => return Err(error.into()),
+            old => old.ok(),
+        };
+        let tls = TlsSettings::new(&identity)?;
+        let comeback = Comeback { addresses, charter: old.as_ref().map(|head| head.charter) };
+        let welcome = ask(through, &(tls.client, identity::any_member()), "return", &comeback).await?;
+        let own =
+            welcome.members.iter().find(|(_, member)| member.number == welcome.number).map(|(node, _)| node.clone());
+        let node = own.ok_or_else(|| JoinError::Refused("this node is not in the list of members".into()))?;
+        settle(folder, &node, welcome, old.map(|head| head.starts).unwrap_or_default())
+    })
 }
 
 fn check(folder: &Path, newcomer: &Newcomer) -> Result<(), JoinError> {
