@@ -23,7 +23,22 @@ pub(crate) struct Suite {
     shares: Option<u64>,
 }
 
-const E2E_SMOKE: &[&str] = &[];
+const E2E_SMOKE: &[&str] = &[
+    "backup::a_chain_taken_over_two_failovers_restores_to_the_same_bytes",
+    "bring_up::a_pair_comes_up_as_in_the_guide",
+    "crashes::both_are_killed_in_protocol_c",
+    "crashes::the_other_takes_over_in_protocol_c_and_nothing_acknowledged_is_lost",
+    "database::a_database_survives_the_death_of_the_primary",
+    "demo::the_demonstration_ends_with_nothing_lost_and_nothing_left",
+    "drbdmeta::drbdmeta_applies_the_log_of_a_crashed_v09_disk_as_we_do",
+    "failing_disks::a_primary_whose_disk_fails_goes_on_with_the_peers",
+    "lifecycle::a_disk_that_does_not_answer_is_named_and_can_be_let_go",
+    "link::writes_and_a_resync_go_through_tls",
+    "nbd_clients::discarded_ranges_stay_equal_on_both_nodes",
+    "nbd_clients::fio_verifies_through_a_partition",
+    "resize::a_v09_volume_grows_under_load_and_shrinks",
+    "undo::both_sides_are_shown_and_the_loser_can_be_had_back",
+];
 
 pub(crate) const E2E: Suite = Suite {
     target: "e2e",
@@ -36,15 +51,28 @@ pub(crate) const E2E: Suite = Suite {
 pub(crate) const E2E_THREADS: Suite =
     Suite { environment: &[("RUST_TEST_THREADS", "3"), ("SHIMAI_IO_BACKEND", "threads")], shares: None, ..E2E };
 
-pub(crate) const INTEROP: Suite =
-    Suite { target: "interop", arguments: &[], environment: &[], smoke: &[], shares: Some(12) };
+pub(crate) const INTEROP: Suite = Suite {
+    target: "interop",
+    arguments: &[],
+    environment: &[],
+    smoke: &["initial_sync::shimai", "failover::kernel", "protocol_C::ours", "resync_by_bitmap_after_a_cut::kernels"],
+    shares: Some(12),
+};
 
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
     arguments: &[BUT_UNITS],
     environment: &[("RUST_TEST_THREADS", "6")],
-    smoke: &[],
+    smoke: &[
+        "crashes::all_die_at_once_and_nothing_is_lost",
+        "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
+        "cuts::a_primary_that_is_cut_off_from_everybody_is_followed",
+        "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",
+        "moves::ten_moves_lose_nothing_and_a_client_follows_the_address",
+        "pairs::each_of_two_takes_over_when_the_other_is_lost",
+        "random::whatever_happens_the_laws_hold",
+    ],
     shares: Some(12),
 };
 
