@@ -28,3 +28,15 @@ pub(crate) fn static_program() -> Result<()> {
     ensure!(!needs.contains("NEEDED"), "{program} needs libraries:{needs}");
     run(Command::new(program).arg("--version"))
 }
+
+/// Packages every crate, installs the last commit as a user would, and runs its demo outside the checkout.
+///
+/// The programs are not optimised: that would take minutes and show nothing more.
+pub(crate) fn check_install() -> Result<()> {
+    run(cargo().args(["package", "--workspace", "--locked", "--target-dir", "target"]))?;
+    let (root, url) = (tempfile::tempdir()?, format!("file://{}", std::env::current_dir()?.display()));
+    let commit = output(Command::new("git").args(["rev-parse", "HEAD"]))?;
+    let source = ["install", "--locked", "--git", &url, "--rev", commit.trim(), "shimai"];
+    run(cargo().args(source).args(["--debug", "--target-dir", "target", "--root"]).arg(root.path()))?;
+    run(Command::new(root.path().join("bin/shimai")).arg("demo").current_dir(root.path()))
+}

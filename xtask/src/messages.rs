@@ -3,7 +3,8 @@
 //! Nothing in the source is marked, so nothing can be forgotten: every string of several words is a message, unless it is for the
 //! log, a panic or a test, or stands in one of [`LEFT_OUT`].
 
-#[path = "../../src/cli/language/cut.rs"]
+// A link to the file that the product uses, so that `cargo package` can build this crate.
+#[path = "cut.rs"]
 mod cut;
 
 use std::fmt::Write;

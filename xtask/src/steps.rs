@@ -213,6 +213,11 @@ pub(crate) const FULL: &[Step] = &[
             run(optimised(&["--test", "cluster", "container::"]).env("SHIMAI_STATIC_PROGRAM", "target/image/shimai"))
         },
     ),
+    function(
+        "install",
+        "`cargo package` and `cargo install`, and the demo of the installed programs",
+        dist::check_install,
+    ),
     Step {
         name: "failover",
         heading: "how long clients wait when a node is lost, here and under Pacemaker (SHIMAI_FAILOVER_RUNS)",

@@ -1,0 +1,1 @@
+../../src/cli/language/cut.rs
