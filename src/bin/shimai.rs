@@ -22,10 +22,10 @@ fn main() -> ExitCode {
     if first == "manuals"
         && let Some(folder) = words.next()
     {
-        return cli::write_manuals(folder.as_ref(), daemon::Arguments::command());
+        return cli::write_manuals(folder.as_ref(), daemon::Invocation::command());
     }
     if first == "daemon" {
-        return cli::parsed(program.into_iter().chain(words)).map_or_else(|exit| exit, daemon::run);
+        return cli::parsed(program.into_iter().chain(words)).map_or_else(|exit| exit, daemon::run_invocation);
     }
     cli::language::follow_environment();
     cli::parsed(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))

@@ -14,5 +14,5 @@ fn main() -> ExitCode {
     if let Some(tool) = cli::Tool::named(&program) {
         return tool.run(words);
     }
-    cli::parsed(std::env::args_os()).map_or_else(|exit| exit, daemon::run)
+    cli::parsed(std::env::args_os()).map_or_else(|exit| exit, daemon::run_invocation)
 }

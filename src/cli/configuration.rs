@@ -13,7 +13,7 @@ use crate::config::{
 };
 use crate::engine::PEERS_MAX;
 use crate::io::{files, interfaces};
-use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use crate::wire::auth::Hash;
 
 /// Exit code: an unknown resource.
 const EXIT_USAGE: u8 = 1;
@@ -240,8 +240,8 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
 pub(super) fn served() -> Served {
     Served {
         peers_max: PEERS_MAX,
-        macs: HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
-        digests: DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect(),
+        macs: Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name).collect(),
+        digests: Hash::ALL.into_iter().map(Hash::name).collect(),
     }
 }
 

@@ -122,16 +122,23 @@ fn answer(place: &Place, result: Result<impl Into<Said>, OfflineError>) -> u8 {
                 _ => 0,
             }
         }
-        Err(error) => complain(&place.name, &error),
+        Err(error) => complain(place, &error),
     }
 }
 
-fn complain(name: &str, error: &OfflineError) -> u8 {
+fn complain(place: &Place, error: &OfflineError) -> u8 {
+    let name = &place.name;
     let say = |error: &dyn Display| remark!("{name}: {error}");
     say(error);
     match error {
         // Where there is something, new metadata would be the end of it.
-        OfflineError::NoMetadata { reason, .. } if reason.is_absence() => remark!("next: shimai create-md {name}"),
+        OfflineError::NoMetadata { reason, .. } if reason.is_absence() => match old_end(place) {
+            Some(bytes) => {
+                remark!("{name}: the disk has grown; its metadata is where it ended at {bytes} bytes");
+                remark!("next: shimai check-resize {name}");
+            }
+            None => remark!("next: shimai create-md {name}"),
+        },
         OfflineError::Unclean { .. } => remark!("next: shimai apply-al {name}"),
         OfflineError::CutOff { path, usable_bytes, extent, .. } => {
             if let Extent::Bytes(_) = extent {
@@ -147,6 +154,13 @@ fn complain(name: &str, error: &OfflineError) -> u8 {
         _ => {}
     }
     u8::try_from(error.exit_code()).unwrap_or(EXIT_USAGE)
+}
+
+/// The former size of a disk that has grown and still has its metadata at the old end.
+fn old_end(place: &Place) -> Option<u64> {
+    let state_dir = std::env::var_os("SHIMAI_STATE_DIR").unwrap_or_else(|| "/var/lib/shimai".into());
+    let is_internal = place.place.placement == Placement::Internal;
+    is_internal.then(|| offline::find_old_end(&place.place.path, Path::new(&state_dir), place.minor)).flatten()
 }
 
 /// `create-md`.

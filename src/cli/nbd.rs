@@ -162,7 +162,8 @@ impl Connection {
     pub(super) fn exchange(&mut self, patience: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {
-            self.send()?;
+            // A server that has closed the connection may have sent error replies first, and those say why.
+            let sent = self.send();
             let is_fed = self.receive()?;
             if is_fed {
                 let result = self.client.handle(&mut self.events);
@@ -172,6 +173,7 @@ impl Connection {
                 }
                 return Ok(std::mem::take(&mut self.events));
             }
+            sent?;
             if has_waited {
                 return Ok(Vec::new());
             }

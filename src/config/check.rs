@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
+use super::legacy::PLACEHOLDER_DISK;
 use super::syntax::{
     ConnectionConfig, Document, HostConfig, HostKind, Located, MetaConfig, ResourceConfig, VolumeConfig,
 };
@@ -128,6 +129,7 @@ impl<'a> Checker<'a> {
 
     /// An address belongs to one resource, and there to one host; behind proxies, hosts of one resource may have the same.
     fn address(&mut self, address: &Address, new: AddressUse<'a>) {
+        let is_loopback = address.host.parse().is_ok_and(|ip: core::net::IpAddr| ip.is_loopback());
         let users = self.addresses.entry(address.clone()).or_default();
         let conflict = users.iter().copied().find(|old| {
             let is_same_host = old.host.kind == new.host.kind;
@@ -135,7 +137,8 @@ impl<'a> Checker<'a> {
             match std::ptr::eq(old.resource, new.resource) {
                 // A host may have several connections from one address.
                 true => !(is_same_host || is_shared),
-                false => is_same_host || !is_shared,
+                // Every host has loopback addresses of its own.
+                false => is_same_host || !(is_shared || is_loopback),
             }
         });
         users.push(new);
@@ -190,7 +193,7 @@ impl<'a> Checker<'a> {
                 self.uses(host, format!("device {name}"), user, &device.place);
             }
         }
-        if let Some(disk) = volume.disk.as_ref().filter(|disk| disk.value != "none") {
+        if let Some(disk) = volume.disk.as_ref().filter(|disk| disk.value != "none" && disk.value != PLACEHOLDER_DISK) {
             self.uses(host, format!("disk {}", disk.value), user, &disk.place);
         }
         match &volume.meta {

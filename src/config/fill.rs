@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::legacy;
 use super::number;
 use super::options::{self, Kind, Section, Unit};
 use super::syntax::{OptionLine, Options};
@@ -56,7 +57,8 @@ impl<'a> Settings<'a> {
 
     /// A number in the unit of its option. The parser has checked it.
     pub(super) fn number(&self, name: &str) -> u64 {
-        self.text(name).and_then(|text| number::parse(text, self.unit(name)).ok()).unwrap_or_default()
+        let limit = self.line(name).and_then(|line| legacy::clamped(line.spec, &line.value));
+        limit.or_else(|| number::parse(self.text(name)?, self.unit(name)).ok()).unwrap_or_default()
     }
 
     fn small(&self, name: &str) -> u32 {
@@ -152,7 +154,10 @@ pub(super) fn disk(disk: &Settings) -> DiskOptions {
         read_balancing: disk.choice("read-balancing", ReadBalancing::from_word, ReadBalancing::PreferLocal),
         discard_zeroes_if_aligned: disk.yes("discard-zeroes-if-aligned"),
         disable_write_same: disk.yes("disable-write-same"),
-        rs_discard_granularity: disk.bytes("rs-discard-granularity"),
+        rs_discard_granularity: match disk.written("rs-discard-granularity") {
+            Some(_) => disk.bytes("rs-discard-granularity"),
+            None => DiskOptions::AUTOMATIC_DISCARD,
+        },
     }
 }
 

@@ -7,6 +7,7 @@ pub(super) mod foreign;
 mod relations;
 
 use super::error::Place;
+use super::legacy::Remark;
 use super::options::Section;
 use super::resolve;
 use super::syntax::{ConnectionConfig, Document, HostKind, OptionLine, Options, Proxy, ResourceConfig, Sections};
@@ -56,7 +57,7 @@ impl std::fmt::Display for Lint {
 }
 
 /// All remarks about a document, or about what one of its resources means, in the order of its parts.
-pub(super) fn document(document: &Document, only: Option<&str>, served: &Served) -> Vec<Lint> {
+pub(super) fn document(document: &Document, remarks: &[Remark], only: Option<&str>, served: &Served) -> Vec<Lint> {
     let mut lints = Lints { found: Vec::new(), served };
     for requirement in &document.module_versions {
         lints.say(&requirement.place, format!("{} is not checked: there is no kernel module", requirement.value));
@@ -70,6 +71,9 @@ pub(super) fn document(document: &Document, only: Option<&str>, served: &Served)
     let is_meant = |resource: &&ResourceConfig| only.is_none_or(|name| resource.name == name);
     for resource in document.resources.iter().filter(is_meant) {
         lints.resource(document, resource);
+    }
+    for remark in remarks.iter().filter(|remark| only.zip(remark.resource.as_deref()).is_none_or(|(a, b)| a == b)) {
+        lints.say_once(&remark.place, remark.sentence.clone());
     }
     relations::document(document, only, &mut lints);
     lints.found
@@ -120,7 +124,7 @@ impl Lints<'_> {
     }
 
     fn algorithm(&mut self, line: &OptionLine, known: &[&str]) {
-        if !line.value.is_empty() && !known.contains(&line.value.as_str()) {
+        if !is_served(&line.value, known) {
             let (name, known) = (line.spec.name, known.join(", "));
             self.say(
                 &line.place,
@@ -132,7 +136,7 @@ impl Lints<'_> {
     /// The nodes only have to name the same one to connect.
     fn verify_algorithm(&mut self, line: &OptionLine) {
         let known = &self.served.digests;
-        if !line.value.is_empty() && !known.contains(&line.value.as_str()) {
+        if !is_served(&line.value, known) {
             let sentence = format!(
                 "verify-alg {} is not served: no verify can begin; served are {}",
                 line.value,
@@ -244,4 +248,9 @@ impl Lints<'_> {
             }
         }
     }
+}
+
+/// Whether a digest option is unset or names a known algorithm, with or without the suffix of a kernel driver.
+fn is_served(name: &str, known: &[&str]) -> bool {
+    name.is_empty() || known.contains(&name.split_once('-').map_or(name, |(algorithm, _)| algorithm))
 }

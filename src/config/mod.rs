@@ -16,6 +16,7 @@ mod dump_xml;
 mod error;
 mod files;
 mod fill;
+mod legacy;
 mod lexer;
 mod lint;
 mod number;
@@ -48,6 +49,7 @@ pub use value::*;
 pub struct Config {
     main_file: String,
     document: Document,
+    remarks: Vec<legacy::Remark>,
     /// Addresses of this machine.
     addresses: Vec<IpAddr>,
 }
@@ -55,14 +57,14 @@ pub struct Config {
 impl Config {
     /// Reads `main_file` and what it includes. The errors are never empty.
     pub fn load(main_file: &str, files: &dyn Files) -> Result<Self, Vec<ConfigError>> {
-        let (document, mut errors) = parse::document(main_file, files);
+        let (document, remarks, mut errors) = parse::document(main_file, files);
         if errors.is_empty() {
             errors = check::document(&document);
         }
         if !errors.is_empty() {
             return Err(errors);
         }
-        Ok(Self { main_file: main_file.to_owned(), document, addresses: Vec::new() })
+        Ok(Self { main_file: main_file.to_owned(), document, remarks, addresses: Vec::new() })
     }
 
     /// Says which addresses this machine has. Floating hosts are found by them.
@@ -132,7 +134,7 @@ impl Config {
     /// What has no effect here, is not served, or is probably not meant; of all resources, or of one.
     #[must_use]
     pub fn lint(&self, only: Option<&str>, served: &Served) -> Vec<Lint> {
-        lint::document(&self.document, only, served)
+        lint::document(&self.document, &self.remarks, only, served)
     }
 
     /// Every name of a host, with each address that a resource gives it.

@@ -445,8 +445,9 @@ table! {
             "Give up a backing device that does not answer for so long; 0 is never.";
         "read-balancing" Kind::Choice(ReadBalancing::WORDS), Some("prefer-local"), Both, true, []
             "Who answers reads while both copies are good; when-congested-remote is prefer-local.";
-        "rs-discard-granularity" number(Unit::Byte, 0, 1 << 20), Some("0"), Both, true, []
-            "Resynchronise zeroed ranges of this size by discarding; 0 is never.";
+        "rs-discard-granularity" number(Unit::Byte, 0, 1 << 20), None, Both, true, []
+            "Resync zeroed ranges of this size by discarding; 0 is never. Unset: any zeroed range, if the peer is shimai.";
+        "use-bmbv" Kind::Boolean, NO, Eight, false, [] "Obsolete since DRBD 8.4: use the merge function of the backing device.";
         "resync-rate" number(Unit::KibibytePerSecond, 1, 8_388_608), Some("250"), Both, true, ["rate"]
             "Resync speed while c-plan-ahead is 0, and at its start.";
         "c-plan-ahead" number(Unit::Tenth, 0, 300), Some("20"), Both, true, []

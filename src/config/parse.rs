@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::files::Files;
+use super::legacy::{self, Remark};
 use super::lexer::{self, Fault, Token, TokenKind};
 use super::number;
 use super::options::{self, Kind, OptionSpec, Section};
@@ -18,13 +19,14 @@ const TOP_LEVEL: &str = "global, common, resource, skip, include or require-drbd
 const SECTION_NAMES: [&str; 6] = ["net", "disk", "options", "startup", "handlers", "proxy"];
 
 /// Reads `main_file` and everything it includes.
-pub(super) fn document(main_file: &str, files: &dyn Files) -> (Document, Vec<ConfigError>) {
-    let mut reader = Reader { files, document: Document::default(), seen: BTreeSet::new(), errors: Vec::new() };
+pub(super) fn document(main_file: &str, files: &dyn Files) -> (Document, Vec<Remark>, Vec<ConfigError>) {
+    let mut reader =
+        Reader { files, document: Document::default(), seen: BTreeSet::new(), remarks: Vec::new(), errors: Vec::new() };
     let start = Place { file: Arc::from(main_file), line: 1, column: 1 };
     if let Err(error) = reader.file(main_file, &start, 0) {
         reader.errors.push(error);
     }
-    (reader.document, reader.errors)
+    (reader.document, reader.remarks, reader.errors)
 }
 
 /// What all files of a configuration share.
@@ -32,6 +34,7 @@ pub(super) struct Reader<'a> {
     pub(super) files: &'a dyn Files,
     document: Document,
     seen: BTreeSet<String>,
+    remarks: Vec<Remark>,
     errors: Vec<ConfigError>,
 }
 
@@ -48,6 +51,7 @@ impl Reader<'_> {
         let mut cursor = Cursor::new(path, &bytes);
         let result = self.top_level(&mut cursor, path, depth);
         self.errors.append(&mut cursor.errors);
+        self.remarks.append(&mut cursor.remarks);
         result
     }
 
@@ -63,7 +67,11 @@ impl Reader<'_> {
                     self.document.common = Some(common(cursor)?);
                 }
                 "resource" => {
+                    let earlier = cursor.remarks.len();
                     let resource = cursor.resource(self.files, path)?;
+                    for remark in &mut cursor.remarks[earlier..] {
+                        remark.resource = Some(resource.name.clone());
+                    }
                     self.document.resources.push(resource);
                 }
                 "skip" => cursor.skip()?,
@@ -121,7 +129,7 @@ pub(super) fn template(
     files: &dyn Files,
     path: &str,
     place: &Place,
-    errors: &mut Vec<ConfigError>,
+    user: &mut Cursor,
 ) -> Result<Sections, ConfigError> {
     let bytes = read(files, path, place)?;
     let mut cursor = Cursor::new(path, &bytes);
@@ -130,7 +138,8 @@ pub(super) fn template(
         return Err(expected(&at, "common", &TokenKind::Word(word, false)));
     }
     let sections = common(&mut cursor)?;
-    errors.append(&mut cursor.errors);
+    user.errors.append(&mut cursor.errors);
+    user.remarks.append(&mut cursor.remarks);
     cursor.end()?;
     Ok(sections)
 }
@@ -147,6 +156,7 @@ fn common(cursor: &mut Cursor) -> Result<Sections, ConfigError> {
             "on" | "floating" | "stacked-on-top-of" => {
                 return Err(ConfigError::new(&place, ConfigErrorKind::Rule("common has no host sections")));
             }
+            _ if cursor.resource_statement_in_common(&word, &place)? => {}
             _ if cursor.section(&word, &place, &mut sections, &mut seen)? => {}
             _ => return Err(unknown(&place, &word, "common", SECTION_NAMES.into_iter().chain(["syncer", "protocol"]))),
         }
@@ -201,11 +211,13 @@ pub(super) struct Cursor {
     at: usize,
     /// Faults of value so far.
     pub(super) errors: Vec<ConfigError>,
+    /// Statements so far that are accepted but not applied as written.
+    pub(super) remarks: Vec<Remark>,
 }
 
 impl Cursor {
     fn new(path: &str, bytes: &[u8]) -> Self {
-        Self { tokens: lexer::tokens(&Arc::from(path), bytes), at: 0, errors: Vec::new() }
+        Self { tokens: lexer::tokens(&Arc::from(path), bytes), at: 0, errors: Vec::new(), remarks: Vec::new() }
     }
 
     fn token(&self) -> &Token {
@@ -353,7 +365,9 @@ impl Cursor {
                 self.skip()?;
                 continue;
             }
-            lines.push(self.option(&[section], &word, place)?);
+            if !self.obsolete_option(&word, &place)? {
+                lines.push(self.option(&[section], &word, place)?);
+            }
         }
         Ok(Options(lines))
     }
@@ -363,6 +377,9 @@ impl Cursor {
         self.sign('{')?;
         while !self.take('}') {
             let (word, place) = self.word("an option or '}'")?;
+            if self.obsolete_option(&word, &place)? {
+                continue;
+            }
             let line = self.option(&[Section::Disk, Section::Net, Section::Options], &word, place)?;
             match line.spec.section {
                 Section::Disk => sections.disk.0.push(line),
@@ -414,7 +431,9 @@ impl Cursor {
             // The one choice that the tools take in either case.
             value.make_ascii_uppercase();
         }
-        if let Err(kind) = number::check(spec, &value) {
+        if let Some(limit) = legacy::clamped(spec, &value) {
+            self.remark(&at, format!("{} {value} is out of range; {limit} is used instead", spec.name));
+        } else if let Err(kind) = number::check(spec, &value) {
             self.errors.push(ConfigError::new(&at, kind));
         }
         Ok(OptionLine { spec, value, place })
@@ -440,6 +459,7 @@ impl Cursor {
                     self.plugins(&mut proxy.plugins)?;
                     proxy.plugin_place.get_or_insert(place);
                 }
+                _ if self.obsolete_option(&word, &place)? => {}
                 _ => proxy.options.0.push(self.option(&[Section::Proxy], &word, place)?),
             }
         }

@@ -116,13 +116,16 @@ impl Cursor {
                     let end = self.endpoint()?;
                     connection.add_implicit_end(end, &place)?;
                 }
+                "address" => {
+                    let end = self.endpoint_by_address(place.clone())?;
+                    connection.add_implicit_end(end, &place)?;
+                }
                 "path" => connection.paths.push(self.path(&place)?),
                 "net" => {
                     self.once("net", &place, &mut seen);
                     connection.net = self.options(Section::Net)?;
                 }
                 "disk" => {
-                    self.once("disk", &place, &mut seen);
                     connection.disk = self.options(Section::Disk)?;
                 }
                 "volume" => connection.volumes.push(self.peer_volume()?),
@@ -144,6 +147,7 @@ impl Cursor {
             match word.as_str() {
                 "skip" => self.skip()?,
                 "host" => ends.push(self.endpoint()?),
+                "address" => ends.push(self.endpoint_by_address(at)?),
                 _ => return Err(unknown(&at, &word, "path", ["host"].into_iter())),
             }
         }
@@ -176,6 +180,17 @@ impl Cursor {
             let port = self.port()?;
             end.port = Some(port);
         }
+        self.endpoint_tail(end)
+    }
+
+    /// An end without `host`. Its name stays empty until all hosts of the resource have been read.
+    fn endpoint_by_address(&mut self, place: Place) -> Result<EndpointConfig, ConfigError> {
+        let address = Some(self.address()?);
+        self.endpoint_tail(EndpointConfig { host: String::new(), place, address, port: None, proxy: None })
+    }
+
+    /// `via proxy …` or the semicolon.
+    fn endpoint_tail(&mut self, mut end: EndpointConfig) -> Result<EndpointConfig, ConfigError> {
         if self.take_word("via") {
             if !self.take_word("proxy") {
                 return Err(self.wrong("proxy"));

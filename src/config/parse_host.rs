@@ -54,6 +54,7 @@ impl Cursor {
     }
 
     fn host_body(&mut self, host: &mut HostConfig) -> Result<(), ConfigError> {
+        let mut seen = Vec::new();
         self.sign('{')?;
         while !self.take('}') {
             let (word, place) = self.word("a setting of the host or '}'")?;
@@ -63,6 +64,18 @@ impl Cursor {
                 "node-id" => self.node_id(host, place)?,
                 "options" => host.options = self.options(Section::Options)?,
                 "proxy" => host.proxy = Some(self.host_proxy()?),
+                "alternate-link-address" => {
+                    self.address()?;
+                    self.sign(';')?;
+                    self.remark(&place, "alternate-link-address is ignored; only address is used".to_owned());
+                }
+                "disk" if self.peek() == &TokenKind::Sign('{') => {
+                    implicit_volume(&mut host.volumes, &place).disk_options = self.options(Section::Disk)?;
+                }
+                _ if VOLUME_WORDS.contains(&word.as_str()) => {
+                    self.once(word.strip_prefix("flexible-").unwrap_or(&word), &place, &mut seen);
+                    self.volume_item(&mut host.volumes, &word, &place)?;
+                }
                 _ if self.volume_item(&mut host.volumes, &word, &place)? => {}
                 _ => {
                     let known = VOLUME_WORDS.into_iter().chain(["address", "node-id", "options", "proxy", "volume"]);
@@ -137,17 +150,7 @@ impl Cursor {
         if !VOLUME_WORDS.contains(&word) || word == "disk" && self.peek() == &TokenKind::Sign('{') {
             return Ok(false);
         }
-        let at = match volumes.iter().position(|volume| volume.implicit) {
-            Some(at) => at,
-            None => {
-                volumes.push(VolumeConfig::new(0, true, place.clone()));
-                volumes.len() - 1
-            }
-        };
-        match volumes.get_mut(at) {
-            Some(volume) => self.volume_line(volume, word, place),
-            None => Ok(false),
-        }
+        self.volume_line(implicit_volume(volumes, place), word, place)
     }
 
     fn volume(&mut self, place: &Place) -> Result<VolumeConfig, ConfigError> {
@@ -199,7 +202,7 @@ impl Cursor {
         }
         self.sign(';')?;
         if let Some(first) = earlier {
-            self.errors.push(ConfigError::new(place, ConfigErrorKind::Twice { what: word.to_owned(), first }));
+            self.remark(&first, format!("{word} is written again at {place}; the last one counts"));
         }
         Ok(true)
     }
@@ -252,4 +255,13 @@ impl Cursor {
         self.sign(']')?;
         Ok(MetaConfig::Slot(path, u8::try_from(slot).unwrap_or(u8::MAX)))
     }
+}
+
+/// The volume that is written without a `volume` block; it is added if it is not there yet.
+fn implicit_volume<'a>(volumes: &'a mut Vec<VolumeConfig>, place: &Place) -> &'a mut VolumeConfig {
+    let at = volumes.iter().position(|volume| volume.implicit).unwrap_or_else(|| {
+        volumes.push(VolumeConfig::new(0, true, place.clone()));
+        volumes.len() - 1
+    });
+    &mut volumes[at]
 }

@@ -3,7 +3,7 @@
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::files::Files;
 use super::parse::{self, Cursor, unknown};
-use super::syntax::{ResourceConfig, Sections};
+use super::syntax::{HostKind, ResourceConfig, Sections};
 
 const RESOURCE_WORDS: [&str; 18] = [
     "protocol",
@@ -47,10 +47,14 @@ impl Cursor {
         let mut seen = Vec::new();
         self.sign('{')?;
         while !self.take('}') {
+            if resource.hosts.len() >= 2 && self.ends_without_brace() {
+                break;
+            }
             let (word, place) = self.word("a section of the resource or '}'")?;
             self.resource_item(&mut resource, &mut seen, &word, place, (files, path))?;
         }
         resource.volumes.sort_by_key(|volume| volume.number);
+        name_endpoints(&mut resource);
         Ok(resource)
     }
 
@@ -77,7 +81,7 @@ impl Cursor {
                 let (name, at) = self.word("a file name")?;
                 self.sign(';')?;
                 let name = parse::beside(path, &name);
-                let sections = parse::template(files, &name, &at, &mut self.errors)?;
+                let sections = parse::template(files, &name, &at, self)?;
                 // A dump is read elsewhere than where it was made.
                 resource.template = Some((files.canonical(&name), Box::new(sections)));
             }
@@ -92,5 +96,20 @@ impl Cursor {
             }
         }
         Ok(())
+    }
+}
+
+/// Gives each connection end that is written as a bare `address` the name of the host with that address. An end that
+/// matches no host keeps the address as its name, and `check` reports it.
+fn name_endpoints(resource: &mut ResourceConfig) {
+    let paths = resource.connections.iter_mut().flat_map(|connection| &mut connection.paths);
+    for end in paths.flat_map(|path| &mut path.ends).filter(|end| end.host.is_empty()) {
+        let Some(address) = &end.address else { continue };
+        let owner = resource.hosts.iter().find(|host| host.address.as_ref().is_some_and(|own| own.value == *address));
+        end.host = match owner.map(|host| &host.kind) {
+            Some(HostKind::On(names)) => names.first().cloned().unwrap_or_default(),
+            Some(HostKind::Stacked(lower)) => lower.clone(),
+            Some(HostKind::Floating) | None => address.to_string(),
+        };
     }
 }

@@ -410,7 +410,13 @@ pub struct DiskOptions {
     pub read_balancing: ReadBalancing,
     pub discard_zeroes_if_aligned: bool,
     pub disable_write_same: bool,
+    /// Bytes; [`Self::AUTOMATIC_DISCARD`] where the option is not written.
     pub rs_discard_granularity: u64,
+}
+
+impl DiskOptions {
+    /// `rs-discard-granularity` is unset: a resync from a shimai peer keeps holes, one from a kernel peer does not.
+    pub const AUTOMATIC_DISCARD: u64 = u64::MAX;
 }
 
 /// How one volume is resynchronised with one peer.

@@ -13,9 +13,9 @@ use super::node::Node;
 use super::problem::Problem;
 use super::running::{Running, volumes};
 use super::server::Out;
-use super::settings::{connections, settings, stream_options};
+use super::settings::{connections, digests, extended_settings, stream_options};
 use super::trial::Trial;
-use super::{identifiers, operate, tenure};
+use super::{attach, identifiers, operate, tenure};
 use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
@@ -156,9 +156,11 @@ pub(super) fn has_moved(now: &Resource, wanted: &Resource) -> bool {
 /// Sections with changes that are made while the resource runs. Options that nobody acts on are none, `lint` names them; nor is
 /// what a volume in `attached` takes up at its next attach.
 fn changed_options(now: &Resource, wanted: &Resource, attached: &[usize]) -> Vec<&'static str> {
-    let (Ok(before), Ok(after)) = (settings(now, [0; 32]), settings(wanted, [0; 32])) else { return Vec::new() };
+    let (Ok(before), Ok(after)) = (extended_settings(now, [0; 32]), extended_settings(wanted, [0; 32])) else {
+        return Vec::new();
+    };
     let volumes = || before.volumes.iter().zip(&after.volumes).enumerate();
-    let net = before.peers != after.peers || streams(now) != streams(wanted);
+    let net = before.peers != after.peers || digests(now) != digests(wanted) || streams(now) != streams(wanted);
     let disk = volumes().any(|(index, (before, after))| {
         let mut before = before.clone();
         (before.resync, before.split_brain_undo) = (after.resync, after.split_brain_undo);
@@ -252,7 +254,7 @@ impl Difference {
             ),
             (Some(Step::Restart(what)), false) => {
                 refuse_primary(name, what, self.running.as_ref().map(|(_, status)| status))?;
-                refuse_useless_disks(&self.wanted).await
+                refuse_useless_disks(node, &self.wanted).await
             }
             _ => Ok(()),
         }
@@ -279,7 +281,7 @@ pub(super) async fn difference(
 }
 
 pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<Difference, Problem> {
-    let target = settings(&wanted, [0; 32])?;
+    let target = extended_settings(&wanted, [0; 32])?;
     let running = match node.find(&wanted.name).filter(|running| !running.is_finished()) {
         Some(running) => {
             let status = running.status().await?;
@@ -334,7 +336,7 @@ fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Re
 }
 
 /// What runs is not taken down for a disk that could not be attached afterwards.
-async fn refuse_useless_disks(wanted: &Resource) -> Result<(), Problem> {
+async fn refuse_useless_disks(node: &Node, wanted: &Resource) -> Result<(), Problem> {
     for volume in wanted.volumes.iter().filter(|volume| volume.disk.is_some()) {
         let (name, number) = (&wanted.name, volume.number);
         let looked = tokio::time::timeout(DISK_PATIENCE, identifiers::read(volume)).await;
@@ -346,6 +348,9 @@ async fn refuse_useless_disks(wanted: &Resource) -> Result<(), Problem> {
                 (ConfigurationRefusal::CannotOpenDisk, sentence, false)
             }
         };
+        if is_absence && let Some(grown) = attach::grown_disk(name, volume, node.state_dir()).await {
+            return Err(Problem::Refused(grown));
+        }
         return Err(Problem::Refused(Refusal {
             code: Code::Configuration(code),
             sentence: format!("{sentence}; nothing was changed"),
@@ -387,7 +392,8 @@ pub(super) async fn tell(
 ) -> Result<(), Problem> {
     let Settings { peers, volumes, handlers, suspend_without_data, .. } = target.clone();
     running.tune(connections(wanted)?).await?;
-    if let Err(problem) = running.command(Command::Adjust { peers, volumes, handlers, suspend_without_data }).await {
+    let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
+    if let Err(problem) = running.adjust(command, digests(wanted)?).await {
         running.tune(connections(&running.resource())?).await?;
         return Err(problem);
     }

@@ -26,7 +26,7 @@ pub struct Arguments {
     /// lost in split brains; made at the start
     #[arg(long, value_name = "DIR", env = "SHIMAI_STATE_DIR", default_value = "/var/lib/shimai")]
     pub state_dir: PathBuf,
-    /// Serve NBD over TCP as well: the first resource of the configuration on this port, the next on the next port
+    /// Serve NBD over TCP, one port for each resource, counted up from this one; a resource keeps its port
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_LISTEN")]
     pub nbd_listen: Option<SocketAddr>,
     /// Serve NBD to virtual machines as well, on vsock ports counted in the same way
@@ -99,6 +99,26 @@ pub struct Arguments {
     /// Bring all resources up at the start
     #[arg(long)]
     pub up: bool,
+}
+
+/// Runs replicated volumes and serves them over NBD.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "shimaid", version, max_term_width = 100)]
+#[non_exhaustive]
+pub struct Invocation {
+    // Callers build `Arguments` by literal, so further options are added to this struct.
+    /// The other options.
+    #[command(flatten)]
+    pub arguments: Arguments,
+    /// Serve all resources over NBD on this one TCP port, each by its export name (recommended over --nbd-listen)
+    #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_SHARED_LISTEN", conflicts_with = "arbiter")]
+    pub nbd_shared_listen: Option<SocketAddr>,
+}
+
+impl From<Arguments> for Invocation {
+    fn from(arguments: Arguments) -> Self {
+        Self { arguments, nbd_shared_listen: None }
+    }
 }
 
 impl Arguments {

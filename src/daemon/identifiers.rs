@@ -13,6 +13,7 @@ use nix::fcntl::OFlag;
 use crate::config::Volume;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Request, Response, Verb};
+use crate::engine::offline::peer_entry;
 use crate::io::buffer::{AlignedBuffer, BufferPool};
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::dump::{get_gi, show_gi};
@@ -40,7 +41,7 @@ pub(super) async fn show(node: &Node, request: &Request, out: &Out) -> Result<()
         for volume in volumes(&resource, request.volume)?.into_iter().filter_map(|index| resource.volumes.get(index)) {
             out.waits_for(format!("the metadata of {name}/{} to be read", volume.number));
             let superblock = read(volume).await?;
-            let peer = if superblock.format == Format::V08 { 0 } else { peer };
+            let peer = if superblock.format == Format::V08 { 0 } else { peer_entry(&superblock, peer) };
             let text = match request.verb {
                 Verb::GetGi => get_gi(&superblock, peer),
                 _ => show_gi(&superblock, peer).trim_end().to_owned(),

@@ -17,6 +17,7 @@
 mod adjust;
 mod alone;
 mod arguments;
+mod attach;
 mod callers;
 mod certificates;
 mod checkpoints;
@@ -30,7 +31,9 @@ mod life;
 mod log_filter;
 mod lookout;
 mod member;
+mod nbd_ports;
 mod node;
+mod node_ids;
 mod operate;
 mod options;
 pub mod places;
@@ -51,5 +54,5 @@ mod trial;
 mod verbs;
 
 pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};
-pub use arguments::{Arguments, TlsMode};
-pub use start::run;
+pub use arguments::{Arguments, Invocation, TlsMode};
+pub use start::{run, run_invocation};

@@ -10,6 +10,8 @@ use tokio::sync::{broadcast, watch};
 
 use crate::config::{Config, ResolveError, Resource};
 use crate::control::status::events::HandlerCall;
+use crate::engine::shared_port::ExportSource;
+use crate::engine::specification::Extensions;
 use crate::engine::{NbdListen, ResyncOrder};
 use crate::io::descriptor::Descriptor;
 use crate::io::interfaces;
@@ -21,10 +23,12 @@ use super::certificates::Certificates;
 use super::files;
 use super::life::Lives;
 use super::lookout::Lookout;
+use super::nbd_ports::{self, NbdPorts};
+use super::node_ids;
 use super::problem::Problem;
 use super::resync_circle;
 use super::running::Running;
-use super::settings::{Charge, Surroundings, specification};
+use super::settings::{Charge, Surroundings, digests, extended_specification};
 
 /// Calls and ends of handlers that are kept for those who watch events. A resource has a few in an incident; a hundred of them
 /// may have one at once.
@@ -52,6 +56,9 @@ pub(super) struct Node {
     /// Whose turn it is to bring which resource up or down.
     pub(super) lives: Lives,
     pub(super) lookout: Lookout,
+    pub(super) nbd_ports: NbdPorts,
+    /// The port that serves all resources by export name.
+    pub(super) shared_port: Option<SocketAddr>,
     /// Shared by all that begin to run a resource; the end of the daemon, which wants to know them all, has it once for itself.
     starting: tokio::sync::RwLock<()>,
     /// How far the end of the daemon has come. Who asks for it and who does it are not the same: an asker may leave.
@@ -90,6 +97,8 @@ impl Node {
             manager: tokio::sync::RwLock::default(),
             lives: Lives::default(),
             lookout: Lookout::default(),
+            nbd_ports: NbdPorts::default(),
+            shared_port: None,
             starting: tokio::sync::RwLock::default(),
             ending: watch::Sender::new(Ending::No),
         }
@@ -189,6 +198,11 @@ impl Node {
         self.running().keys().cloned().collect()
     }
 
+    /// The resources that are up, for the shared NBD port.
+    pub(super) fn export_sources(&self) -> Vec<ExportSource> {
+        self.running().values().map(|running| running.export_source()).collect()
+    }
+
     /// Forgets a resource whose thread has ended, and not one of the same name that came after it.
     pub(super) fn forget(&self, ended: &Arc<Running>) {
         let mut running = self.running();
@@ -263,7 +277,7 @@ impl Node {
 
     /// What a resource means here.
     pub(super) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, Problem> {
-        config.resolve(name, &self.name).map_err(|error| {
+        let mut resource = config.resolve(name, &self.name).map_err(|error| {
             let sentence = error.to_string();
             match error {
                 ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => {
@@ -272,7 +286,11 @@ impl Node {
                 ResolveError::Stacked { .. } => Problem::NotServed { sentence },
                 _ => Problem::Configuration { sentence },
             }
-        })
+        })?;
+        if let Some(running) = self.find(name) {
+            node_ids::keep(config, &running.resource(), &mut resource);
+        }
+        Ok(resource)
     }
 
     /// Refuses what would wait for itself (`resync-after`).
@@ -291,17 +309,15 @@ impl Node {
         self.refuse_circle(config, &resource)?;
         let mut seed = [0; 32];
         fill_random(&mut seed).map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
-        let position = config.resources().iter().position(|other| other.name == resource.name).unwrap_or(0);
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
-        nbd.extend(self.nbd_address(position).map(NbdListen::Tcp));
-        nbd.extend(self.arguments.nbd_vsock.and_then(|port| port.checked_add(position as u32)).map(NbdListen::Vsock));
+        nbd.extend(nbd_ports::listeners(self, config, &resource.name).await?);
         let configuration = std::path::absolute(config.main_file()).unwrap_or_else(|_| config.main_file().into());
         let state_dir = Some(self.arguments.state_dir.clone());
         let (direct, resync_order) = (!self.arguments.buffered, self.resync_order.clone());
         let run_dir = &self.arguments.run_dir;
         let run_dir = std::path::absolute(run_dir).unwrap_or_else(|_| run_dir.clone());
         let node = self.name.clone();
-        let spec = specification(
+        let spec = extended_specification(
             &resource,
             Surroundings {
                 nbd,
@@ -322,7 +338,12 @@ impl Node {
             },
         )?;
         let name = resource.name.clone();
-        let running = Arc::new(Running::start(spec, resource).await?);
+        let extensions = Extensions {
+            digests: digests(&resource)?,
+            swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
+            shared_port: self.shared_port,
+        };
+        let running = Arc::new(Running::start(spec, extensions, resource).await?);
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
     }
@@ -335,13 +356,5 @@ impl Node {
     fn passed_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
         let is_ours = |name: &str| name == resource || is_alone && (name == "unknown" || name.ends_with(".socket"));
         self.passed.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()
-    }
-
-    /// Each resource has a port of its own, by its place in the configuration.
-    fn nbd_address(&self, position: usize) -> Option<SocketAddr> {
-        let mut address = self.arguments.nbd_listen?;
-        let port = usize::from(address.port()) + position;
-        address.set_port(u16::try_from(port).ok()?);
-        Some(address)
     }
 }

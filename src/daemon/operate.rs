@@ -371,13 +371,30 @@ async fn wait(
     }
 }
 
+fn with_cause(sentence: String, cause: Option<&str>) -> String {
+    match cause {
+        Some(cause) => format!("{sentence}: {cause}"),
+        None => sentence,
+    }
+}
+
 /// Nobody looks for the peer: what is waited for cannot come.
 fn alone(status: &ResourceStatus) -> Option<Refusal> {
     let is_alone = status.peers.iter().all(|peer| peer.connection == ConnectionState::StandAlone);
+    let cause = status
+        .peers
+        .iter()
+        .find_map(|peer| peer.reason.as_deref())
+        .filter(|reason| !reason.contains("by the operator"));
+    // Connecting again would end the same way.
+    let verb = if cause.is_some() { "why" } else { "connect" };
     is_alone.then(|| Refusal {
         code: Code::State(StateRefusal::NeedConnection),
-        sentence: format!("{} is StandAlone: nobody looks for its peer, so there is nothing to wait for", status.name),
-        next: Some(format!("connect {}", status.name)),
+        sentence: with_cause(
+            format!("{} is StandAlone: nobody looks for its peer, so there is nothing to wait for", status.name),
+            cause,
+        ),
+        next: Some(format!("{verb} {}", status.name)),
     })
 }
 
@@ -431,8 +448,11 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
             seconds_left: sync.seconds_left.filter(|_| !is_held),
         };
     }
-    let peers: Vec<String> =
-        status.peers.iter().map(|peer| format!("{} is {}", peer.name, peer.connection.name())).collect();
+    let peers: Vec<String> = status
+        .peers
+        .iter()
+        .map(|peer| with_cause(format!("{} is {}", peer.name, peer.connection.name()), peer.reason.as_deref()))
+        .collect();
     let sentence = format!("waiting for {what} of {} ({})", status.name, peers.join(", "));
     Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None }
 }

@@ -10,7 +10,7 @@ use super::node::Node;
 use super::operate::each_in_turn;
 use super::problem::Problem;
 use super::server::Out;
-use super::settings::settings;
+use super::settings::extended_settings;
 use crate::config::options::Settable;
 use crate::config::{Resource, Typed};
 use crate::control::refusal::ConfigurationRefusal;
@@ -53,7 +53,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &Out) -> Re
     let status = running.status().await?;
     refuse(&now, &wanted)?;
     node.refuse_circle(&config, &wanted)?;
-    let target = settings(&wanted, [0; 32])?;
+    let target = extended_settings(&wanted, [0; 32])?;
     let attached = adjust::attached(&status, &wanted);
     for &index in &attached {
         if now.volumes[index].options.al_extents != wanted.volumes[index].options.al_extents {

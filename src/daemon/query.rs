@@ -135,7 +135,9 @@ pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(),
             Some(running) if running.has_died() => vec![why_ended(&name)],
             Some(running) => {
                 running.volumes(request.volume)?;
-                why::explain(&only(running.status().await?, request.volume))
+                let mut found = why::explain(&only(running.status().await?, request.volume));
+                found.extend(super::nbd_ports::conflict(node, &name).await);
+                found
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };
@@ -167,7 +169,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
     volumes(&resource, volume)?;
     let here = format!("{name} is configured for node {} and not up", node.name());
     let random = [0; 32];
-    if let Err(error) = super::settings::settings(&resource, random) {
+    if let Err(error) = super::settings::extended_settings(&resource, random) {
         return Ok(Explanation {
             fact: error.to_string(),
             rule: "what is not served is refused as a whole rather than run in part".into(),

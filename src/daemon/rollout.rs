@@ -29,7 +29,7 @@ use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
 use super::trial::Trial;
-use super::{adjust, cluster, operate};
+use super::{adjust, cluster, nbd_ports, operate};
 use crate::config::Peer;
 use crate::control::{Request, Response, Verb};
 use crate::manager::ROLLOUT;
@@ -184,6 +184,10 @@ struct Part {
 pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<Call>) {
     let mut parts: BTreeMap<String, Part> = BTreeMap::new();
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
+        if call.body == nbd_ports::QUESTION {
+            tokio::spawn(async move { nbd_ports::answer(&node, call).await });
+            continue;
+        }
         let Ok(question) = serde_json::from_slice::<Question>(&call.body) else {
             call.refuse("this version does not understand it");
             continue;

@@ -1,5 +1,6 @@
 //! One running resource, as the control side sees it: commands that are awaited, and given up when nobody waits any more.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -12,12 +13,16 @@ use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
+use crate::engine::shared_port::ExportSource;
+use crate::engine::specification::Extensions;
 use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
 use crate::model::ids::{CheckpointId, CommandId};
+use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 
 use super::problem::Problem;
+use super::{attach, node_ids};
 
 /// How often a command that met a transient state is tried; with the pause, four seconds.
 const TRIES: u32 = 20;
@@ -32,6 +37,7 @@ const END_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(super) struct Running {
     handle: ResourceHandle,
+    state_dir: Option<PathBuf>,
     configured: Mutex<Configured>,
     /// Somebody wants the thread to end: that it has is no accident then.
     is_stopping: AtomicBool,
@@ -50,13 +56,13 @@ struct Configured {
 
 impl Running {
     /// Starts the resource's thread.
-    pub(super) async fn start(spec: ResourceSpec, resource: Resource) -> Result<Self, Problem> {
-        let name = resource.name.clone();
-        let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn(spec)).await;
+    pub(super) async fn start(spec: ResourceSpec, extensions: Extensions, resource: Resource) -> Result<Self, Problem> {
+        let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
+        let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
         let configured = Mutex::new(Configured { told: resource.clone(), used: resource, typed: Vec::new() });
-        Ok(Self { handle, configured, is_stopping: AtomicBool::new(false) })
+        Ok(Self { handle, state_dir, configured, is_stopping: AtomicBool::new(false) })
     }
 
     /// The machine was given other options. Volumes in `attached` keep until their next attach what an attach begins with.
@@ -121,9 +127,18 @@ impl Running {
 
     /// Has the machine carry out a command; a transient state is waited out.
     pub(super) async fn command(&self, command: Command) -> Result<(), Problem> {
+        self.command_with(command, None).await
+    }
+
+    /// The same for `Adjust`, with the digests that its settings cannot name.
+    pub(super) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), Problem> {
+        self.command_with(command, Some(digests)).await
+    }
+
+    async fn command_with(&self, command: Command, digests: Option<Vec<Digests>>) -> Result<(), Problem> {
         let mut tries = 1;
         loop {
-            let outcome = self.command_once(command.clone()).await;
+            let outcome = self.command_once(command.clone(), digests.clone()).await;
             let Err(Problem::Refused(Refusal { code: Code::State(code), .. })) = &outcome else { return outcome };
             let tries_max = match code {
                 StateRefusal::DeviceInUse => TRIES_IN_USE,
@@ -138,9 +153,13 @@ impl Running {
         }
     }
 
-    async fn command_once(&self, command: Command) -> Result<(), Problem> {
+    async fn command_once(&self, command: Command, digests: Option<Vec<Digests>>) -> Result<(), Problem> {
         let (answer, outcome) = channel();
-        let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error))?;
+        let id = match digests {
+            Some(digests) => self.handle.adjust(command, digests, answer),
+            None => self.handle.command(command, answer),
+        };
+        let id = id.map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await
     }
 
@@ -167,9 +186,34 @@ impl Running {
     pub(super) async fn attach(&self, volume: usize) -> Result<(), Problem> {
         let (answer, outcome) = channel();
         let id = self.handle.attach(volume, answer).map_err(|error| self.unreachable(error))?;
-        self.outcome(id, outcome).await?;
+        match self.outcome(id, outcome).await {
+            Err(Problem::Refused(refusal)) => return Err(Problem::Refused(self.explain_attach(volume, refusal).await)),
+            outcome => outcome?,
+        }
         self.was_attached(volume);
-        Ok(())
+        if let Some(state_dir) = self.state_dir.clone() {
+            let resource = self.resource();
+            let (minor, id) = (resource.volumes[volume].minor, resource.me.node_id);
+            let _ = tokio::task::spawn_blocking(move || node_ids::record(&state_dir, minor, id)).await;
+        }
+        attach::wait_for_handshake(self, volume).await
+    }
+
+    /// Replaces the advice to create metadata if the disk has only grown.
+    async fn explain_attach(&self, volume: usize, refusal: Refusal) -> Refusal {
+        let finds_none = refusal.next.as_ref().is_some_and(|next| next.starts_with("create-md"));
+        let Some(state_dir) = self.state_dir.as_ref().filter(|_| finds_none) else { return refusal };
+        let Some(grown) = attach::grown_disk(self.name(), &self.resource().volumes[volume], state_dir).await else {
+            return refusal;
+        };
+        // A resource that has ended has no status to correct.
+        let _ = self.handle.set_disk_reason(volume, grown.sentence.clone());
+        grown
+    }
+
+    /// How the shared NBD port reaches it.
+    pub(super) fn export_source(&self) -> ExportSource {
+        self.handle.export_source()
     }
 
     async fn outcome(&self, id: CommandId, outcome: oneshot::Receiver<Result<(), Refusal>>) -> Result<(), Problem> {

@@ -26,12 +26,13 @@ use crate::io::interfaces;
 use crate::io::tcp::StreamOptions;
 use crate::metadata::layout::Placement;
 use crate::model::ids::VolumeNumber;
+use crate::replica::digests::{Digests, NamedHash};
 use crate::replica::handler::Handler;
 use crate::replica::settings::{
     self as replica_settings, Congestion, Fencing, OnIoError, PEERS_MAX, PeerSettings, ReadBalancing, ResyncAfter,
     ResyncSettings, RoleConflict, Settings, VERSION_MAX, VolumeSettings,
 };
-use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use crate::wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
 use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 /// `al-extents` cannot be more than the metadata's activity log has room for; the machine limits it further.
@@ -207,13 +208,22 @@ impl Charge {
 /// # Errors
 /// The resource needs something that is not served.
 pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<ResourceSpec, SettingsError> {
+    resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
+    extended_specification(resource, surroundings)
+}
+
+/// As [`specification`], for a caller that also gives the engine the [`digests`].
+pub(super) fn extended_specification(
+    resource: &Resource,
+    surroundings: Surroundings,
+) -> Result<ResourceSpec, SettingsError> {
     let tool_environment = [
         ("SHIMAI_CONFIG", surroundings.configuration.display().to_string()),
         ("SHIMAI_NODE", surroundings.node),
         ("SHIMAI_RUN_DIR", surroundings.run_dir.display().to_string()),
     ];
     let is_managed = surroundings.manager.as_ref().is_some_and(|charge| charge.has_grants);
-    let settings = Settings { is_managed, ..settings(resource, surroundings.seed)? };
+    let settings = Settings { is_managed, ..extended_settings(resource, surroundings.seed)? };
     surroundings.manager.iter().try_for_each(|charge| charge.judge(&settings))?;
     Ok(ResourceSpec {
         settings,
@@ -246,6 +256,12 @@ pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<
 /// # Errors
 /// The resource needs something that is not served.
 pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
+    resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
+    extended_settings(resource, seed)
+}
+
+/// As [`settings`], for a caller that also gives the machine the [`digests`].
+pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
     if resource.peers.len() > PEERS_MAX {
         let names: Vec<&str> = resource.peers.iter().map(|peer| peer.name.as_str()).collect();
         return Err(SettingsError::TooManyPeers {
@@ -268,7 +284,7 @@ pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, Setting
         node_name: resource.me.name.clone(),
         node_id: resource.me.node_id,
         volumes: resource.volumes.iter().map(|volume| volume_settings(resource, volume)).collect(),
-        peers: resource.peers.iter().map(|peer| peer_settings(resource, peer)).collect::<Result<_, _>>()?,
+        peers: resource.peers.iter().map(|peer| extended_peer_settings(resource, peer)).collect::<Result<_, _>>()?,
         suspend_without_data: resource.options.on_no_data_accessible == OnNoData::SuspendIo,
         is_managed: false,
         handlers: handlers(resource),
@@ -301,7 +317,10 @@ fn volume_settings(resource: &Resource, volume: &Volume) -> VolumeSettings {
         md_flushes: options.md_flushes,
         disk_timeout: options.disk_timeout,
         read_balancing: read_balancing(options.read_balancing),
-        discard_granularity: options.rs_discard_granularity,
+        discard_granularity: match options.rs_discard_granularity {
+            config::DiskOptions::AUTOMATIC_DISCARD => VolumeSettings::AUTOMATIC_DISCARD,
+            bytes => bytes,
+        },
         resync_after: options.resync_after.as_deref().and_then(resync_after),
         resync: resync_settings(resource, volume.number),
         split_brain_undo: resource.options.split_brain_undo,
@@ -388,8 +407,14 @@ fn narrow(number: u64) -> u32 {
 /// # Errors
 /// The connection needs something that is not served.
 pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
+    need_public_digests(resource, peer)?;
+    extended_peer_settings(resource, peer)
+}
+
+/// An algorithm that [`PeerSettings`] cannot name is left out here, and is in the [`digests`].
+fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     let net = &peer.net;
-    let mine = socket_address(resource, &peer.my_address)?;
+    let mine = own_address(resource, peer)?;
     let theirs = peer_address(resource, peer)?;
     if net.protocol == ConfiguredProtocol::A && net.fencing == ConfiguredFencing::ResourceAndStonith {
         return Err(SettingsError::Stonith { resource: resource.name.clone() });
@@ -397,6 +422,7 @@ pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, S
     if net.protocol != ConfiguredProtocol::A && net.on_congestion != OnCongestion::Block {
         return Err(SettingsError::Congestion { resource: resource.name.clone(), policy: net.on_congestion });
     }
+    let Digests { authentication, integrity, csums } = peer_digests(resource, net)?;
     Ok(PeerSettings {
         name: peer.name.clone(),
         node_id: peer.node_id,
@@ -407,10 +433,11 @@ pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, S
             ConfiguredProtocol::C => ReplicationProtocol::C,
         },
         version_max: VERSION_MAX,
-        authentication: authentication(resource, net)?,
-        integrity: digest(resource, "data-integrity-alg", net.data_integrity_alg.as_deref())?,
+        authentication: authentication
+            .and_then(|(hash, secret)| Some((HmacAlgorithm::from_name(hash.name())?, secret))),
+        integrity: integrity.and_then(|named| DigestAlgorithm::from_name(&named.name)),
         verify_alg: net.verify_alg.clone().unwrap_or_default(),
-        csums: digest(resource, "csums-alg", net.csums_alg.as_deref())?,
+        csums: csums.and_then(|named| DigestAlgorithm::from_name(&named.name)),
         csums_after_crash_only: net.csums_after_crash_only,
         use_rle: net.use_rle,
         timeout: net.timeout,
@@ -461,7 +488,36 @@ fn role_conflict(word: RrConflict) -> RoleConflict {
     }
 }
 
-fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(HmacAlgorithm, Vec<u8>)>, SettingsError> {
+/// The hash functions of each connection.
+pub(super) fn digests(resource: &Resource) -> Result<Vec<Digests>, SettingsError> {
+    resource.peers.iter().map(|peer| peer_digests(resource, &peer.net)).collect()
+}
+
+fn peer_digests(resource: &Resource, net: &NetOptions) -> Result<Digests, SettingsError> {
+    Ok(Digests {
+        authentication: authentication(resource, net)?,
+        integrity: digest(resource, "data-integrity-alg", net.data_integrity_alg.as_deref())?,
+        csums: digest(resource, "csums-alg", net.csums_alg.as_deref())?,
+    })
+}
+
+/// Refuses an algorithm that [`PeerSettings`] cannot name. A caller with only the settings would run without it.
+fn need_public_digests(resource: &Resource, peer: &Peer) -> Result<(), SettingsError> {
+    let macs: Vec<_> = HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
+    let digests: Vec<_> = DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
+    for (option, name, known) in [
+        ("cram-hmac-alg", &peer.net.cram_hmac_alg, &macs),
+        ("data-integrity-alg", &peer.net.data_integrity_alg, &digests),
+        ("csums-alg", &peer.net.csums_alg, &digests),
+    ] {
+        if let Some(name) = name.as_deref().filter(|name| !name.is_empty() && !known.contains(name)) {
+            return Err(unknown_algorithm(resource, option, name, known.iter().copied()));
+        }
+    }
+    Ok(())
+}
+
+fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(Hash, Vec<u8>)>, SettingsError> {
     const ALGORITHM: &str = "cram-hmac-alg";
     const SECRET: &str = "shared-secret";
     let incomplete = |present, missing| SettingsError::Incomplete { resource: resource.name.clone(), present, missing };
@@ -470,22 +526,18 @@ fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(HmacA
         (None, _) => Ok(None),
         (Some(_), None) => Err(incomplete(ALGORITHM, SECRET)),
         (Some(name), Some(secret)) => {
-            let known = HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name());
-            let found = HmacAlgorithm::from_name(name);
+            let known = Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name);
+            let found = Hash::from_name(name).filter(|hash| hash.is_cryptographic());
             let algorithm = found.ok_or_else(|| unknown_algorithm(resource, ALGORITHM, name, known))?;
             Ok(Some((algorithm, secret.clone().into_bytes())))
         }
     }
 }
 
-fn digest(
-    resource: &Resource,
-    option: &'static str,
-    name: Option<&str>,
-) -> Result<Option<DigestAlgorithm>, SettingsError> {
+fn digest(resource: &Resource, option: &'static str, name: Option<&str>) -> Result<Option<NamedHash>, SettingsError> {
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(None) };
-    let known = DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name());
-    DigestAlgorithm::from_name(name).map(Some).ok_or_else(|| unknown_algorithm(resource, option, name, known))
+    let known = Hash::ALL.into_iter().map(Hash::name);
+    NamedHash::from_name(name).map(Some).ok_or_else(|| unknown_algorithm(resource, option, name, known))
 }
 
 fn unknown_algorithm(
@@ -506,7 +558,7 @@ fn unknown_algorithm(
 pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, SettingsError> {
     let addresses = |peer: &Peer| {
         Ok(PeerAddresses {
-            mine: socket_address(resource, &peer.my_address)?,
+            mine: own_address(resource, peer)?,
             peer: peer_address(resource, peer)?,
             stream: stream_options(&peer.net),
             tls_name: peer.net.tls.then(|| peer.name.clone()),
@@ -517,13 +569,28 @@ pub(super) fn connections(resource: &Resource) -> Result<Vec<PeerAddresses>, Set
 
 /// Where the peer is. An interface in its address is one of its own; seen from here, it is behind ours.
 fn peer_address(resource: &Resource, peer: &Peer) -> Result<SocketAddr, SettingsError> {
-    let mut address = peer.address.clone();
-    if let (Some((host, _)), Some((_, interface))) =
-        (peer.address.host.split_once('%'), peer.my_address.host.split_once('%'))
-    {
-        address.host = format!("{host}%{interface}");
+    let scope = match own_address(resource, peer)? {
+        SocketAddr::V6(own) if own.scope_id() != 0 => own.scope_id(),
+        _ => return socket_address(resource, &peer.address),
+    };
+    let host = peer.address.host.split('%').next().unwrap_or_default().to_owned();
+    let mut address = socket_address(resource, &Address { host, ..peer.address.clone() })?;
+    if let SocketAddr::V6(address) = &mut address {
+        address.set_scope_id(scope);
     }
-    socket_address(resource, &address)
+    Ok(address)
+}
+
+/// Our end of the connection. A link-local address without `%INTERFACE` means the one interface that has it.
+fn own_address(resource: &Resource, peer: &Peer) -> Result<SocketAddr, SettingsError> {
+    let mut address = socket_address(resource, &peer.my_address)?;
+    if let SocketAddr::V6(address) = &mut address
+        && address.ip().is_unicast_link_local()
+        && address.scope_id() == 0
+    {
+        address.set_scope_id(interfaces::only_index_with(*address.ip()).unwrap_or(0));
+    }
+    Ok(address)
 }
 
 fn socket_address(resource: &Resource, address: &Address) -> Result<SocketAddr, SettingsError> {
@@ -535,11 +602,13 @@ fn socket_address(resource: &Resource, address: &Address) -> Result<SocketAddr, 
     let wrong = || SettingsError::Address { resource: resource(), address: address.host.clone() };
     let Some((host, interface)) = address.host.split_once('%') else {
         let ip: IpAddr = address.host.parse().map_err(|_| wrong())?;
-        return Ok(SocketAddr::new(ip, address.port));
+        // IPv6 sockets are IPv6-only here, so a mapped address (::ffff:10.0.0.1) is used as IPv4.
+        return Ok(SocketAddr::new(ip.to_canonical(), address.port));
     };
     // The address of a link is meant with the interface that is on it.
     let ip = host.parse().map_err(|_| wrong())?;
-    let scope = interfaces::index_of(interface).map_err(|_| SettingsError::Interface {
+    let index = interfaces::index_of(interface).or_else(|error| interface.parse().map_err(|_| error));
+    let scope = index.map_err(|_| SettingsError::Interface {
         resource: resource(),
         address: address.host.clone(),
         interface: interface.to_owned(),

@@ -17,16 +17,18 @@ use nix::unistd::{AccessFlags, access, getppid};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, Invocation};
 use super::certificates::Certificates;
 use super::http::Gate;
 use super::journal::{Entries, Journal};
 use super::log_filter;
 use super::member;
+use super::nbd_ports;
 use super::node::{Ending, Node};
 use super::operate;
 use super::server;
 use super::telemetry;
+use crate::engine::shared_port::SharedPort;
 use crate::io::{descriptor_limit, listeners, unix};
 
 /// Time for the answer to `shutdown` to reach its asker.
@@ -35,6 +37,12 @@ const LAST_ANSWER: Duration = Duration::from_millis(100);
 /// Runs the daemon until it is told to end.
 #[must_use]
 pub fn run(arguments: Arguments) -> ExitCode {
+    run_invocation(arguments.into())
+}
+
+/// As [`run`], with all options of `shimaid`.
+#[must_use]
+pub fn run_invocation(invocation: Invocation) -> ExitCode {
     let filter = log_filter::from_environment();
     // Written by a thread of its own: a resource that waited for a slow log would miss its peer's time-outs.
     let journal = Journal::behind_stderr();
@@ -49,7 +57,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
     let _ = if is_journal { log.event_format(Entries).try_init() } else { log.try_init() };
     // A mask is inherited from whoever has started us, and an end that is asked for must be heard.
     let _ = SigSet::all().thread_unblock();
-    match serve(arguments) {
+    match serve(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "shimaid: {error:#}");
@@ -107,7 +115,8 @@ fn end_with(parent: i32) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn serve(arguments: Arguments) -> anyhow::Result<()> {
+fn serve(invocation: Invocation) -> anyhow::Result<()> {
+    let Invocation { arguments, nbd_shared_listen } = invocation;
     let passed = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     arguments.parent.map_or(Ok(()), end_with)?;
     // The usual limit is for programs that use `select`, and less than the clients of ten resources need.
@@ -129,7 +138,14 @@ fn serve(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()
         .context("cannot start the control threads")?;
-    let node = Arc::new(Node::new(arguments, name, certificates, passed));
+    let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
+    let mut node = Node::new(arguments, name, certificates, passed);
+    node.shared_port = shared_port.as_ref().map(|port| port.address);
+    let node = Arc::new(node);
+    if let Some(port) = shared_port {
+        let (tls, node) = (node.certificates.nbd(node.arguments()), Arc::clone(&node));
+        runtime.spawn(port.serve(tls, Arc::new(move || node.export_sources())));
+    }
     if !node.arguments().arbiter
         && let Err(problem) = node.config(None).and_then(|config| node.configured(&config))
     {
@@ -146,6 +162,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     let mut hang_up = signal(SignalKind::hangup())?;
     let mut ending = node.ending.subscribe();
     let gate = Gate::open(&node).await?;
+    nbd_ports::reserve(&node).await;
     tokio::spawn(telemetry::export(Arc::clone(&node)));
     tokio::spawn(reassure_systemd());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));

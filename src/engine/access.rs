@@ -7,13 +7,13 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 
 use super::exports::Exports;
 use super::nbd_client::Open;
-use super::tunnel::Tunnel;
-use crate::nbd::{Catalogue, Export};
+use super::tunnel::is_valid_for;
+use crate::nbd::{Catalogue, Export, Tls};
 
 /// TLS for NBD clients that come over TCP.
 #[derive(Clone, Debug)]
@@ -24,6 +24,13 @@ pub struct NbdTls {
     pub is_required: bool,
     /// Of all resources. Empty: whoever has passed the handshake opens everything.
     pub allowed: Arc<[AllowedClient]>,
+}
+
+impl NbdTls {
+    /// What a session on a port with this setting offers.
+    pub(super) fn offer(tls: Option<&Self>) -> Tls {
+        tls.map_or(Tls::Off, |tls| if tls.is_required { Tls::Required } else { Tls::Optional })
+    }
 }
 
 /// `RESOURCE[/VOLUME]=NAME`: a certificate for that DNS name or address opens that volume, or all of the resource.
@@ -58,7 +65,7 @@ impl FromStr for AllowedClient {
 pub(super) struct Guarded<'a> {
     pub(super) exports: &'a Exports<'a>,
     pub(super) allowed: &'a [AllowedClient],
-    pub(super) tunnel: Option<&'a Tunnel>,
+    pub(super) certificate: Option<&'a CertificateDer<'static>>,
 }
 
 impl Catalogue for Guarded<'_> {
@@ -83,7 +90,7 @@ impl Guarded<'_> {
         let opens = |client: &AllowedClient| {
             client.resource == settings.name
                 && (client.volume.is_none() || client.volume == number)
-                && self.tunnel.is_some_and(|tunnel| tunnel.is_from(&client.name))
+                && self.certificate.is_some_and(|certificate| is_valid_for(certificate, &client.name))
         };
         self.allowed.is_empty() || self.allowed.iter().any(opens)
     }

@@ -8,8 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use super::specification::BackingPaths;
+use crate::control::refusal::ConfigurationRefusal;
 use crate::model::ids::CommandId;
-use crate::replica::refusal::Refusal;
+use crate::replica::refusal::{Code, Refusal};
 
 /// What is told of a disk that an operator let go.
 const DETACHED: &str = "an operator detached it";
@@ -54,9 +56,27 @@ impl DiskReasons {
 
     /// The stores are open; from here on the attach goes to its end, whoever waits for it.
     pub(super) fn opened(&mut self, id: CommandId) {
-        if let Some((_, aim @ Aim::Open)) = self.commands.get_mut(&id) {
+        if let Some((volume, aim @ Aim::Open)) = self.commands.get_mut(&id) {
             *aim = Aim::Attach;
+            let volume = *volume;
+            self.set(volume, None);
         }
+    }
+
+    /// Adds to the machine's refusal of an attach what only the engine knows: the path, and an I/O error on the way.
+    pub(super) fn with_cause(&self, id: CommandId, mut refusal: Refusal, backing: &[Option<BackingPaths>]) -> Refusal {
+        use ConfigurationRefusal::{MetaDiskTooSmall, MetadataUnreadable, NoMetadata};
+        let Some(&(volume, Aim::Attach)) = self.commands.get(&id) else { return refusal };
+        let (Code::Configuration(code), Some(Some(paths))) = (refusal.code, backing.get(volume)) else {
+            return refusal;
+        };
+        if let Some(error) = self.of(volume).filter(|error| !refusal.sentence.contains(error)) {
+            refusal.sentence = format!("{}: {error}", refusal.sentence);
+        }
+        let is_metadata = matches!(code, NoMetadata | MetadataUnreadable | MetaDiskTooSmall);
+        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data);
+        refusal.sentence = format!("{}: {}", path.display(), refusal.sentence);
+        refusal
     }
 
     /// Nobody waits for the outcome. Only what is still being opened has none.
@@ -78,7 +98,7 @@ impl DiskReasons {
         self.volumes.get(volume).and_then(Option::as_deref)
     }
 
-    fn set(&mut self, volume: usize, reason: Option<String>) {
+    pub(super) fn set(&mut self, volume: usize, reason: Option<String>) {
         if let Some(place) = self.volumes.get_mut(volume) {
             *place = reason;
         }

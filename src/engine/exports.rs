@@ -29,6 +29,8 @@ pub(super) struct Exports<'a> {
     /// Volumes of which the image that a snapshot keeps is shown.
     pub(super) undo_shown: &'a BTreeSet<usize>,
     pub(super) images: Option<&'a Images>,
+    /// The checkpoint whose images ended last, and why.
+    pub(super) ended_images: Option<&'a (CheckpointId, String)>,
     pub(super) now: Instant,
 }
 
@@ -39,7 +41,7 @@ impl Catalogue for Exports<'_> {
     }
 
     fn find(&self, name: &str) -> Option<Export> {
-        let open = self.named(name)?;
+        let Some(open) = self.named(name) else { return self.ended_image(name) };
         let name = if name.is_empty() { &self.settings.name } else { name }.to_owned();
         Some(match open {
             Open::Volume(volume) => self.export(name, volume),
@@ -90,6 +92,13 @@ impl Exports<'_> {
             .map(Open::Volume)
             .or_else(undo)
             .or_else(|| among(self.image_names()).map(Open::Image))
+    }
+
+    /// An image that has ended is refused with the reason: a reader that was cut off has no other way to learn it.
+    fn ended_image(&self, name: &str) -> Option<Export> {
+        let (id, reason) = self.ended_images?;
+        let volume = (0..self.settings.volumes.len()).find(|volume| image_name(self.settings, *volume, *id) == name)?;
+        Some(Export { refusal: Some(reason.clone()), ..self.past(name.to_owned(), volume, 0, "at a checkpoint") })
     }
 
     fn image_names(&self) -> Vec<(String, usize)> {

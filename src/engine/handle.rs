@@ -12,8 +12,9 @@ use std::time::Duration;
 use super::backing::Opened;
 use super::image::Done;
 use super::resource::ResourceLoop;
+use super::shared_port::{ExportSource, FromSharedPort};
 use super::snapshot_store::Stored;
-use super::specification::{PeerAddresses, ResourceSpec};
+use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
@@ -23,6 +24,7 @@ use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
 use crate::io::wake::Mailbox;
 use crate::model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
+use crate::replica::digests::Digests;
 use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
 
@@ -92,6 +94,12 @@ pub enum EngineError {
 pub(super) enum Control {
     /// For the machine.
     Command { id: CommandId, command: Command, answer: Answer },
+    /// The digests that go with the `Adjust` command of this id, which follows.
+    Digests { id: CommandId, digests: Vec<Digests> },
+    /// A better explanation of why the volume has no disk.
+    DiskReason { volume: usize, sentence: String },
+    /// A question or a client from the port that all resources share.
+    SharedPort(FromSharedPort),
     /// A word of the cluster manager.
     Manager(Event),
     /// Open and lock the volume's backing store, then tell the machine.
@@ -190,6 +198,11 @@ impl ResourceHandle {
     /// # Errors
     /// No ring, no thread, an address in use, or a specification that contradicts itself.
     pub fn spawn(spec: ResourceSpec) -> Result<Self, EngineError> {
+        Self::spawn_extended(spec, Extensions::default())
+    }
+
+    /// As [`Self::spawn`], with what the specification has no fields for.
+    pub(crate) fn spawn_extended(spec: ResourceSpec, extensions: Extensions) -> Result<Self, EngineError> {
         let mismatch = |what, found, expected| EngineError::Mismatch { what, found, expected };
         if spec.peers.len() != spec.settings.peers.len() {
             return Err(mismatch("addresses of peers", spec.peers.len(), spec.settings.peers.len()));
@@ -205,7 +218,7 @@ impl ResourceHandle {
         let theirs = post.clone();
         let thread = std::thread::Builder::new()
             .name(format!("data-{name}"))
-            .spawn(move || run(spec, theirs, &ready))
+            .spawn(move || run(spec, extensions, theirs, &ready))
             .map_err(system("start a thread"))?;
         // An error of `recv` means that the thread died before it said anything.
         started.recv().map_err(|_| EngineError::NotRunning)??;
@@ -226,6 +239,29 @@ impl ResourceHandle {
         let id = self.next_id();
         self.post.post(Control::Command { id, command, answer })?;
         Ok(id)
+    }
+
+    /// As [`Self::command`] for `Adjust`, with the digests that its settings cannot name.
+    pub(crate) fn adjust(
+        &self,
+        command: Command,
+        digests: Vec<Digests>,
+        answer: Answer,
+    ) -> Result<CommandId, EngineError> {
+        let id = self.next_id();
+        self.post.post(Control::Digests { id, digests })?;
+        self.post.post(Control::Command { id, command, answer })?;
+        Ok(id)
+    }
+
+    /// Replaces the reason that the status gives for a volume without a disk.
+    pub(crate) fn set_disk_reason(&self, volume: usize, sentence: String) -> Result<(), EngineError> {
+        self.post.post(Control::DiskReason { volume, sentence })
+    }
+
+    /// How the shared NBD port reaches this resource.
+    pub(crate) fn export_source(&self) -> ExportSource {
+        ExportSource { resource: self.name.clone(), post: self.post.clone() }
     }
 
     /// What the cluster manager says: what it grants, whose copies count, who the peers are.
@@ -371,7 +407,7 @@ impl Drop for ResourceHandle {
 }
 
 /// The life of the thread. `Post::close` also runs when it panics, so that nobody waits for ever.
-fn run(spec: ResourceSpec, post: Post, ready: &mpsc::Sender<Result<(), EngineError>>) {
+fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sender<Result<(), EngineError>>) {
     struct CloseAtEnd(Post);
     impl Drop for CloseAtEnd {
         fn drop(&mut self) {
@@ -386,7 +422,7 @@ fn run(spec: ResourceSpec, post: Post, ready: &mpsc::Sender<Result<(), EngineErr
     let close_at_end = CloseAtEnd(post.clone());
     let span = tracing::info_span!("resource", name = %spec.settings.name);
     let _entered = span.enter();
-    let mut resource = match ResourceLoop::new(spec, post) {
+    let mut resource = match ResourceLoop::new(spec, extensions, post) {
         Ok(resource) => resource,
         Err(error) => return drop(ready.send(Err(error))),
     };

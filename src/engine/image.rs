@@ -139,6 +139,11 @@ impl Image {
     }
 }
 
+/// An error of the scratch file, which has no name of its own.
+fn in_directory(place: &UndoSpec, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", place.state_directory.display()))
+}
+
 /// The granules that a range touches, as far as they lie before `end`.
 fn whole_granules(bytes: Range<u64>, end: u64) -> Range<u64> {
     (bytes.start - bytes.start % GRANULE_BYTES).min(end)..bytes.end.next_multiple_of(GRANULE_BYTES).min(end)
@@ -162,7 +167,8 @@ impl Keeper {
             .write(true)
             .mode(0o600)
             .custom_flags(libc::O_TMPFILE)
-            .open(&source.place.state_directory)?;
+            .open(&source.place.state_directory)
+            .map_err(|error| in_directory(&source.place, &error))?;
         Ok(Self { source, scratch, scratch_bytes: 0, saved: BTreeMap::new() })
     }
 
@@ -210,7 +216,9 @@ impl Keeper {
             for (at, granule) in granules.zip(self.read_disk(piece)?.chunks(GRANULE_BYTES as usize)) {
                 let Entry::Vacant(entry) = self.saved.entry(at) else { continue };
                 if entry.insert((!is_zero(granule)).then(|| (self.scratch_bytes, crc32c::crc32c(granule)))).is_some() {
-                    self.scratch.write_all_at(granule, self.scratch_bytes)?;
+                    self.scratch
+                        .write_all_at(granule, self.scratch_bytes)
+                        .map_err(|error| in_directory(&self.source.place, &error))?;
                     self.scratch_bytes += GRANULE_BYTES;
                 }
             }

@@ -43,6 +43,7 @@ mod peer_listener;
 mod remembered;
 mod resource;
 mod resync_order;
+pub(crate) mod shared_port;
 mod snapshot_store;
 pub mod specification;
 #[cfg(test)]

@@ -16,9 +16,11 @@ use super::access::{Guarded, NbdTls};
 use super::exports::Exports;
 use super::framing::Framing;
 use super::inbox::Inbox;
+use super::shared_port::Negotiated;
 use super::specification::NbdLimits;
 use super::stream::{Break, Stream};
 use super::tag::Tag;
+use super::tunnel::Tunnel;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
@@ -33,7 +35,7 @@ use crate::replica::action::Closing;
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// How long a client may take to open an export.
-const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(30);
 
 /// What a client has open, by the index of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +81,7 @@ pub(super) struct NbdClient {
 }
 
 impl NbdClient {
-    /// A client that has just connected; the server speaks first.
+    /// A client to which nothing has been sent yet. [`Self::greet`] or [`Self::resume`] comes next.
     pub(super) fn new(
         id: u64,
         socket: Descriptor,
@@ -89,15 +91,12 @@ impl NbdClient {
         limits: &NbdLimits,
         now: Instant,
     ) -> Self {
-        let offer = tls.as_ref().map_or(Tls::Off, |tls| if tls.is_required { Tls::Required } else { Tls::Optional });
-        let mut client = Self {
+        let offer = NbdTls::offer(tls.as_ref());
+        Self {
             id,
             host,
             stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
-            session: Session::with_tls(
-                Limits { payload_bytes_in_flight_max: limits.client_bytes, ..Limits::default() },
-                offer,
-            ),
+            session: Session::with_tls(session_limits(limits), offer),
             tls,
             open: None,
             negotiate_by: now + NEGOTIATION_PATIENCE,
@@ -111,15 +110,32 @@ impl NbdClient {
             has_taken_leave: false,
             makes_room: false,
             has_asked: false,
-        };
+        }
+    }
+
+    /// Begins the negotiation: the server speaks first.
+    pub(super) fn greet(&mut self) {
         let mut outputs = Vec::new();
-        client.session.greeting(&mut outputs);
+        self.session.greeting(&mut outputs);
         for output in outputs {
             if let Output::Send(bytes) = output {
-                client.send(bytes);
+                self.send(bytes);
             }
         }
-        client
+    }
+
+    /// Continues a negotiation that the shared port began. The options answered there are replayed without a reply.
+    pub(super) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
+        let Negotiated { tls, answered, unanswered } = negotiated;
+        if let Some(connection) = tls {
+            self.session = Session::with_tls(session_limits(limits), Tls::Started);
+            self.stream.start_tls(connection.into());
+        }
+        self.session.push(answered);
+        self.is_stalled = true;
+        self.step(exports, &mut Vec::new());
+        self.session.push(unanswered);
+        self.is_stalled = true;
     }
 
     /// Bytes of payload that it holds: of its commands, and of replies that it has not taken.
@@ -167,7 +183,8 @@ impl NbdClient {
         }
         let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
         self.active_at = exports.now;
-        self.session.handle(&Guarded { exports, allowed, tunnel: self.stream.tunnel() }, outputs);
+        let certificate = self.stream.tunnel().and_then(Tunnel::certificate);
+        self.session.handle(&Guarded { exports, allowed, certificate }, outputs);
         self.is_stalled = self.session.wants_pause();
         // A new request begins with the next byte: from here on its payload can be foreseen.
         if self.stream.inbox.framing() == Framing::Opaque
@@ -307,6 +324,10 @@ impl NbdClient {
     fn may_take(&self) -> bool {
         !self.is_closing && self.stream.waiting_bytes() <= self.reply_bytes_max
     }
+}
+
+fn session_limits(limits: &NbdLimits) -> Limits {
+    Limits { payload_bytes_in_flight_max: limits.client_bytes, ..Limits::default() }
 }
 
 /// The name of a command towards the machine: client, slot, and whether data is the answer.

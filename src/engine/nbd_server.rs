@@ -9,7 +9,8 @@
 //! Not here: their memory (`nbd_clients`).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use super::exports::Exports;
 use super::handle::EngineError;
 use super::nbd_client::{NbdClient, Open, parts, request_id};
 use super::nbd_clients::Clients;
+use super::shared_port::Negotiated;
 use super::specification::{NbdLimits, NbdListen};
 use super::stream::{self, Break, Stream};
 use super::tag::Tag;
@@ -44,7 +46,7 @@ const STRIDE_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 
 /// From so many percent of the process's descriptors on no client is taken: the rest is for the admin socket, peers, disks and
 /// handlers.
-const RESERVED_PERCENT: u64 = 75;
+pub(super) const RESERVED_PERCENT: u64 = 75;
 
 /// From so many percent on a resource keeps only [`SILENT_MAX`] clients that have opened nothing, so that those of all
 /// resources together leave room for clients that do something.
@@ -108,6 +110,8 @@ impl Drop for Listener {
 pub(super) struct NbdServer {
     pool: BufferPool,
     listeners: Vec<Listener>,
+    /// The daemon's port for all resources. Its clients arrive through [`Self::take_over`].
+    pub(super) shared_port: Option<SocketAddr>,
     tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
@@ -144,6 +148,7 @@ impl NbdServer {
         Ok(Self {
             pool,
             listeners,
+            shared_port: None,
             tls,
             is_accepting: true,
             next_client: 0,
@@ -161,7 +166,8 @@ impl NbdServer {
     /// How an export is reached; `own` stands for "any address".
     pub(super) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
         let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
-        self.listeners.iter().map(move |listener| listener.place.uri(export, own, requires_tls))
+        let places = self.listeners.iter().map(|listener| listener.place.clone());
+        places.chain(self.shared_port.map(NbdListen::Tcp)).map(move |place| place.uri(export, own, requires_tls))
     }
 
     /// Accepts on every listener that does not. Whoever comes while somebody makes room waits outside until that one's descriptor is
@@ -194,21 +200,52 @@ impl NbdServer {
                 None
             }
             NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
-            NbdListen::Tcp(_) => {
-                if let Err(error) = tcp::configure(&socket, &CLIENT_OPTIONS) {
-                    tracing::warn!(%error, "a client that vanishes may not be noticed");
-                }
-                tcp::peer_address(&socket).ok().map(|address| address.ip().to_string())
-            }
+            NbdListen::Tcp(_) => prepare_tcp(&socket),
         };
+        if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
+            client.greet();
+            self.clients.insert(client);
+        }
+    }
+
+    /// Takes a client of the shared port that is about to open one of this resource's exports.
+    pub(super) fn take_over(
+        &mut self,
+        socket: OwnedFd,
+        negotiated: Negotiated,
+        exports: &Exports<'_>,
+        ring: &mut Ring,
+    ) {
+        if !self.is_accepting {
+            return;
+        }
+        let host = prepare_tcp(&socket);
+        if let Some(mut client) = self.admit(socket, host, self.tls.clone(), exports.now, ring) {
+            client.resume(negotiated, &self.clients.limits, exports);
+            self.clients.insert(client);
+        }
+    }
+
+    /// A new client, if the limits allow one.
+    fn admit(
+        &mut self,
+        socket: OwnedFd,
+        host: Option<String>,
+        tls: Option<NbdTls>,
+        now: Instant,
+        ring: &mut Ring,
+    ) -> Option<NbdClient> {
         let half = self.clients.limits.clients.div_ceil(2);
         if host.is_some() && self.clients.iter().filter(|client| client.host == host).count() >= half {
             tracing::warn!(host, "a client was turned away: its host has {half} connections already");
-        } else if self.make_room(percent_in_use(&socket), now, ring) {
-            self.adopt(socket.into(), host, tls, now);
-        } else {
-            tracing::warn!(clients = self.clients.iter().len(), "a client was turned away");
+            return None;
         }
+        if !self.make_room(percent_in_use(&socket), now, ring) {
+            tracing::warn!(clients = self.clients.iter().len(), "a client was turned away");
+            return None;
+        }
+        self.next_client += 1;
+        Some(NbdClient::new(self.next_client, socket.into(), host, tls, &self.pool, &self.clients.limits, now))
     }
 
     /// Whether one more client may come. If there are too many, who has been opening nothing for longest goes: connections
@@ -226,11 +263,6 @@ impl NbdServer {
             oldest.give_up("others wait for its place, and it opened no export", now, ring);
         }
         !is_full || silent > 0
-    }
-
-    fn adopt(&mut self, socket: Descriptor, host: Option<String>, tls: Option<NbdTls>, now: Instant) {
-        self.next_client += 1;
-        self.clients.insert(NbdClient::new(self.next_client, socket, host, tls, &self.pool, &self.clients.limits, now));
     }
 
     /// `take` gives a client's stream what has come for it.
@@ -406,6 +438,14 @@ impl NbdServer {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         earlier(self.clients.next_deadline(), self.status.next_deadline())
     }
+}
+
+/// Sets the options of a TCP client's socket, and returns the client's host.
+fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
+    if let Err(error) = tcp::configure(socket, &CLIENT_OPTIONS) {
+        tracing::warn!(%error, "a client that vanishes may not be noticed");
+    }
+    tcp::peer_address(socket).ok().map(|address| address.ip().to_string())
 }
 
 /// A client has opened something, or has gone; what the machine has to know of that.

@@ -13,6 +13,7 @@
 
 mod check_resize;
 mod device;
+mod old_end;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use crate::model::units::BLOCK_BYTES;
 
 pub use self::check_resize::check_resize;
 pub use self::device::Found;
+pub(crate) use self::old_end::find_old_end;
 
 /// Where a volume's metadata is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -383,7 +385,7 @@ pub fn wipe_md(place: &MetadataPlace) -> Result<String, OfflineError> {
 pub fn get_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError> {
     on_device(place, true, async |device| {
         let (superblock, _) = device.read_superblock().await?;
-        Ok(dump::get_gi(&superblock, peer) + "\n")
+        Ok(dump::get_gi(&superblock, peer_entry(&superblock, peer)) + "\n")
     })
 }
 
@@ -394,7 +396,7 @@ pub fn get_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError
 pub fn show_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError> {
     on_device(place, true, async |device| {
         let (superblock, _) = device.read_superblock().await?;
-        Ok(dump::show_gi(&superblock, peer))
+        Ok(dump::show_gi(&superblock, peer_entry(&superblock, peer)))
     })
 }
 
@@ -404,6 +406,7 @@ pub fn show_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineErro
 /// There is no metadata, or the line is none.
 pub fn set_gi(place: &MetadataPlace, peer: usize, line: &str) -> Result<String, OfflineError> {
     change(place, |superblock, _| {
+        let peer = peer_entry(superblock, peer);
         let before = dump::get_gi(superblock, peer);
         dump::set_gi(superblock, peer, line)?;
         Ok(format!("previously {before}\nset GI to  {}\n", dump::get_gi(superblock, peer)))
@@ -456,6 +459,15 @@ fn applied_text(applied: &Applied, bytes_per_bit: u32) -> String {
         text += &format!("Marked additional {megabytes} MB as out-of-sync based on AL.\n");
     }
     text
+}
+
+/// The entry of the peer table that belongs to the configured peer. If new addresses have reversed the node ids, the
+/// disk has the peer's id as its own until it is attached again; the peer is then the owner of the bitmap slot.
+pub(crate) fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
+    if superblock.node_id.is_none_or(|own| own.index() != peer) {
+        return peer;
+    }
+    superblock.peers.iter().position(|entry| entry.bitmap_index.is_some()).unwrap_or(peer)
 }
 
 /// Changes the superblock alone.

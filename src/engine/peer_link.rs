@@ -23,11 +23,13 @@ use super::peer_listener::PeerListener;
 use super::specification::{LOCK_PATIENCE, LinkTls, PeerAddresses};
 use super::stream::{Break, Stream};
 use super::tag::Tag;
+use crate::control::status::PeerStatus;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Ring};
 use crate::io::tcp::{self, SocketError};
 use crate::model::ids::SocketId;
+use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
 use crate::replica::action::Closing;
 use crate::replica::event::Event;
@@ -49,6 +51,8 @@ pub(super) struct PeerLinks {
     next_socket: u64,
     dials: BTreeMap<u64, Dial>,
     sockets: BTreeMap<u64, Socket>,
+    /// Why the last incoming connection was closed before the machine heard of it.
+    rejection: Option<String>,
     /// Empty, and kept to be used again.
     pieces: Vec<Bytes>,
 }
@@ -116,6 +120,7 @@ impl PeerLinks {
             next_socket: 0,
             dials,
             sockets,
+            rejection: None,
             pieces: Vec::new(),
         };
         // The ring of a daemon that was killed holds its ports until its last operation is done.
@@ -176,6 +181,10 @@ impl PeerLinks {
         let Ok(address) = tcp::peer_address(&connection) else { return };
         let Some(peer) = self.peers.iter().position(|peer| is_same_host(peer.peer.ip(), address.ip())) else {
             tracing::warn!(%address, "a connection from a stranger was closed");
+            self.rejection = Some(format!(
+                "a connection from {} was rejected: that is not the peer's configured address",
+                address.ip()
+            ));
             return;
         };
         if self.sockets.len() >= SOCKETS_MAX {
@@ -185,6 +194,7 @@ impl PeerLinks {
         if let Err(error) = tcp::configure(&connection, &self.peers[peer].stream) {
             tracing::debug!(%error, "accepted socket");
         }
+        self.rejection = None;
         events.extend(self.insert(connection.into(), Origin::Accepted(peer), now));
     }
 
@@ -216,6 +226,16 @@ impl PeerLinks {
             Origin::Dialled(_) => (ClientConnection::new(client, name.clone())?.into(), name),
             Origin::Accepted(_) => (ServerConnection::new(server)?.into(), name),
         })
+    }
+
+    /// Adds to the status of an unreachable peer why it cannot connect to this node either, if that is known.
+    pub(super) fn add_obstacle(&self, peer: &mut PeerStatus) {
+        let obstacle = self.listeners.values().find_map(PeerListener::failure).or(self.rejection.as_deref());
+        if let (Some(obstacle), Some(reason), ConnectionState::WfConnection) =
+            (obstacle, &mut peer.reason, peer.connection)
+        {
+            *reason = format!("{reason}; {obstacle}");
+        }
     }
 
     /// Whether the machine has sockets, and all of them have TLS.
@@ -253,8 +273,13 @@ impl PeerLinks {
     pub(super) fn on_dialled(&mut self, id: u64, completion: &Completion, now: Instant, events: &mut VecDeque<Event>) {
         let Some(Dial { peer, socket }) = self.dials.remove(&id) else { return };
         match &completion.result {
-            Ok(_) => events.extend(self.insert(socket, Origin::Dialled(peer), now)),
-            Err(error) => events.push_back(Event::DialFailed { peer, reason: error.to_string() }),
+            Ok(_) => {
+                self.rejection = None;
+                events.extend(self.insert(socket, Origin::Dialled(peer), now));
+            }
+            Err(error) => {
+                events.push_back(Event::DialFailed { peer, reason: format!("{}: {error}", self.peers[peer].peer) })
+            }
         }
     }
 
@@ -326,6 +351,9 @@ impl PeerLinks {
     pub(super) fn on_ended(&mut self, ended: Ended, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Some(socket) = self.sockets.get_mut(&ended.socket.0) else { return };
         if let Some(Unproven { origin, .. }) = socket.unproven.take() {
+            if let Origin::Accepted(_) = origin {
+                self.rejection = Some(format!("an incoming connection failed: {}", ended.reason));
+            }
             events.extend(
                 origin.event(Err(format!("{}; has it `tls yes` too, and a certificate for its name?", ended.reason))),
             );

@@ -38,6 +38,8 @@ pub(super) struct PeerListener {
     is_waiting: bool,
     /// When to try again to open.
     retry_at: Option<Instant>,
+    /// Why the last attempt to open failed.
+    failure: Option<String>,
 }
 
 impl PeerListener {
@@ -52,6 +54,7 @@ impl PeerListener {
             is_open: false,
             is_waiting: false,
             retry_at: None,
+            failure: None,
         })
     }
 
@@ -87,6 +90,7 @@ impl PeerListener {
                     tracing::warn!(%error, "peers cannot connect; it is tried again");
                 }
                 self.retry_at = Some(now + TAKEN_RETRY_INTERVAL);
+                self.failure = Some(error.to_string());
             }
         }
     }
@@ -99,6 +103,11 @@ impl PeerListener {
             tracing::warn!(%error, address = %self.address, "peers can still connect");
         }
         self.is_open = false;
+    }
+
+    /// Why peers cannot connect although they are expected.
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.retry_at.and(self.failure.as_deref())
     }
 
     /// When `set` must be called at the latest.

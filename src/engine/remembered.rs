@@ -35,6 +35,12 @@ pub(super) fn read(file: &Path, disk: &Path) -> Option<RememberedSizes> {
     parse(std::str::from_utf8(&bytes).ok()?, disk)
 }
 
+/// The sizes in the file, whichever disk they were written for.
+pub(super) fn sizes_of_any_disk(file: &Path) -> Vec<u64> {
+    let bytes = file.to_str().and_then(|file| files::read(file).ok()).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.split_once('\t')?.0.parse().ok()).collect()
+}
+
 fn parse(text: &str, disk: &Path) -> Option<RememberedSizes> {
     let mut sizes = text.lines().filter_map(|line| {
         let (bytes, path) = line.split_once('\t')?;

@@ -14,6 +14,7 @@
 //! quiet one.
 
 mod checkpoints;
+mod shared_port;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,7 +37,7 @@ use super::nbd_server::NbdServer;
 use super::peer_link::PeerLinks;
 use super::remembered;
 use super::snapshot_store::SnapshotStore;
-use super::specification::{PeerAddresses, ResourceSpec};
+use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use super::stream::{Break, QUIET_PATIENCE, Stream};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
@@ -46,7 +47,7 @@ use crate::io::block_file::Punted;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
 use crate::io::ring::{Completion, Operation, Ring};
-use crate::model::ids::{CommandId, RequestId};
+use crate::model::ids::{CheckpointId, CommandId, RequestId};
 use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
 use crate::replica::action::{Action, LogLevel};
@@ -113,6 +114,8 @@ pub(super) struct ResourceLoop {
     meters: [Meter; 2],
     handshakes: Handshakes,
     images: Option<Images>,
+    /// The checkpoint whose images ended last, and why. A client that asks for them is told.
+    ended_images: Option<(CheckpointId, String)>,
     /// The last wait was shorter than `busy_poll`.
     is_busy: bool,
     snapshots: SnapshotStore,
@@ -125,19 +128,23 @@ pub(super) struct ResourceLoop {
 }
 
 impl ResourceLoop {
-    pub(super) fn new(spec: ResourceSpec, post: Post) -> Result<Self, EngineError> {
+    pub(super) fn new(spec: ResourceSpec, extensions: Extensions, post: Post) -> Result<Self, EngineError> {
         let pool = BufferPool::new();
         let patience = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
         need_certificates(&spec, &spec.peers)?;
         let links =
             PeerLinks::new(&spec.peers, spec.link_tls.clone(), patience, pool.clone()).map_err(EngineError::Listen)?;
-        let nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
+        let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
+        nbd.shared_port = extensions.shared_port;
+        let mut resource = Resource::new(spec.settings.clone());
+        resource.set_digests(extensions.digests);
+        extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);
         let ring = Ring::new(RING_ENTRIES)?;
         spec.resync_order.enter(&spec.settings.name, &spec.settings.volumes, &post);
         Ok(Self {
-            resource: Resource::new(spec.settings.clone()),
+            resource,
             now: clock::now(),
             events: found.into(),
             actions: Vec::new(),
@@ -159,6 +166,7 @@ impl ResourceLoop {
             meters: Default::default(),
             handshakes: Handshakes::default(),
             images: None,
+            ended_images: None,
             is_busy: false,
             snapshots,
             snapshot_expires_at: Some(clock::now()),
@@ -330,6 +338,7 @@ impl ResourceLoop {
             disks: &self.disks,
             undo_shown: &self.undo_shown,
             images: self.images.as_ref(),
+            ended_images: self.ended_images.as_ref(),
             now: self.now,
         };
         act(&mut self.nbd, &exports, &mut self.events, &mut self.ring)
@@ -493,6 +502,9 @@ impl ResourceLoop {
     fn on_control(&mut self, message: Control) {
         match message {
             Control::Command { id, command, answer } => self.on_command(id, command, answer),
+            Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
+            Control::DiskReason { volume, sentence } => self.reasons.set(volume, Some(sentence)),
+            Control::SharedPort(message) => self.on_shared_port(message),
             Control::Manager(event) => self.events.push_back(event),
             Control::Attach { id, volume, answer } => self.begin_attach(id, volume, answer),
             Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
@@ -567,6 +579,7 @@ impl ResourceLoop {
     }
 
     fn on_answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
         self.reasons.complete(id, &result);
         if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
             self.spec.resync_order.enter(&settings.name, &settings.volumes, &self.post);
@@ -584,6 +597,7 @@ impl ResourceLoop {
         for (peer, ends) in status.peers.iter_mut().zip(&self.spec.peers) {
             peer.path =
                 Some(PathStatus { this_host: ends.mine, remote_host: ends.peer, has_tls: self.links.are_encrypted() });
+            self.links.add_obstacle(peer);
         }
         let names = names(&self.spec.settings);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
@@ -597,7 +611,7 @@ impl ResourceLoop {
             if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
                 volume.reason = match self.opening[index] {
                     Some(_) => Some("it is being opened, and has not answered yet".to_owned()),
-                    None => self.reasons.of(index).map(str::to_owned),
+                    None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
                 };
             }
             volume.nbd = self.nbd.uris(name, own).collect();

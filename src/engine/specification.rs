@@ -16,6 +16,7 @@ use crate::control::status::events::HandlerCall;
 use crate::io::descriptor::Descriptor;
 use crate::io::tcp::StreamOptions;
 use crate::nbd::uri;
+use crate::replica::digests::Digests;
 use crate::replica::settings::Settings;
 
 /// How long an attach waits for the lock of a backing device. A daemon that was killed holds it until the last of its
@@ -64,6 +65,17 @@ pub struct ResourceSpec {
     pub lock_patience: Duration,
     /// Where what this node loses in a split brain is kept; `None`: nowhere, and no resync that would discard it begins.
     pub undo: Option<UndoSpec>,
+}
+
+/// What the daemon gives a resource besides its [`ResourceSpec`], which is public and cannot gain fields.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Extensions {
+    /// One for each peer. If empty, the algorithms of the settings are used.
+    pub(crate) digests: Vec<Digests>,
+    /// Volumes, by index, that this node last attached under the id that its peer has now.
+    pub(crate) swapped_node_ids: Vec<usize>,
+    /// The port that serves all resources by export name, for the status.
+    pub(crate) shared_port: Option<SocketAddr>,
 }
 
 /// What the NBD clients of a resource may take.

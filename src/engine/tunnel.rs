@@ -9,7 +9,7 @@ use std::io::{self, BufRead, Write};
 use bytes::{BufMut, Bytes};
 use rustls::Connection;
 use rustls::client::verify_server_name;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
 use super::outbox::Outbox;
@@ -27,6 +27,11 @@ pub(super) struct Tunnel {
     /// For each batch that has not left: where it ends among the socket's bytes, and in the plain text.
     ends: VecDeque<(u64, u64)>,
     plain_sent: u64,
+}
+
+/// Whether a certificate, which a handshake has verified, is valid for this name.
+pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+    ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, name)).is_ok()
 }
 
 impl Tunnel {
@@ -82,8 +87,12 @@ impl Tunnel {
 
     /// Whether the other end has shown a certificate that is valid for this name.
     pub(super) fn is_from(&self, name: &ServerName<'_>) -> bool {
-        let own = self.connection.peer_certificates().and_then(<[_]>::first);
-        own.is_some_and(|own| ParsedCertificate::try_from(own).and_then(|own| verify_server_name(&own, name)).is_ok())
+        self.certificate().is_some_and(|certificate| is_valid_for(certificate, name))
+    }
+
+    /// The certificate that the other end has shown.
+    pub(super) fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        self.connection.peer_certificates()?.first()
     }
 
     fn move_records(&mut self, socket: &mut Outbox) -> io::Result<()> {

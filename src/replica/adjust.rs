@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use super::Resource;
 use super::action::LogLevel;
-use super::link::{Connection, Phase};
+use super::digests::Digests;
+use super::link::{Connection, Peer, Phase};
 use super::refusal::Refusal;
 use super::settings::{PeerSettings, VolumeSettings};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::state::{ConnectionState, Role};
-use crate::wire::auth::DigestAlgorithm;
+use crate::wire::auth::Hash;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, Protocol, ReplicationProtocol};
 
@@ -25,26 +26,23 @@ use crate::wire::packet::{Packet, Protocol, ReplicationProtocol};
 const VERSION_MIN: u32 = 100;
 
 /// Whether a handshake finds the same with both.
-fn agree(before: &PeerSettings, after: &PeerSettings) -> bool {
+fn agree(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
     let compared = |settings: &PeerSettings| {
-        (
-            (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.integrity),
-            (settings.verify_alg.clone(), settings.csums, settings.authentication.clone()),
-        )
+        (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.verify_alg.clone())
     };
-    compared(before) == compared(after)
+    compared(&now.settings) == compared(wanted) && now.digests == *digests
 }
 
 impl Resource {
     /// Uses these settings from now on, or changes nothing.
     pub(super) fn adjust(
         &mut self,
-        peers: Vec<PeerSettings>,
+        peers: Vec<(PeerSettings, Digests)>,
         volumes: Vec<VolumeSettings>,
         suspend_without_data: bool,
     ) -> Result<(), Refusal> {
-        for (peer, wanted) in peers.iter().enumerate().take(self.peers.len()) {
-            self.refuse_net_options(peer, wanted)?;
+        for (peer, (wanted, digests)) in peers.iter().enumerate().take(self.peers.len()) {
+            self.refuse_net_options(peer, wanted, digests)?;
         }
         // What is frozen for want of data stays so until data comes, or an operator resumes.
         self.settings.suspend_without_data = suspend_without_data;
@@ -53,8 +51,8 @@ impl Resource {
             state.settings = settings;
         }
         let mut tells_all = false;
-        for (peer, wanted) in peers.into_iter().enumerate().take(self.peers.len()) {
-            tells_all |= self.take_net_options(peer, wanted);
+        for (peer, (wanted, digests)) in peers.into_iter().enumerate().take(self.peers.len()) {
+            tells_all |= self.take_net_options(peer, wanted, digests);
         }
         for (volume, before) in paces.into_iter().enumerate() {
             if tells_all || before != self.volumes[volume].settings.resync {
@@ -65,9 +63,10 @@ impl Resource {
     }
 
     /// True if what a handshake compares has changed.
-    fn take_net_options(&mut self, peer: usize, wanted: PeerSettings) -> bool {
+    fn take_net_options(&mut self, peer: usize, wanted: PeerSettings, digests: Digests) -> bool {
         let before = self.own_protocol(peer);
-        let is_same = agree(&self.peers[peer].settings, &wanted);
+        let is_same = agree(&self.peers[peer], &wanted, &digests);
+        self.peers[peer].digests = digests;
         self.peers[peer].settings = wanted;
         if is_same {
             return false;
@@ -88,9 +87,11 @@ impl Resource {
         true
     }
 
-    fn refuse_net_options(&self, peer: usize, wanted: &PeerSettings) -> Result<(), Refusal> {
-        let now = &self.peers[peer].settings;
-        let Some(link) = self.peers[peer].link().filter(|_| !agree(now, wanted)) else { return Ok(()) };
+    fn refuse_net_options(&self, peer: usize, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
+        let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
+        let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
+            return Ok(());
+        };
         if !matches!(link.phase, Phase::Up) || self.is_shaking_hands(peer) {
             let sentence = "the nodes are comparing what they have; try again";
             return Err(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -99,11 +100,12 @@ impl Resource {
         let is_verifying = states().any(|conn| matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT));
         let is_resyncing = states().any(|conn| conn.is_syncing()) && !is_verifying;
         let both_primary = self.role == Role::Primary && self.peers[peer].role == Role::Primary;
-        let is_told = |settings: &PeerSettings| (settings.protocol, settings.allow_two_primaries, settings.integrity);
+        let is_told = |settings: &PeerSettings| (settings.protocol, settings.allow_two_primaries);
         let name = &self.settings.name;
         let rows = [
             (
-                link.version < VERSION_MIN && is_told(now) != is_told(wanted),
+                link.version < VERSION_MIN
+                    && (is_told(now) != is_told(wanted) || in_use.integrity != digests.integrity),
                 ConfigurationRefusal::OnlineChangeNeedsPeer,
                 format!("disconnect {name}    (then adjust on both nodes)"),
             ),
@@ -123,7 +125,7 @@ impl Resource {
                 format!("wait-sync {name}"),
             ),
             (
-                is_resyncing && now.csums != wanted.csums,
+                is_resyncing && in_use.csums != digests.csums,
                 ConfigurationRefusal::CsumsDuringResync,
                 format!("wait-sync {name}"),
             ),
@@ -136,7 +138,7 @@ impl Resource {
 
     /// The peer's operator has changed what the two compare when they meet: it holds for what the peer sends from here on.
     pub(super) fn on_protocol_update(&mut self, peer: usize, theirs: Protocol) {
-        let digest = DigestAlgorithm::from_name(&theirs.integrity_alg).map_or(0, DigestAlgorithm::bytes);
+        let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
         self.peers[peer].has_new_terms = true;
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.data_reader.set_digest_bytes(digest);

@@ -103,6 +103,7 @@ impl Resource {
             return;
         }
         self.set_disk_state(volume, DiskState::Attaching);
+        self.volumes[volume].dropped_because = None;
         self.volumes[volume].measured = Some(facts);
         self.volumes[volume].user_sectors = self.volumes[volume].settings.size_sectors;
         self.read_superblock(volume, command, facts, sizes, Vec::new());
@@ -169,7 +170,8 @@ impl Resource {
         let size = sizes.remove(0);
         let judged = UnverifiedSuperblock::decode(bytes)
             .and_then(|unverified| unverified.judge(placement, size))
-            .and_then(|(superblock, layout)| {
+            .and_then(|(mut superblock, layout)| {
+                self.swap_node_ids(volume, &mut superblock);
                 let peers: Vec<_> = self.settings.peers.iter().map(|peer| peer.node_id).collect();
                 superblock.check_granularity()?;
                 superblock.check_node(self.settings.node_id, &peers)?;
@@ -196,6 +198,9 @@ impl Resource {
                 let stage = Stage::Log(Box::new(superblock), layout);
                 self.volumes[volume].attach = Some(Attach { command, facts, stage });
                 self.read_metadata(volume, offset, bytes);
+            }
+            Err(SuperblockError::NodeId { configured, found }) => {
+                self.fail_attach(volume, command, super::node_ids::refusal(configured, found));
             }
             Err(error) => {
                 let refusal = Refusal::configuration(ConfigurationRefusal::NoMetadata, error.to_string());
@@ -430,6 +435,7 @@ impl Resource {
         };
         let state = &mut self.volumes[volume];
         state.remembered = from_metadata;
+        state.may_swap_node_ids = false;
         state.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         let reachable = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if self.role == Role::Primary && !reachable && from_metadata < DiskState::UpToDate {

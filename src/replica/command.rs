@@ -1,7 +1,10 @@
 //! What operators ask for: one function a verb, and the commands that wait for something.
 
+use std::collections::BTreeMap;
+
 use super::Resource;
 use super::action::Action;
+use super::digests::Digests;
 use super::event::Command;
 use super::link::Connection;
 use super::metadata_writer::Then;
@@ -41,6 +44,8 @@ pub(super) struct Commands {
     parting_asked: bool,
     /// Connections to leave at the end of this event.
     pub(super) disconnect_now: Vec<usize>,
+    /// Digests for `Adjust` commands that have not arrived yet.
+    pub(super) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
 
 impl Commands {
@@ -117,7 +122,9 @@ impl Resource {
             Command::Abdicate => return self.abdicate(id),
             Command::Down => return self.begin_down(id),
             Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
-                let result = self.adjust(peers, volumes, suspend_without_data);
+                let staged = self.commands.staged_digests.remove(&id);
+                let digests = staged.unwrap_or_else(|| peers.iter().map(Digests::of).collect());
+                let result = self.adjust(peers.into_iter().zip(digests).collect(), volumes, suspend_without_data);
                 if result.is_ok() {
                     self.settings.handlers = handlers;
                 }
@@ -145,7 +152,7 @@ impl Resource {
         for peer in idle {
             self.peers[peer].discard_my_data = discard_my_data;
             self.peers[peer].without_undo = without_undo;
-            self.peers[peer].reason = None;
+            (self.peers[peer].reason, self.peers[peer].last_loss) = (None, None);
             self.start_connecting(peer, std::time::Duration::ZERO);
         }
         Ok(())
@@ -532,7 +539,9 @@ impl Resource {
     /// is Inconsistent and Connected. A volume that is to have no disk here has nothing to be synced.
     fn is_in_sync(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
+        // After a resize the source stays Connected until the resync of the added part has begun.
         view.conn == ConnectionState::Connected
+            && !self.is_to_sync_added(volume, peer)
             && view.pdsk == DiskState::UpToDate
             && (view.disk == DiskState::UpToDate || self.is_client(volume))
     }

@@ -11,7 +11,6 @@ use super::verify::Verdict;
 use super::volume::{Owner, Pending};
 use crate::model::time::Instant;
 use crate::model::units::SectorRange;
-use crate::wire::auth;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet};
 
@@ -127,7 +126,7 @@ impl Resource {
         let (is_answer, abandoned) = (state.is_answer, state.abandoned);
         self.forget_comparison(key);
         if !abandoned && let Some(algorithm) = self.verify_algorithm(peer) {
-            let own = result.as_ref().ok().map(|own| auth::digest(algorithm, own));
+            let own = result.as_ref().ok().map(|own| algorithm.digest(own));
             if is_answer {
                 // No data has zeroes for a digest.
                 let digest = own.unwrap_or_else(|| Bytes::from(vec![0; algorithm.bytes()]));

@@ -147,7 +147,11 @@ impl Resource {
         let now = self.now;
         if matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             let state = &mut self.peers[peer];
-            let before = state.turned_away.as_ref().map(|why| format!(" (last caller: {why})")).unwrap_or_default();
+            let before = match (&state.turned_away, &state.last_loss) {
+                (Some(why), _) => format!(" (last caller: {why})"),
+                (None, Some(why)) => format!(" (the last connection ended: {why})"),
+                (None, None) => String::new(),
+            };
             state.reason = Some(format!("cannot reach {}: {reason}{before}", state.settings.name));
         }
         self.establish(peer, |establish, _| establish.on_dial_failed(now, jitter));
@@ -191,7 +195,7 @@ impl Resource {
     fn begin_link(&mut self, peer: usize, pair: Pair) {
         let now = self.now;
         let state = &mut self.peers[peer];
-        (state.reason, state.turned_away) = (None, None);
+        (state.reason, state.turned_away, state.last_loss) = (None, None, None);
         state.receive = ReceiveEpochs::new();
         state.flushes_pending = 0;
         (state.received_bytes, state.serving_bytes) = (0, 0);
@@ -426,6 +430,7 @@ impl Resource {
         self.log(level, format!("connection to {name}: {reason}"));
         self.end_link(peer, state);
         self.peers[peer].reason = Some(reason.to_owned());
+        self.peers[peer].last_loss = Some(reason.to_owned());
         if !self.going_down {
             self.start_connecting(peer, RECONNECT_PAUSE);
         } else {
@@ -441,13 +446,14 @@ impl Resource {
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
         self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
         self.peers[peer].reason = Some(reason.to_owned());
+        self.peers[peer].last_loss = Some(reason.to_owned());
     }
 
     /// As `stand_alone`, unless it has yet to show the secret: nothing that a stranger says ends the search for the peer.
     pub(super) fn refuse_caller(&mut self, peer: usize, reason: &str) {
         let state = &self.peers[peer];
         let is_stranger = state.link().is_some_and(|link| match link.phase {
-            Phase::Features => state.settings.authentication.is_some(),
+            Phase::Features => state.digests.authentication.is_some(),
             Phase::Challenge(_) | Phase::Response(_) => true,
             Phase::Protocol | Phase::Introduction | Phase::Up => false,
         });
@@ -527,7 +533,8 @@ impl Resource {
         if self.volumes[volume].disk_state != DiskState::Negotiating {
             return;
         }
-        if self.may_show(volume).is_err() {
+        if let Err(refusal) = self.may_show(volume) {
+            self.volumes[volume].dropped_because = Some(refusal.sentence);
             return self.fail_disk(volume);
         }
         let remembered = self.volumes[volume].remembered;

@@ -36,7 +36,7 @@ use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::model::ids::{CommandId, SocketId, VolumeNumber};
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
-use crate::wire::auth::{equal, hmac};
+use crate::wire::auth::equal;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
 use crate::wire::packet::{Packet, Protocol, Word};
 
@@ -340,7 +340,7 @@ impl Resource {
                 let Some((version, features)) = agreed.ok().filter(|(_, both)| both.contains(Features::WORDS)) else {
                     return self.send_away(peer, "it does not know how to speak of a split brain");
                 };
-                let secret = self.peers[peer].settings.authentication.is_some();
+                let secret = self.peers[peer].digests.authentication.is_some();
                 let challenge = self.random.challenge();
                 let Some(speaker) = self.peers[peer].speaker() else { return };
                 (speaker.version, speaker.features) = (version, features);
@@ -352,14 +352,14 @@ impl Resource {
             }
             (Phase::Challenge(own), Packet::AuthChallenge(theirs)) if !equal(own, &theirs) => {
                 speaker.phase = Phase::Response(*own);
-                let Some((algorithm, secret)) = self.peers[peer].settings.authentication.clone() else { return };
-                let response = Packet::AuthResponse(hmac(algorithm, &secret, &theirs).into());
+                let Some((algorithm, secret)) = self.peers[peer].digests.authentication.clone() else { return };
+                let response = Packet::AuthResponse(algorithm.hmac(&secret, &theirs).into());
                 self.say_in_audience(peer, &response);
             }
             (Phase::Response(own), Packet::AuthResponse(theirs)) => {
                 let own = *own;
-                let authentication = self.peers[peer].settings.authentication.as_ref();
-                let expected = authentication.map(|(algorithm, secret)| hmac(*algorithm, secret, &own));
+                let authentication = self.peers[peer].digests.authentication.as_ref();
+                let expected = authentication.map(|(algorithm, secret)| algorithm.hmac(secret, &own));
                 if !expected.is_some_and(|expected| equal(&expected, &theirs)) {
                     return self.send_away(peer, "authentication failed");
                 }

@@ -452,7 +452,9 @@ impl Resource {
         if self.volumes[volume].disk_state == DiskState::Negotiating
             && self.view(volume, peer).conn == ConnectionState::Connected
         {
-            self.log(LogLevel::Error, format!("attach refused by the handshake: {sentence}"));
+            let sentence = format!("attach refused by the handshake: {sentence}");
+            self.volumes[volume].dropped_because = Some(sentence.clone());
+            self.log(LogLevel::Error, sentence);
             self.begin_close(volume);
             return;
         }
@@ -489,6 +491,7 @@ impl Resource {
         if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
             let sentence =
                 "the disk that is being attached is old, and the one that it was to be compared with is gone";
+            self.volumes[volume].dropped_because = Some(sentence.to_owned());
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {

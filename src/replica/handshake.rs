@@ -12,11 +12,12 @@ use bytes::Bytes;
 
 use super::Resource;
 use super::action::LogLevel;
+use super::digests::NamedHash;
 use super::link::Phase;
 use super::resize::stricter;
 use super::volume::Disk;
 use crate::model::state::{ConnectionState, DiskState};
-use crate::wire::auth::{DigestAlgorithm, equal, hmac};
+use crate::wire::auth::{Hash, equal};
 use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
 use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, QueueLimits, Sizes};
 
@@ -97,7 +98,7 @@ impl Resource {
             Ok(agreed) => agreed,
             Err(error) => return self.refuse_caller(peer, &error.to_string()),
         };
-        let authentication = self.peers[peer].settings.authentication.is_some();
+        let authentication = self.peers[peer].digests.authentication.is_some();
         let challenge = self.random.challenge();
         let link = self.peers[peer].link_mut().expect("a packet came from it");
         link.version = version;
@@ -122,16 +123,15 @@ impl Resource {
         if equal(&own, theirs) {
             return self.refuse_caller(peer, "Peer presented the same challenge!");
         }
-        let (algorithm, secret) =
-            self.peers[peer].settings.authentication.clone().expect("or no challenge is expected");
-        let response = Packet::AuthResponse(hmac(algorithm, &secret, theirs).into());
+        let (algorithm, secret) = self.peers[peer].digests.authentication.clone().expect("or no challenge is expected");
+        let response = Packet::AuthResponse(algorithm.hmac(&secret, theirs).into());
         self.send_connection(peer, Stream::Data, &response);
         self.peers[peer].link_mut().expect("a packet came from it").phase = Phase::Response(own);
     }
 
     fn on_response(&mut self, peer: usize, own: [u8; 64], theirs: &Bytes) {
-        let (algorithm, secret) = self.peers[peer].settings.authentication.clone().expect("or no response is expected");
-        let expected = hmac(algorithm, &secret, &own);
+        let (algorithm, secret) = self.peers[peer].digests.authentication.clone().expect("or no response is expected");
+        let expected = algorithm.hmac(&secret, &own);
         if theirs.len() != expected.len() {
             let reason = "expected AuthResponse payload of wrong size: is cram-hmac-alg the same on both nodes?";
             return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -179,7 +179,7 @@ impl Resource {
             dry_run: false,
             word: self.own_word(peer),
             allow_two_primaries: settings.allow_two_primaries,
-            integrity_alg: settings.integrity.map(DigestAlgorithm::name).unwrap_or_default().to_owned(),
+            integrity_alg: NamedHash::wire_name(self.peers[peer].digests.integrity.as_ref()),
         }
     }
 
@@ -209,7 +209,7 @@ impl Resource {
             let reason = format!("incompatible {option} settings: make `{option}` the same on both nodes");
             return self.refuse_terms(peer, &reason);
         }
-        let digest = DigestAlgorithm::from_name(&theirs.integrity_alg).map_or(0, DigestAlgorithm::bytes);
+        let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
         let link = self.peers[peer].link_mut().expect("a packet came from it");
         link.data_reader.set_digest_bytes(digest);
         link.peer_protocol = Some(theirs);

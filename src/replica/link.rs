@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::bitmap_exchange::Exchange;
 use super::congestion::CatchUp;
 use super::decided::{Audience, Decided};
+use super::digests::Digests;
 use super::divergence::SplitBrain;
 use super::establish::{Establish, Times};
 use super::handler::Handler;
@@ -316,6 +317,8 @@ impl PeerVolume {
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) settings: PeerSettings,
+    /// Used in place of the algorithms in `settings`.
+    pub(super) digests: Digests,
     /// WFReportParams and below; above it the volumes' own states count.
     pub(super) conn: ConnectionState,
     pub(super) connection: Connection,
@@ -325,6 +328,8 @@ pub(super) struct Peer {
     pub(super) reason: Option<String>,
     /// Why the last caller was turned away. If it was the peer, it may have given up since.
     pub(super) turned_away: Option<String>,
+    /// Why the last connection ended. It is added to the reason of each failed attempt to connect again.
+    pub(super) last_loss: Option<String>,
     /// Its last sign of life on a connection that has ended.
     pub(super) last_seen: Option<Instant>,
     pub(super) discard_my_data: bool,
@@ -365,6 +370,7 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(settings: PeerSettings, volumes: usize) -> Self {
         Self {
+            digests: Digests::of(&settings),
             settings,
             conn: ConnectionState::StandAlone,
             connection: Connection::Off,
@@ -372,6 +378,7 @@ impl Peer {
             volumes: (0..volumes).map(|_| PeerVolume::new()).collect(),
             reason: None,
             turned_away: None,
+            last_loss: None,
             last_seen: None,
             discard_my_data: false,
             has_new_terms: false,

@@ -37,6 +37,11 @@ impl Marks {
         self.marks[(self.newest + MARKS - 1) % MARKS]
     }
 
+    /// Whether nothing has been done for at least nine seconds. Progress within [`APART`] of a mark leaves no new one.
+    pub(super) fn is_idle(&self, now: Instant) -> bool {
+        now.since(self.marks[self.newest].0) >= 4 * APART
+    }
+
     /// The oldest mark.
     pub(super) fn oldest(&self) -> (Instant, u64) {
         self.marks[(self.newest + 1) % MARKS]

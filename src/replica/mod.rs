@@ -22,6 +22,7 @@
 pub mod action;
 pub mod block_status;
 pub mod checkpoints;
+pub(crate) mod digests;
 pub mod divergence;
 pub mod event;
 pub mod handler;
@@ -61,6 +62,7 @@ mod link;
 mod marks;
 mod metadata_move;
 mod metadata_writer;
+mod node_ids;
 mod owed;
 mod packet;
 mod peer_read;
@@ -91,6 +93,7 @@ mod verify;
 mod verify_source;
 mod verify_target;
 mod volume;
+mod why_causes;
 mod wishes;
 
 #[cfg(test)]

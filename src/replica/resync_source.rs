@@ -20,7 +20,6 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::model::zeroes::is_zero;
-use crate::wire::auth;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
@@ -254,9 +253,9 @@ impl Resource {
     fn answer_source_read(&mut self, read: usize, payload: Bytes) {
         let SourceRead { volume, peer, range, block_id, thin, .. } = self.resync_reads[read];
         let digest = self.resync_reads[read].digest.take();
-        let algorithm = self.peers[peer].settings.csums;
+        let algorithm = self.peers[peer].digests.csums.as_ref().map(|csums| csums.hash);
         if let (Some(theirs), Some(algorithm)) = (digest, algorithm)
-            && auth::digest(algorithm, &payload) == theirs
+            && algorithm.digest(&payload) == theirs
         {
             self.clear_bits(volume, peer, range);
             self.note_same(volume, peer, range);
@@ -265,6 +264,9 @@ impl Resource {
             return self.forget_source_read(read);
         }
         if thin && is_zero(&payload) {
+            if self.keeps_holes(volume, peer) {
+                self.peers[peer].volumes[volume].sectors_sent += range.sectors;
+            }
             let packet = Packet::ResyncDeallocated { sector: range.start, bytes: range.bytes() as u32 };
             self.send(peer, Stream::Data, volume, &packet);
         } else {
@@ -414,8 +416,8 @@ impl Resource {
     /// The digest that our data carries on this connection.
     pub(super) fn integrity_digest(&self, peer: usize, payload: &Bytes) -> Bytes {
         let version = self.version(peer);
-        match self.peers[peer].settings.integrity {
-            Some(algorithm) if version >= 87 => auth::digest(algorithm, payload),
+        match &self.peers[peer].digests.integrity {
+            Some(integrity) if version >= 87 => integrity.hash.digest(payload),
             _ => Bytes::new(),
         }
     }

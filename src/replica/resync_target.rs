@@ -16,6 +16,7 @@ use super::metadata_writer::Then;
 use super::rate::{Controller, TICK};
 use super::request::Content;
 use super::resync::{Asked, Resync, Side, Target, Written};
+use super::settings::VolumeSettings;
 use super::state::View;
 use super::volume::{Owner, Pending};
 use super::{Resource, mutant};
@@ -25,7 +26,8 @@ use crate::model::generation_id::GenerationId;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, SectorRange};
-use crate::wire::auth;
+use crate::model::zeroes::is_zero;
+use crate::wire::auth::Hash;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
 
@@ -258,13 +260,24 @@ impl Resource {
         let settings = &self.peers[peer].settings;
         let crashed = self.own_tuple(volume, peer).is_some_and(|tuple| tuple.crashed_primary)
             || self.peer_tuple(volume, peer).is_some_and(|tuple| tuple.crashed_primary);
-        settings.csums.is_some() && self.version(peer) >= 89 && (crashed || !settings.csums_after_crash_only)
+        self.peers[peer].digests.csums.is_some()
+            && self.version(peer) >= 89
+            && (crashed || !settings.csums_after_crash_only)
+    }
+
+    /// Whether resync requests are thin, so that zeroed ranges become holes on the target. This is the default between
+    /// two shimai nodes. Request sizes, pacing and the sent and received counters are those of an ordinary resync.
+    pub(super) fn keeps_holes(&self, volume: usize, peer: usize) -> bool {
+        self.volumes[volume].settings.discard_granularity == VolumeSettings::AUTOMATIC_DISCARD
+            && self.has_feature(peer, Features::WORDS)
+            && self.has_feature(peer, Features::THIN_RESYNC)
     }
 
     /// Sectors of a range that is asked for as a whole, in case it is all zero (`rs-discard-granularity`).
     fn granule(&self, volume: usize, peer: usize) -> Option<u64> {
         let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
-        let bytes = self.volumes[volume].settings.discard_granularity.min(most);
+        let configured = self.volumes[volume].settings.discard_granularity;
+        let bytes = if configured == VolumeSettings::AUTOMATIC_DISCARD { 0 } else { configured.min(most) };
         let granule =
             if mutant(31) { bytes / SECTOR_BYTES } else { bytes / SECTOR_BYTES / BLOCK_SECTORS * BLOCK_SECTORS };
         let is_thin = self.has_feature(peer, Features::THIN_RESYNC) && !self.compares_checksums(volume, peer);
@@ -274,7 +287,10 @@ impl Resource {
     /// The next range to ask for, and whether it is one of the granules, which are asked for whole and alone.
     fn next_to_ask(&self, volume: usize, peer: usize, from: u64, most: u64) -> Option<(SectorRange, bool)> {
         let Some(granule) = self.granule(volume, peer) else {
-            return self.next_range(volume, peer, from, most).map(|range| (range, false));
+            // The first range travels as data in any case. Otherwise the first sync of an empty volume would succeed over
+            // a link that drops large packets, and the fault would show only when applications write.
+            let thin = from > 0 && self.keeps_holes(volume, peer);
+            return self.next_range(volume, peer, from, most).map(|range| (range, thin));
         };
         let range = self.next_range(volume, peer, from, most.max(granule))?;
         let into = range.start.0 % granule;
@@ -323,7 +339,7 @@ impl Resource {
     ) {
         let now = self.now;
         for peer in 0..self.peers.len() {
-            let csums = self.peers[peer].settings.csums;
+            let csums = self.peers[peer].digests.csums.as_ref().map(|csums| csums.hash);
             if self.peers[peer].volumes[volume].resync.as_ref().is_none_or(|resync| resync.number != number) {
                 continue;
             }
@@ -335,7 +351,7 @@ impl Resource {
             let range = asked.range;
             let packet = match (&result, csums) {
                 (Ok(own), Some(algorithm)) => {
-                    Packet::ChecksumResyncRequest { request: request_for(range), digest: auth::digest(algorithm, own) }
+                    Packet::ChecksumResyncRequest { request: request_for(range), digest: algorithm.digest(own) }
                 }
                 _ => Packet::ResyncDataRequest(request_for(range)),
             };
@@ -403,7 +419,9 @@ impl Resource {
         }
         match self.answered_with_data(volume, peer, reply.sector.0, reply.payload.len() as u64) {
             Some(asked) => {
-                self.write_resync(volume, peer, asked, Content::Data(reply.payload));
+                let is_hole = self.keeps_holes(volume, peer) && is_zero(&reply.payload);
+                let content = if is_hole { Content::Zeroes { unmap: true } } else { Content::Data(reply.payload) };
+                self.write_resync(volume, peer, asked, content);
                 self.top_up(volume, peer);
             }
             None => self.unasked(volume, peer, "resync data", reply.sector.0),
@@ -468,7 +486,7 @@ impl Resource {
             return self.send(peer, Stream::Meta, volume, &Packet::NegAck(ack));
         }
         let write = TargetWrite { volume, peer, range, content, held: Some(held), writing: false, abandoned: false };
-        if matches!(write.content, Content::Data(_)) {
+        if matches!(write.content, Content::Data(_)) || self.keeps_holes(volume, peer) {
             self.peers[peer].volumes[volume].sectors_received += range.sectors;
         }
         let write = self.resync_writes.insert(write);
@@ -721,8 +739,8 @@ impl Resource {
             return true;
         }
         let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
-        let algorithm = theirs.and_then(|protocol| auth::DigestAlgorithm::from_name(&protocol.integrity_alg));
-        algorithm.is_none_or(|algorithm| auth::digest(algorithm, payload) == *digest)
+        let algorithm = theirs.and_then(|protocol| Hash::from_name(&protocol.integrity_alg));
+        algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }
 
     /// Writes of a resync that is given up: those on the disk's way end by themselves.

@@ -25,7 +25,7 @@ impl Resource {
     /// Both replicas must read as zeroes afterwards, so a discard goes as write-zeroes that may unmap. A kernel with an
     /// integrity algorithm cannot take that packet; it gets data.
     fn zero_packet(&self, peer: usize, unmap: bool) -> ZeroPacket {
-        let integrity = self.peers[peer].settings.integrity.is_some();
+        let integrity = self.peers[peer].digests.integrity.is_some();
         if self.has_feature(peer, Features::WZEROES) && !integrity {
             ZeroPacket::Zeroes
         } else if self.has_feature(peer, Features::TRIM) && unmap && !self.has_feature(peer, Features::WZEROES) {

@@ -68,6 +68,7 @@ pub struct VolumeSettings {
     /// `read-balancing`.
     pub read_balancing: ReadBalancing,
     /// `rs-discard-granularity`: a resync asks for ranges of this size whether they are all zero; bytes, 0: never.
+    /// See also [`Self::AUTOMATIC_DISCARD`].
     pub discard_granularity: u64,
     /// `resync-after`: whose resync comes first. Who runs several resources watches over that.
     pub resync_after: Option<ResyncAfter>,
@@ -78,6 +79,9 @@ pub struct VolumeSettings {
 }
 
 impl VolumeSettings {
+    /// A `discard_granularity` by which a resync keeps holes if the peer is shimai, and never discards otherwise.
+    pub const AUTOMATIC_DISCARD: u64 = u64::MAX;
+
     /// A volume whose configuration sets no option: internal metadata, minor and device of the volume's number, no disk.
     #[must_use]
     pub fn with_defaults(number: VolumeNumber) -> Self {
@@ -94,7 +98,7 @@ impl VolumeSettings {
             md_flushes: true,
             disk_timeout: Duration::ZERO,
             read_balancing: ReadBalancing::PreferLocal,
-            discard_granularity: 0,
+            discard_granularity: Self::AUTOMATIC_DISCARD,
             resync_after: None,
             resync: ResyncSettings::DEFAULT,
             split_brain_undo: true,

@@ -246,6 +246,7 @@ impl Resource {
             // Nobody is there to connect again; the manager tries a disk that has gone from time to time.
             Err(error) if self.door.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
                 let volume_number = self.volumes[volume].settings.number;
+                self.volumes[volume].dropped_because = Some(error.to_string());
                 self.log(LogLevel::Error, format!("volume {volume_number}: local {error}"));
                 self.fail_disk(volume);
             }

@@ -98,7 +98,7 @@ impl Resource {
             open: state.openers > 0,
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
-            reason: None,
+            reason: state.dropped_because.clone().filter(|_| state.disk_state <= DiskState::Failed),
         }
     }
 
@@ -187,7 +187,11 @@ impl Resource {
         let left = self.bits_left(volume, peer).min(resync.total);
         let done = resync.total - left;
         let (since, bits) = resync.marks.oldest();
-        let rate = if resync.is_held() { 0 } else { rate_kib(bits.saturating_sub(left), now.since(since)) };
+        let rate = if resync.is_held() || resync.marks.is_idle(now) {
+            0
+        } else {
+            rate_kib(bits.saturating_sub(left), now.since(since))
+        };
         let (elapsed, held) = (now.since(resync.started), resync.held(now));
         SyncStatus {
             done_percent: if resync.total == 0 { 100.0 } else { done as f64 * 100.0 / resync.total as f64 },
@@ -212,7 +216,7 @@ impl Resource {
 fn verify_status(now: Instant, verify: &Verify) -> SyncStatus {
     let (total, left, done) = (verify.total(), verify.left(), verify.total() - verify.left());
     let (since, before) = verify.marks.oldest();
-    let rate = rate_kib(before.saturating_sub(left), now.since(since));
+    let rate = if verify.marks.is_idle(now) { 0 } else { rate_kib(before.saturating_sub(left), now.since(since)) };
     let elapsed = now.since(verify.started);
     SyncStatus {
         done_percent: if total == 0 { 100.0 } else { done as f64 * 100.0 / total as f64 },

@@ -9,9 +9,9 @@
 
 use super::Resource;
 use super::action::LogLevel;
+use super::digests::NamedHash;
 use super::settings::ResyncSettings;
 use crate::model::state::ConnectionState;
-use crate::wire::auth::DigestAlgorithm;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, SyncParam};
 
@@ -49,7 +49,7 @@ impl Resource {
         SyncParam {
             resync_rate: resync.rate_kib,
             verify_alg: settings.verify_alg.clone(),
-            csums_alg: settings.csums.map(DigestAlgorithm::name).unwrap_or_default().to_owned(),
+            csums_alg: NamedHash::wire_name(self.peers[peer].digests.csums.as_ref()),
             c_plan_ahead: resync.plan_ahead,
             c_delay_target: resync.delay_target,
             c_fill_target: resync.fill_target,
@@ -86,11 +86,10 @@ impl Resource {
         if name.is_empty() {
             return true;
         }
-        let Some(algorithm) = DigestAlgorithm::from_name(name) else { return false };
-        let settings = &mut self.peers[peer].settings;
+        let Some(algorithm) = NamedHash::from_name(name) else { return false };
         match option {
-            "csums-alg" => settings.csums = Some(algorithm),
-            _ => name.clone_into(&mut settings.verify_alg),
+            "csums-alg" => self.peers[peer].digests.csums = Some(algorithm),
+            _ => name.clone_into(&mut self.peers[peer].settings.verify_alg),
         }
         let peer = self.peers[peer].settings.name.clone();
         self.log(LogLevel::Info, format!("peer {peer}: using {option}: \"{name}\""));

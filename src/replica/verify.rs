@@ -30,7 +30,7 @@ use crate::control::refusal::StateRefusal;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
-use crate::wire::auth::DigestAlgorithm;
+use crate::wire::auth::Hash;
 
 /// The first version whose P_SYNC_PARAM tells the digest.
 const VERSION_MIN: u32 = 88;
@@ -118,8 +118,8 @@ pub(super) fn is_verify(conn: ConnectionState) -> bool {
 
 impl Resource {
     /// The digest that both nodes have agreed on; `None` without one, or if it is none that we know.
-    pub(super) fn verify_algorithm(&self, peer: usize) -> Option<DigestAlgorithm> {
-        DigestAlgorithm::from_name(&self.peers[peer].settings.verify_alg)
+    pub(super) fn verify_algorithm(&self, peer: usize) -> Option<Hash> {
+        Hash::from_name(&self.peers[peer].settings.verify_alg)
     }
 
     /// Why no verify can begin. (The rules alone would take an old disk for a current one, or quietly stay Connected.)

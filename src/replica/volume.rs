@@ -227,6 +227,10 @@ pub(super) struct Volume {
     /// What is kept of writes that a resync has discarded.
     pub(super) snapshots: Snapshots,
     pub(super) checkpoints: Checkpoints,
+    /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
+    pub(super) may_swap_node_ids: bool,
+    /// Why the machine itself gave the last disk up. The engine knows only of I/O errors and commands.
+    pub(super) dropped_because: Option<String>,
 }
 
 impl Volume {
@@ -278,6 +282,8 @@ impl Volume {
             incarnations: 0,
             snapshots: Snapshots::default(),
             checkpoints: Checkpoints::default(),
+            may_swap_node_ids: false,
+            dropped_because: None,
         }
     }
 

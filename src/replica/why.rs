@@ -5,6 +5,7 @@
 //!
 //! Not here: a resource that does not run, and configurations that cannot be used (`daemon`, `cli`).
 
+use super::why_causes;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
@@ -38,10 +39,14 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     for peer in &status.peers {
         found.extend(connection(status, peer));
         for volume in &peer.volumes {
-            found.extend(replication(status, peer, volume));
+            match why_causes::stalled(status, peer, volume) {
+                Some(stalled) => found.push(stalled),
+                None => found.extend(replication(status, peer, volume)),
+            }
         }
     }
     found.extend(role(status));
+    found.iter_mut().filter_map(|explanation| explanation.command.as_mut()).for_each(why_causes::add_consequences);
     found
 }
 
@@ -140,7 +145,8 @@ fn disk(
             ),
             "without a disk of its own a node reads and writes the peer's; a disk that failed is not taken back unasked, and \
              one without metadata is not attached",
-            format!("shimai attach {target}    (a new disk first: shimai create-md {target})"),
+            why_causes::remedy_for_attach(name, volume)
+                .unwrap_or_else(|| format!("shimai attach {target}    (a new disk first: shimai create-md {target})")),
         )),
         DiskState::Attaching => Some(explanation(
             format!("the metadata of volume {number} is being read"),

@@ -5,10 +5,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use hmac::{Hmac, Mac};
-use md5::Md5;
-use sha1::Sha1;
-use sha2::{Digest, Sha256};
+
+pub(crate) use super::hash::Hash;
 
 /// Bytes in a challenge that we send.
 pub const CHALLENGE_BYTES: usize = 64;
@@ -80,28 +78,13 @@ algorithms! {
 /// The HMAC of `message` under `key`, of which at most 64 bytes count.
 #[must_use]
 pub fn hmac(algorithm: HmacAlgorithm, key: &[u8], message: &[u8]) -> Vec<u8> {
-    fn compute<M: Mac + hmac::digest::KeyInit>(key: &[u8], message: &[u8]) -> Vec<u8> {
-        let mut mac = <M as Mac>::new_from_slice(key).expect("HMAC takes keys of any length");
-        mac.update(message);
-        mac.finalize().into_bytes().to_vec()
-    }
-    let key = &key[..key.len().min(KEY_BYTES_MAX)];
-    match algorithm {
-        HmacAlgorithm::Md5 => compute::<Hmac<Md5>>(key, message),
-        HmacAlgorithm::Sha1 => compute::<Hmac<Sha1>>(key, message),
-        HmacAlgorithm::Sha256 => compute::<Hmac<Sha256>>(key, message),
-    }
+    Hash::from(algorithm).hmac(key, message)
 }
 
 /// The digest of `data` as it stands in packets; crc32c as the four bytes of its usual value, lowest first.
 #[must_use]
 pub fn digest(algorithm: DigestAlgorithm, data: &[u8]) -> Bytes {
-    match algorithm {
-        DigestAlgorithm::Crc32c => Bytes::copy_from_slice(&crc32c::crc32c(data).to_le_bytes()),
-        DigestAlgorithm::Md5 => Bytes::copy_from_slice(&Md5::digest(data)),
-        DigestAlgorithm::Sha1 => Bytes::copy_from_slice(&Sha1::digest(data)),
-        DigestAlgorithm::Sha256 => Bytes::copy_from_slice(&Sha256::digest(data)),
-    }
+    Hash::from(algorithm).digest(data)
 }
 
 /// Whether both are equal, in a time that does not tell where they differ.

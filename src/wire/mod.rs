@@ -21,6 +21,7 @@ mod error;
 mod fields;
 pub mod framing;
 mod handshake;
+mod hash;
 mod introduction;
 pub mod packet;
 mod reader;

@@ -1,9 +1,44 @@
 //! Volumes grow under the manager, which counts on no copy that is being resynced.
 
 use crate::harness::disks::first_difference;
+use crate::harness::network::inside;
+use crate::harness::tools::run;
 use crate::harness::wait::until;
 use crate::lab::{Lab, PATIENCE};
+use shimai::control::Verb;
 use std::fs::File;
+
+#[test]
+fn wait_sync_after_resize_waits_for_the_added_part() {
+    let lab = Lab::new().begun();
+    for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
+        File::options().write(true).open(disk).and_then(|file| file.set_len(96 << 20)).expect("it is ours");
+    }
+    // The resync begins only after the cluster has committed an entry. With the other members' acknowledgements
+    // dropped, the Primary stays Connected and UpToDate/UpToDate.
+    let firewall = |action| {
+        run(inside(&lab.nodes[0].namespace, "iptables").args([
+            "-w",
+            action,
+            "INPUT",
+            "-p",
+            "tcp",
+            "-m",
+            "multiport",
+            "--ports",
+            "7780",
+            "-j",
+            "DROP",
+        ]))
+    };
+    firewall("-A");
+    lab.nodes[0].ask(Verb::Resize, Some("data")).expect("the daemon answers");
+    let early = lab.nodes[0].shimai(&["--timeout", "1", "wait-sync", "data"]);
+    firewall("-D");
+    assert_eq!(early.exit, Some(5), "{early:?}");
+    lab.wait_in_sync();
+    assert!(lab.nodes[1].status().volumes[0].size_sectors > 95 << 11);
+}
 
 #[test]
 fn both_volumes_of_a_resource_grow_whichever_node_is_asked() {

@@ -29,6 +29,7 @@ mod lab;
 mod machine;
 mod members;
 mod moves;
+mod nbd_ports;
 mod network;
 mod operations;
 mod pairs;

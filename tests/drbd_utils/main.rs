@@ -3,6 +3,7 @@
 mod config;
 #[path = "../golden/config_samples.rs"]
 mod config_samples;
+mod legacy;
 mod metadata;
 #[path = "../golden/metadata_text.rs"]
 mod metadata_text;

@@ -176,6 +176,20 @@ fn a_client_opens_what_its_name_is_allowed() {
 }
 
 #[test]
+fn shared_port_applies_tls_and_the_allow_list() {
+    let shared = format!("{HOST}:10900");
+    let site =
+        Site::serving(&[&format!("--nbd-shared-listen={shared}"), "--nbd-allow=data=db", "--nbd-allow=data/1=web"]);
+    let uri = |client, export| site.uri(client, export).replace(HOST, &shared);
+    let opened = |client| ["", "data", "data/1"].map(|export| site.opens(&uri(client, export)));
+    assert_eq!(["db", "web", "nobody"].map(opened), [[false, true, true], [false, false, true], [false; 3]]);
+    assert!(!site.opens(&format!("nbd://{shared}/data")), "plain text is refused");
+    let sample = sample_file(&site.cluster, 8);
+    run(inside(&site.cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(uri("db", RESOURCE)));
+    assert_eq!(first_difference(&sample, &site.cluster.b.disks[0], 8 << 20), None);
+}
+
+#[test]
 fn a_hang_up_brings_new_hosts_and_revocations_unless_the_folder_is_broken() {
     let site = Site::serving(&[]);
     let uris = [site.uri("db", ""), site.uri("db", "").replace(HOST, "localhost"), site.uri("web", "")];

@@ -28,6 +28,7 @@ const PURE_STD: &[&str] =
 /// Whose code pure code uses besides: bytes, numbers, names, digests. `proptest` is for tests.
 const PURE_CRATES: &[&str] = &[
     "bytes",
+    "crc",
     "crc32c",
     "hmac",
     "lz4_flex",

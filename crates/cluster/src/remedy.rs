@@ -45,15 +45,16 @@ pub(super) fn remedy(configuration: &Configuration, status: &Status, plan: &Plan
 fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
     let key = format!("master-{service}");
     let force = format!("shimai primary --force {volume}");
+    let loss = "primary --force discards all data that only the other node has";
     if !status.nodes.values().any(|node| node.attributes.contains_key(&key)) {
-        return Some(format!("{force}    (once, on the node whose disk is to count)"));
+        return Some(format!("{force}    (once, on the node whose disk is to count; {loss})"));
     }
     let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != LACKING);
     let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
     let ways: Vec<String> = fit.map(|(name, state)| node_back(name, state)).collect::<Option<_>>()?;
     let way = ways.into_iter().next();
     let way = way.unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` says counts)"));
-    Some(format!("{way}    (that copy is lost for good: {force})"))
+    Some(format!("{way}    (that copy is lost for good: {force}; {loss})"))
 }
 
 /// How a node comes to run services again; `None` if it does.

@@ -1,7 +1,7 @@
 //! The network interfaces of this machine: their addresses and their numbers.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
@@ -17,6 +17,16 @@ pub fn addresses() -> io::Result<Vec<IpAddr>> {
         four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
     });
     Ok(found.collect())
+}
+
+/// The index of the interface that has this address; `None` unless exactly one has it.
+#[must_use]
+pub fn only_index_with(address: Ipv6Addr) -> Option<u32> {
+    let mut owners = getifaddrs().ok()?.filter(|interface| {
+        interface.address.as_ref().and_then(|own| own.as_sockaddr_in6()).is_some_and(|own| own.ip() == address)
+    });
+    let only = owners.next().filter(|_| owners.next().is_none())?;
+    index_of(&only.interface_name).ok()
 }
 
 /// The number of an interface, which the address of a link is meant with.

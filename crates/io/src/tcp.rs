@@ -123,7 +123,11 @@ pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOpti
     let fail = |action| move |error: nix::Error| on_address(peer, action, error.into());
     let socket = stream_socket(peer).map_err(fail("make a socket for"))?;
     if let Some(source) = source {
-        let address = SocketAddr::new(source, 0);
+        let mut address = SocketAddr::new(source, 0);
+        if let (SocketAddr::V6(own), SocketAddr::V6(peer)) = (&mut address, peer) {
+            // A link-local address can only be bound together with its interface, which is the one towards the peer.
+            own.set_scope_id(peer.scope_id());
+        }
         let cannot = |action| move |error: nix::Error| on_address(address, action, error.into());
         // The port is chosen at connect, where it only has to be unique for this peer.
         setsockopt(&socket, sockopt::IpBindAddressNoPort, &true).map_err(cannot("defer the port of"))?;

@@ -11,13 +11,13 @@ use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, Label, Writer};
 use super::{Backup, Checkpoint, Named, Shelf, ask, file_name, status};
 use crate::cli::arguments::Common;
-use crate::cli::nbd::Connection;
+use crate::cli::nbd::{Address, Connection};
 use crate::control::Response;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::status::ResourceStatus;
 use crate::model::ids::CheckpointId;
 use crate::model::state::{DiskState, Role};
-use crate::nbd::client::extents;
+use crate::nbd::client::{ClientError, extents};
 
 /// One read, and how many are in flight: the daemon reads while the last one is written here.
 const READ_BYTES: u64 = 16 * CLUSTER_BYTES;
@@ -53,6 +53,10 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let made = checkpoints(common, &create)?.pop().context("the checkpoint is gone already")?;
     let noted = fs::write(&begun, &made.name).with_context(|| begun.display().to_string());
     let written = noted.and_then(|()| write(&status, &made, parent, &shelf, number));
+    let written = written.map_err(|error| match why_images_ended(&status, &made) {
+        Some(cause) => anyhow!("no backup was made: {cause}"),
+        None => error,
+    });
     let useless = if written.is_ok() { last.map(|id| id.to_string()) } else { Some(made.name.clone()) };
     for wish in [Checkpoint::Release(named(made.name))].into_iter().chain(useless.map(named).map(Checkpoint::Forget)) {
         // Images end by themselves, and the oldest checkpoints make room.
@@ -61,6 +65,17 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let kind = if parent.is_some() { "incremental" } else { "full" };
     tell!("{}: {kind}, {} KiB read", shelf.folder(number).display(), written? >> 10);
     Ok(0)
+}
+
+/// Why the daemon has ended the images of a checkpoint, if it has. It then refuses to open them, with the reason.
+fn why_images_ended(status: &ResourceStatus, made: &CheckpointStatus) -> Option<String> {
+    let volume = status.volumes.first()?;
+    let export = format!("{}/{}/{}", status.name, volume.number, made.name);
+    let address = Address { export, ..volume.nbd.first()?.parse().ok()? };
+    match Connection::open(&address).map(Connection::close).err()?.downcast().ok()? {
+        ClientError::Refused { message, .. } => Some(message),
+        _ => None,
+    }
 }
 
 /// Why the peer should do it. Of two connected nodes with a good disk between them, exactly one finds no reason.
@@ -117,7 +132,7 @@ fn write(
     let partial = shelf.0.join("partial");
     // Left by one that was killed.
     let _ = fs::remove_dir_all(&partial);
-    fs::create_dir(&partial)?;
+    fs::create_dir(&partial).with_context(|| partial.display().to_string())?;
     let write_volume = |(volume, uri): (u16, &String)| {
         let mut pipeline = Pipeline::new(Connection::open_with(&uri.parse()?, &context)?);
         let label = Label {
@@ -126,13 +141,15 @@ fn write(
             parent: parent.map(|id| id.0),
             volumes: made.images.len() as u64,
         };
-        let mut writer = Writer::new(File::create_new(partial.join(file_name(volume)))?, label);
+        let path = partial.join(file_name(volume));
+        let name = || path.display().to_string();
+        let mut writer = Writer::new(File::create_new(&path).with_context(name)?, label);
         // Changed, or not known to be zeroes.
         let is_wanted = |flags| if parent.is_some() { flags & 1 != 0 } else { flags & 2 == 0 };
-        let bytes = copy(&mut pipeline, &mut writer, is_wanted).with_context(|| format!("volume {volume}"))?;
+        let bytes = copy(&mut pipeline, &mut writer, is_wanted).with_context(name)?;
         let backing =
             parent.map(|_| Shelf("..".into()).folder(number - 1).join(file_name(volume)).display().to_string());
-        writer.finish(backing.as_deref())?.sync_all()?;
+        writer.finish(backing.as_deref()).with_context(name)?.sync_all().with_context(name)?;
         Ok(bytes)
     };
     let bytes: Result<u64> = status.volumes.iter().map(|it| it.number).zip(&made.images).map(write_volume).sum();

@@ -41,6 +41,14 @@ pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget:
                 older = Some((known, found));
             }
         }
+        let is_absent = matches!(&at_end, Err(OfflineError::NoMetadata { reason, .. }) if reason.is_absence());
+        if is_absent
+            && older.is_none()
+            && !forget
+            && let Some(known) = super::find_old_end(&place.path, state_dir, minor)
+        {
+            older = Some((known, device.read_superblock_at(known).await?));
+        }
         let keep = |sizes| remembered::write(kept, &place.path, sizes).map_err(|source| keep_error(kept, source));
         let is_moving = remembered.is_some_and(|sizes| sizes.older.is_some());
         match (at_end, older) {

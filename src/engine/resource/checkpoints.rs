@@ -170,6 +170,7 @@ impl ResourceLoop {
         }
         asked.into_iter().for_each(|id| self.nbd.answer(id, Reply::Error(NbdErrno::EIO, reason.clone())));
         self.nbd.close_images(&reason);
+        self.ended_images = Some((id, reason));
     }
 
     /// Those that all volumes have.

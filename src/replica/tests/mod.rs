@@ -89,7 +89,12 @@ fn settings() -> Settings {
         min_rate_kib: 0,
         ..ResyncSettings::DEFAULT
     };
-    let volume = VolumeSettings { al_extents: 67, resync, ..VolumeSettings::with_defaults(VolumeNumber(0)) };
+    let volume = VolumeSettings {
+        al_extents: 67,
+        resync,
+        discard_granularity: 0,
+        ..VolumeSettings::with_defaults(VolumeNumber(0))
+    };
     let patience = Duration::from_secs(1000);
     let peer = PeerSettings {
         use_rle: false,

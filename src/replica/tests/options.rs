@@ -83,6 +83,19 @@ fn zeroed_granules_are_asked_for_whole_and_alone() {
 }
 
 #[test]
+fn automatic_discard_makes_requests_thin_only_towards_shimai() {
+    for (features, thin) in [(Features::OURS, true), (Features::THIN_RESYNC, false)] {
+        let mut settings = settings();
+        settings.volumes[0].discard_granularity = VolumeSettings::AUTOMATIC_DISCARD;
+        let mut scene = Scene::begin_with(settings);
+        scene.become_target(&[2, 10, 11, 12]);
+        scene.machine.peers[0].link_mut().unwrap().features = features;
+        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        assert_eq!(scene.heard_all(wanted_of), [(16, 4096, false), (80, 3 * 4096, thin)]);
+    }
+}
+
+#[test]
 fn a_zeroed_range_is_told_to_who_would_take_that() {
     for (thin, zeroed) in [(true, true), (true, false), (false, true)] {
         let mut scene = Scene::begin();

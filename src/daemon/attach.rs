@@ -1,0 +1,50 @@
+//! The outcome of an attach, beyond the machine's first answer.
+//!
+//! The machine answers when it has read the disk. While connected, the peer can still refuse the disk after that. And
+//! where the machine finds no metadata, the disk may only have grown.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::problem::Problem;
+use super::running::Running;
+use crate::config::{MetaDisk, Volume};
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::offline::find_old_end;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::refusal::Refusal;
+
+/// How often the status is read while the nodes compare their disks. That normally takes one round trip.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Waits until a disk that was attached while connected has been accepted or refused.
+pub(super) async fn wait_for_handshake(running: &Running, volume: usize) -> Result<(), Problem> {
+    loop {
+        let status = running.status().await?;
+        let Some(own) = status.volumes.get(volume) else { return Ok(()) };
+        // A resync target stays Negotiating while its before-resync-target handler runs, but it has been accepted.
+        let mut towards = status.peers.iter().filter_map(|peer| peer.volume(own.number));
+        let is_comparing = towards.any(|towards| towards.replication == ConnectionState::Connected);
+        match own.disk {
+            DiskState::Negotiating if is_comparing => tokio::time::sleep(POLL_INTERVAL).await,
+            DiskState::Diskless | DiskState::Failed => {
+                let path = running.resource().volumes[volume].disk.clone().unwrap_or_default();
+                let reason =
+                    own.reason.as_deref().unwrap_or("the disk was detached while it was compared with the peer's");
+                let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, format!("{path}: {reason}"));
+                return Err(Problem::Refused(refusal.next(format!("why {}", status.name))));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
+/// The refusal for a disk that has no metadata at its end, if the metadata is found where the disk once ended.
+pub(super) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path) -> Option<Refusal> {
+    let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
+    let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
+    let bytes = tokio::task::spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
+    let sentence = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
+    let next = format!("check-resize {resource}/{}", volume.number);
+    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence).next(next))
+}

@@ -1,0 +1,263 @@
+//! Which resource has which NBD port: an offset from `--nbd-listen` and `--nbd-vsock`, kept in the state directory.
+//!
+//! The first table follows the order of the configuration. A resource that is added later gets the lowest offset that
+//! no resource has ever had. In a cluster, a node asks the other members before it first serves a resource, and takes
+//! over their offsets.
+//!
+//! Invariant: once a resource has been served at an offset on this node, that offset stays with it, also after the
+//! resource has left the configuration.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use super::node::Node;
+use super::problem::Problem;
+use crate::config::Config;
+use crate::engine::NbdListen;
+use crate::io::files;
+use crate::manager::ROLLOUT;
+use crate::manager::consensus::Call;
+use crate::replica::why::Explanation;
+
+const FILE: &str = "nbd-ports.json";
+/// The body of the call that asks a member for its table. A member that does not know it refuses the call.
+pub(super) const QUESTION: &[u8] = b"nbd-ports";
+/// How long the start of a resource waits for the other members.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Entry {
+    offset: u32,
+    /// Whether clients may know it. Until then it is only reserved, and gives way to what other members use.
+    served: bool,
+}
+
+/// Offsets by resource name. No offset occurs twice.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Table(BTreeMap<String, Entry>);
+
+impl Table {
+    fn is_free(&self, offset: u32) -> bool {
+        self.0.values().all(|entry| entry.offset != offset)
+    }
+
+    /// Reserves the lowest free offset for each of these resources that has none, in this order.
+    fn reserve<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
+        let mut offset = 0;
+        for name in names {
+            while !self.0.contains_key(name) {
+                if self.is_free(offset) {
+                    self.0.insert(name.to_owned(), Entry { offset, served: false });
+                }
+                offset += 1;
+            }
+        }
+    }
+
+    /// Combines the tables of all members, ours among them. What is served here comes first, then what is served elsewhere,
+    /// then reservations. Ties go by member name, so two members that merge at the same time get the same result.
+    fn merged(&self, members: &BTreeMap<String, Self>) -> Self {
+        let all = || members.values().flat_map(|table| &table.0);
+        let served = self.0.iter().chain(all()).filter(|(_, entry)| entry.served);
+        let mut merged = Self::default();
+        for (name, entry) in served.chain(all()) {
+            if !merged.0.contains_key(name) && merged.is_free(entry.offset) {
+                merged.0.insert(name.clone(), *entry);
+            }
+        }
+        merged.reserve(all().map(|(name, _)| name.as_str()));
+        merged
+    }
+}
+
+/// The daemon's access to the table.
+#[derive(Debug, Default)]
+pub(super) struct NbdPorts {
+    /// Held while the file is read and replaced. It holds, by resource, the member that serves it on another port.
+    conflicts: Mutex<BTreeMap<String, String>>,
+}
+
+fn path(node: &Node) -> PathBuf {
+    node.state_dir().join(FILE)
+}
+
+fn has_ports(node: &Node) -> bool {
+    node.arguments().nbd_listen.is_some_and(|address| address.port() != 0) || node.arguments().nbd_vsock.is_some()
+}
+
+/// Reads the table, reserves offsets for new resources, applies `change`, and makes the result durable.
+async fn update(node: &Node, config: &Config, change: impl FnOnce(&mut Table)) -> Result<Table, Problem> {
+    let _lock = node.nbd_ports.conflicts.lock().await;
+    let path = path(node);
+    let failed = |source| Problem::System { action: format!("use the table of NBD ports, {}", path.display()), source };
+    // A damaged table is an error: assigning the ports again could lead clients to other volumes.
+    let before = match std::fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Table::default(),
+        read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(failed)?,
+    };
+    let mut table = before.clone();
+    table.reserve(config.resources().iter().map(|resource| resource.name.as_str()));
+    change(&mut table);
+    if table != before {
+        let (target, text) = (path.clone(), serde_json::to_vec_pretty(&table).expect("the keys are text"));
+        let written = tokio::task::spawn_blocking(move || files::replace(&target, &text)).await;
+        written.map_err(|_| Problem::Interrupted)?.map_err(failed)?;
+    }
+    Ok(table)
+}
+
+/// Records the offsets of the present configuration when the daemon starts, before a resource can be added to it.
+pub(super) async fn reserve(node: &Node) {
+    if has_ports(node)
+        && let Ok(config) = node.config(None)
+        && let Err(problem) = update(node, &config, |_| {}).await
+    {
+        tracing::error!("{problem}");
+    }
+}
+
+/// The TCP and vsock ports of a resource that is about to come up.
+pub(super) async fn listeners(node: &Node, config: &Config, name: &str) -> Result<Vec<NbdListen>, Problem> {
+    let offset = if has_ports(node) { claim(node, config, name).await? } else { 0 };
+    let beyond = |option: &str| Problem::NotServed {
+        sentence: format!(
+            "the NBD port of {name} is {offset} above that of {option}, which is out of range; choose a lower one"
+        ),
+    };
+    let mut listeners = Vec::new();
+    if let Some(mut address) = node.arguments().nbd_listen {
+        // Port 0 lets the kernel choose for each resource.
+        if address.port() != 0 {
+            let port = u16::try_from(offset).ok().and_then(|offset| address.port().checked_add(offset));
+            address.set_port(port.ok_or_else(|| beyond("--nbd-listen"))?);
+        }
+        listeners.push(NbdListen::Tcp(address));
+    }
+    if let Some(port) = node.arguments().nbd_vsock {
+        listeners.push(NbdListen::Vsock(port.checked_add(offset).ok_or_else(|| beyond("--nbd-vsock"))?));
+    }
+    Ok(listeners)
+}
+
+/// Fixes the offset of a resource, in agreement with the other members where that is possible.
+async fn claim(node: &Node, config: &Config, name: &str) -> Result<u32, Problem> {
+    let mut members = ask_members(node).await;
+    let table = update(node, config, |table| {
+        members.insert(node.name().to_owned(), table.clone());
+        *table = table.merged(&members);
+        table.reserve([name].into_iter());
+        table.0.entry(name.to_owned()).and_modify(|entry| entry.served = true);
+    });
+    let offset = table.await?.0[name].offset;
+    let differs = |table: &Table| {
+        let mut served = table.0.iter().filter(|(_, entry)| entry.served);
+        served.any(|(other, entry)| (other == name) != (entry.offset == offset))
+    };
+    let mut conflicts = node.nbd_ports.conflicts.lock().await;
+    conflicts.remove(name);
+    if let Some((member, _)) = members.into_iter().find(|(_, table)| differs(table)) {
+        tracing::error!(
+            resource = name,
+            member,
+            "the nodes serve their resources on different NBD ports; see `shimai why`"
+        );
+        conflicts.insert(name.to_owned(), member);
+    }
+    Ok(offset)
+}
+
+/// The tables of the other members that answer.
+async fn ask_members(node: &Node) -> BTreeMap<String, Table> {
+    let Some(consensus) = node.manager_now().map(|manager| manager.consensus().clone()) else { return BTreeMap::new() };
+    let ask = |member: String| {
+        let consensus = consensus.clone();
+        async move {
+            let answer = consensus.call(&member, ROLLOUT, QUESTION.to_vec(), ASK_TIMEOUT).await.ok()?;
+            Some((member, serde_json::from_slice::<Table>(&answer).ok()?))
+        }
+    };
+    let others = consensus.members().into_keys().filter(|member| member != node.name());
+    others.map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+}
+
+/// Answers another member's [`QUESTION`].
+pub(super) async fn answer(node: &Node, call: Call) {
+    let table = match node.config(None) {
+        Ok(config) if has_ports(node) => update(node, &config, |_| {}).await,
+        _ => Ok(Table::default()),
+    };
+    match table {
+        Ok(table) => call.answer(serde_json::to_vec(&table).expect("the keys are text")),
+        Err(problem) => call.refuse(problem.to_string()),
+    }
+}
+
+/// For `why`: that another member had served this resource's port differently when the resource came up.
+pub(super) async fn conflict(node: &Node, name: &str) -> Option<Explanation> {
+    let member = node.nbd_ports.conflicts.lock().await.get(name).cloned()?;
+    Some(Explanation {
+        fact: format!(
+            "the NBD ports here differ from those on {member}: after a failover a port may lead to another volume"
+        ),
+        rule: "a port that has been served is never reassigned automatically".into(),
+        command: Some(format!(
+            "shimai shutdown    (then copy {} from {member} and start shimaid again; or use --nbd-shared-listen)",
+            path(node).display()
+        )),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table(served: &[&str], reserved: &[&str]) -> Table {
+        let mut table = Table::default();
+        table.reserve(served.iter().copied());
+        table.0.values_mut().for_each(|entry| entry.served = true);
+        table.reserve(reserved.iter().copied());
+        table
+    }
+
+    /// The names in the order of their offsets.
+    fn order(table: &Table) -> Vec<&str> {
+        let by_offset: BTreeMap<_, _> = table.0.iter().map(|(name, entry)| (entry.offset, name.as_str())).collect();
+        assert_eq!(by_offset.len(), table.0.len(), "no offset occurs twice");
+        by_offset.into_values().collect()
+    }
+
+    fn merge(alpha: &Table, bravo: &Table) -> [Table; 2] {
+        let members = BTreeMap::from([("alpha".to_owned(), alpha.clone()), ("bravo".to_owned(), bravo.clone())]);
+        [alpha.merged(&members), bravo.merged(&members)]
+    }
+
+    #[test]
+    fn added_resource_takes_neither_a_used_port_nor_that_of_a_removed_one() {
+        assert_eq!(order(&table(&["web", "removed"], &["db", "web"])), ["web", "removed", "db"]);
+    }
+
+    #[test]
+    fn replaced_member_takes_the_ports_that_the_other_one_serves() {
+        for merged in merge(&table(&[], &["db", "new", "web"]), &table(&["web", "db"], &[])) {
+            assert_eq!(order(&merged), ["web", "db", "new"]);
+        }
+    }
+
+    #[test]
+    fn members_with_different_reservations_agree() {
+        let [alpha, bravo] = merge(&table(&["web"], &["db", "mail"]), &table(&["web"], &["mail", "db"]));
+        assert_eq!(alpha, bravo);
+    }
+
+    #[test]
+    fn served_port_survives_a_conflict() {
+        let [alpha, bravo] = merge(&table(&["web", "db"], &[]), &table(&["db", "web"], &[]));
+        assert_eq!([order(&alpha), order(&bravo)], [["web", "db"], ["db", "web"]]);
+    }
+}

@@ -1,0 +1,345 @@
+//! One TCP port that serves every resource by export name.
+//!
+//! A task on the control threads negotiates with each client, and asks the resources about their exports as it goes.
+//! When the client opens an export, the socket moves to that resource's thread with its TLS session and the options
+//! agreed so far. Requests never pass through here, so they cost the same as on a resource's own port.
+//!
+//! Invariants: the port has no default export, so a client reaches only the volume that it names; the resource answers
+//! the option that opens the export itself, and applies its own limits and access rules to it.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustls::ServerConnection;
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_rustls::TlsAcceptor;
+
+use super::access::NbdTls;
+use super::handle::{Control, EngineError, Post};
+use super::nbd_client::NEGOTIATION_PATIENCE;
+use super::nbd_server::RESERVED_PERCENT;
+use crate::io::descriptor_limit::percent_in_use;
+use crate::io::tcp::{self, StreamOptions};
+use crate::nbd::terms::Suffix;
+use crate::nbd::wire::{OptionHeader, OptionKind};
+use crate::nbd::{Catalogue, Export, Limits, Output, Session};
+
+/// Clients that may negotiate at once. Beyond that the oldest is closed, so silent connections keep nobody out.
+const NEGOTIATING_MAX: usize = 1024;
+/// How long a resource may take to describe its exports. One that hangs must not hide the others.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed accept, which would fail again at once.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+const CLIENT_FLAGS_BYTES: usize = 4;
+
+/// A running resource, as the shared port reaches it.
+pub(crate) struct ExportSource {
+    pub(super) resource: String,
+    pub(super) post: Post,
+}
+
+/// Lists the resources that are up.
+pub(crate) type Sources = Arc<dyn Fn() -> Vec<ExportSource> + Send + Sync>;
+
+/// A message to a resource's thread.
+pub(super) enum FromSharedPort {
+    /// Describe the export of that name, or all exports, as a client with this certificate sees them.
+    Describe {
+        name: Option<String>,
+        certificate: Option<CertificateDer<'static>>,
+        answer: oneshot::Sender<Vec<Export>>,
+    },
+    /// Serve this client from here on.
+    Client { socket: OwnedFd, negotiated: Box<Negotiated> },
+}
+
+/// What a resource needs to continue a negotiation.
+pub(super) struct Negotiated {
+    pub(super) tls: Option<ServerConnection>,
+    /// The client's flags and the options that affect the session. They have been answered.
+    pub(super) answered: Bytes,
+    /// The option that opens the export, and whatever has been received behind it.
+    pub(super) unanswered: Bytes,
+}
+
+/// The listener.
+#[derive(Debug)]
+pub(crate) struct SharedPort {
+    listener: TcpListener,
+    /// With the port that the kernel chose, if 0 was asked for.
+    pub(crate) address: SocketAddr,
+}
+
+impl SharedPort {
+    /// Must be called on a tokio runtime.
+    pub(crate) fn open(address: SocketAddr) -> Result<Self, EngineError> {
+        let socket = tcp::listener(address, &StreamOptions::default())?;
+        tcp::set_nonblocking(&socket, true)?;
+        let address = tcp::local_address(&socket)?;
+        let listener = TcpListener::from_std(socket.into())
+            .map_err(|source| EngineError::System { action: "listen on --nbd-shared-listen", source })?;
+        Ok(Self { listener, address })
+    }
+
+    /// Accepts clients until the daemon ends.
+    pub(crate) async fn serve(self, tls: Option<NbdTls>, sources: Sources) {
+        let mut negotiating: VecDeque<JoinHandle<()>> = VecDeque::new();
+        loop {
+            let (stream, from) = match self.listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "a connection to the shared NBD port was not accepted");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            negotiating.retain(|task| !task.is_finished());
+            if negotiating.len() >= NEGOTIATING_MAX || percent_in_use(&stream) >= RESERVED_PERCENT {
+                // With no silent client to close, the new one is closed.
+                let Some(oldest) = negotiating.pop_front() else { continue };
+                oldest.abort();
+            }
+            let client = timeout(NEGOTIATION_PATIENCE, negotiate(stream, tls.clone(), Arc::clone(&sources)));
+            negotiating.push_back(tokio::spawn(async move {
+                if let Err(error) = client.await.unwrap_or_else(|late| Err(late.into())) {
+                    tracing::debug!(%from, %error, "a client of the shared NBD port opened no export");
+                }
+            }));
+        }
+    }
+}
+
+/// Negotiates with one client and hands it to its resource.
+async fn negotiate(mut stream: TcpStream, tls: Option<NbdTls>, sources: Sources) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let session = Session::with_tls(Limits::default(), NbdTls::offer(tls.as_ref()));
+    let mut negotiation =
+        Negotiation { session, sources, certificate: None, flags: [0; CLIENT_FLAGS_BYTES], agreed: Vec::new() };
+    negotiation.greet(&mut stream).await?;
+    if let End::Open(source, option) = negotiation.answer_options(&mut stream).await? {
+        return negotiation.hand_over(&source, stream, None, option);
+    }
+    let config = tls.ok_or(io::ErrorKind::Unsupported)?.config.borrow().clone();
+    let mut stream = TlsAcceptor::from(config).accept(stream).await?;
+    negotiation.certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+    // Nothing that was agreed in plain text counts behind STARTTLS.
+    negotiation.agreed.clear();
+    let End::Open(source, mut unanswered) = negotiation.answer_options(&mut stream).await? else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let (stream, mut connection) = stream.into_inner();
+    // This ends with `WouldBlock` when all that was decrypted has been taken.
+    let _ = connection.reader().read_to_end(&mut unanswered);
+    negotiation.hand_over(&source, stream, Some(connection), unanswered)
+}
+
+/// How a run of options ends, unless the connection does.
+enum End {
+    StartTls,
+    /// This option, which has not been answered, opens an export of this resource.
+    Open(ExportSource, Vec<u8>),
+}
+
+struct Negotiation {
+    session: Session,
+    sources: Sources,
+    certificate: Option<CertificateDer<'static>>,
+    flags: [u8; CLIENT_FLAGS_BYTES],
+    /// The options that the resource's session has to replay, in order.
+    agreed: Vec<(OptionKind, Vec<u8>)>,
+}
+
+impl Negotiation {
+    async fn greet(&mut self, stream: &mut TcpStream) -> io::Result<()> {
+        let mut outputs = Vec::new();
+        self.session.greeting(&mut outputs);
+        perform(outputs, stream).await?;
+        stream.read_exact(&mut self.flags).await?;
+        let outputs = self.feed(Bytes::copy_from_slice(&self.flags), &Described::default());
+        perform(outputs, stream).await
+    }
+
+    /// Reads exactly one option at a time, so no byte that belongs to TLS or to the resource is taken from the socket.
+    async fn answer_options(&mut self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<End> {
+        loop {
+            let mut option = vec![0; OptionHeader::BYTES];
+            stream.read_exact(&mut option).await?;
+            let OptionHeader { kind, bytes } = OptionHeader::decode(&mut &option[..]).map_err(io::Error::other)?;
+            if bytes > Limits::default().option_bytes_max {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            option.resize(OptionHeader::BYTES + bytes as usize, 0);
+            stream.read_exact(&mut option[OptionHeader::BYTES..]).await?;
+
+            let name = export_name(kind, &option[OptionHeader::BYTES..]);
+            let mut sources = match name {
+                Some(name) => owner((self.sources)(), name).into_iter().collect(),
+                None if kind == OptionKind::LIST => (self.sources)(),
+                None => Vec::new(),
+            };
+            let described = self.describe(&sources, name).await;
+            let outputs = self.feed(Bytes::copy_from_slice(&option), &described);
+            if outputs.iter().any(|output| matches!(output, Output::Opened(_)))
+                && let Some(source) = sources.pop()
+            {
+                return Ok(End::Open(source, option));
+            }
+            let starts_tls = outputs.contains(&Output::StartTls);
+            perform(outputs, stream).await?;
+            if starts_tls {
+                return Ok(End::StartTls);
+            }
+            self.remember(kind, option);
+        }
+    }
+
+    fn feed(&mut self, bytes: Bytes, exports: &Described) -> Vec<Output> {
+        let mut outputs = Vec::new();
+        self.session.push(bytes);
+        self.session.handle(exports, &mut outputs);
+        outputs
+    }
+
+    fn remember(&mut self, kind: OptionKind, option: Vec<u8>) {
+        match kind {
+            // Each one takes back the one before.
+            OptionKind::SET_META_CONTEXT => self.agreed.retain(|(earlier, _)| *earlier != kind),
+            // With data they were refused.
+            OptionKind::STRUCTURED_REPLY | OptionKind::EXTENDED_HEADERS if option.len() == OptionHeader::BYTES => {}
+            _ => return,
+        }
+        self.agreed.push((kind, option));
+    }
+
+    /// Asks all of these resources at once.
+    async fn describe(&self, sources: &[ExportSource], name: Option<&str>) -> Described {
+        let ask = |source: &ExportSource| {
+            let (answer, answered) = oneshot::channel();
+            let (name, certificate) = (name.map(str::to_owned), self.certificate.clone());
+            source.post.post(Control::SharedPort(FromSharedPort::Describe { name, certificate, answer })).ok()?;
+            Some(answered)
+        };
+        let asked: Vec<_> = sources.iter().filter_map(ask).collect();
+        let deadline = Instant::now() + DESCRIBE_TIMEOUT;
+        let mut exports = Vec::new();
+        for answered in asked {
+            if let Ok(Ok(found)) = timeout_at(deadline, answered).await {
+                exports.extend(found);
+            }
+        }
+        Described(exports)
+    }
+
+    fn hand_over(
+        self,
+        source: &ExportSource,
+        stream: TcpStream,
+        tls: Option<ServerConnection>,
+        unanswered: Vec<u8>,
+    ) -> io::Result<()> {
+        let stream = stream.into_std()?;
+        // The resource's ring wants a blocking socket.
+        stream.set_nonblocking(false)?;
+        let answered = self.flags.into_iter().chain(self.agreed.into_iter().flat_map(|(_, option)| option)).collect();
+        let negotiated = Box::new(Negotiated { tls, answered, unanswered: unanswered.into() });
+        let client = FromSharedPort::Client { socket: stream.into(), negotiated };
+        source.post.post(Control::SharedPort(client)).map_err(io::Error::other)
+    }
+}
+
+/// Sends the session's replies. The end of the session is an error.
+async fn perform(outputs: Vec<Output>, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    for output in outputs {
+        match output {
+            Output::Send(bytes) => stream.write_all(&bytes).await?,
+            Output::Close(reason) => {
+                if reason.is_silent_refusal() {
+                    tracing::info!(%reason, "a client of the shared NBD port is closed");
+                }
+                stream.shutdown().await?;
+                return Err(io::Error::other(reason));
+            }
+            Output::StartTls | Output::Opened(_) | Output::Command(_) => {}
+        }
+    }
+    stream.flush().await
+}
+
+/// The export that an option is about. If the data is malformed there is none, and the session refuses the option.
+fn export_name(kind: OptionKind, data: &[u8]) -> Option<&str> {
+    let name = match kind {
+        OptionKind::EXPORT_NAME => data,
+        OptionKind::INFO | OptionKind::GO | OptionKind::LIST_META_CONTEXT | OptionKind::SET_META_CONTEXT => {
+            let (length, rest) = data.split_first_chunk()?;
+            rest.get(..u32::from_be_bytes(*length) as usize)?
+        }
+        _ => return None,
+    };
+    Some(Suffix::split(std::str::from_utf8(name).ok()?).0)
+}
+
+/// Whether an export name is the resource's name, alone or followed by `/…` or `@TENURE`.
+fn belongs_to(export: &str, resource: &str) -> bool {
+    export.strip_prefix(resource).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '@']))
+}
+
+fn owner(sources: Vec<ExportSource>, export: &str) -> Option<ExportSource> {
+    sources.into_iter().filter(|source| belongs_to(export, &source.resource)).max_by_key(|source| source.resource.len())
+}
+
+/// The exports that the resources have described for one option.
+#[derive(Default)]
+struct Described(Vec<Export>);
+
+impl Catalogue for Described {
+    fn exports(&self) -> Vec<Export> {
+        self.0.clone()
+    }
+
+    fn find(&self, name: &str) -> Option<Export> {
+        self.0.iter().find(|export| export.name == name).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    #[test]
+    fn export_belongs_only_to_the_resource_that_it_names() {
+        for export in ["db", "db/1", "db@7", "db/0/before-split-brain"] {
+            assert!(belongs_to(export, "db"), "{export}");
+        }
+        for export in ["", "d", "db2", "db2/0", "web/db", "@7"] {
+            assert!(!belongs_to(export, "db"), "{export}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn export_name_is_found_only_within_the_option(name in "[a-z/0-9]{0,9}", length in 0_u32..12, tail: [u8; 2]) {
+            let data = [&length.to_be_bytes()[..], name.as_bytes(), &tail].concat();
+            let found = export_name(OptionKind::GO, &data);
+            if length as usize <= name.len() {
+                prop_assert_eq!(found, Some(&name[..length as usize]));
+            } else if length as usize > name.len() + tail.len() {
+                prop_assert_eq!(found, None);
+            }
+        }
+    }
+}

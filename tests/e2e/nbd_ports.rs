@@ -1,0 +1,94 @@
+//! A TCP port never leads to another volume, and the shared port serves every resource by export name.
+
+use std::fs;
+use std::process::Output;
+
+use crate::crowds::primary_with;
+use crate::harness::disks::{first_difference, make_sparse};
+use crate::harness::network::inside;
+use crate::harness::tools::{output, run};
+use crate::harness::{Cluster, Node};
+use crate::nbd_clients::sample_file;
+
+/// Puts a resource without a peer in front of the others, and makes it Primary. Its volume has just under `mib` MiB.
+fn add_resource(node: &Node, name: &str, mib: u64) {
+    let disk = node.folder.join(name);
+    make_sparse(&disk, mib << 20);
+    let host =
+        format!("device minor {mib}; disk {}; meta-disk internal; address 127.0.0.1:{};", disk.display(), 7000 + mib);
+    let others = fs::read_to_string(node.config()).unwrap();
+    fs::write(node.config(), format!("resource {name} {{ on {} {{ {host} }} }}\n{others}", node.name)).unwrap();
+    node.ok(&["create-md", name]);
+    node.ok(&["up", name]);
+    node.ok(&["primary", "--force", name]);
+}
+
+fn nbdinfo(node: &Node, arguments: &[&str]) -> Output {
+    output(inside(&node.namespace, "nbdinfo").args(arguments))
+}
+
+/// The size of what opens there, rounded up to MiB. It tells the volumes apart.
+fn mib_at(node: &Node, place: &str) -> Option<u64> {
+    let size = nbdinfo(node, &["--size", &format!("nbd://127.0.0.1:{place}")]).stdout;
+    String::from_utf8_lossy(&size).trim().parse().ok().map(|bytes: u64| bytes.div_ceil(1 << 20))
+}
+
+fn restart(cluster: &mut Cluster) {
+    assert_eq!(cluster.a.stop(), Some(0));
+    cluster.a.start();
+}
+
+#[test]
+fn port_stays_with_its_resource_when_others_are_added_and_removed() {
+    let mut cluster = primary_with(&["--nbd-listen=127.0.0.1:10809"]);
+    let original = fs::read_to_string(cluster.a.config()).unwrap();
+    let ports = |node: &Node| ["10809", "10810", "10811"].map(|port| mib_at(node, port));
+    add_resource(&cluster.a, "db", 8);
+    assert_eq!(ports(&cluster.a), [Some(64), Some(8), None]);
+
+    fs::write(cluster.a.config(), original).unwrap();
+    restart(&mut cluster);
+    add_resource(&cluster.a, "mail", 16);
+    cluster.a.up();
+    cluster.wait_in_sync();
+    cluster.a.ok(&["primary", "data"]);
+    assert_eq!(ports(&cluster.a), [Some(64), None, Some(16)]);
+}
+
+#[test]
+fn damaged_port_table_keeps_the_resource_down() {
+    let mut cluster = primary_with(&["--nbd-listen=127.0.0.1:10809"]);
+    fs::write(cluster.a.folder.join("state/nbd-ports.json"), "{").unwrap();
+    restart(&mut cluster);
+    let refused = cluster.a.refused(&["up", "data"], 20);
+    assert!(refused.contains("nbd-ports.json"), "{refused}");
+}
+
+#[test]
+fn shared_port_serves_each_resource_by_name_and_has_no_default() {
+    let cluster = primary_with(&["--nbd-shared-listen=127.0.0.1:10809"]);
+    let node = &cluster.a;
+    add_resource(node, "db", 8);
+    let found =
+        ["data", "data/0", "db", "db/client=me", "", "dat", "db/1"].map(|name| mib_at(node, &format!("10809/{name}")));
+    assert_eq!(found, [Some(64), Some(64), Some(8), Some(8), None, None, None]);
+    assert!(node.status().volumes[0].nbd.contains(&"nbd://127.0.0.1:10809/data".to_owned()));
+
+    let list = run(inside(&node.namespace, "nbdinfo").args(["--list", "--no-content", "nbd://127.0.0.1"]));
+    for name in ["data", "data/0", "db", "db/0"] {
+        assert!(list.contains(&format!("export=\"{name}\"")), "{list}");
+    }
+
+    // Both clients agree on structured replies and a metadata context before they open the export.
+    let (sample, copy, uri) = (sample_file(&cluster, 16), cluster.scratch().join("copy"), "nbd://127.0.0.1/data");
+    run(inside(&node.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(uri));
+    run(inside(&node.namespace, "qemu-img").args(["convert", "-f", "raw", uri]).arg(&copy));
+    assert_eq!(first_difference(&sample, &copy, 16 << 20), None);
+    assert_eq!(first_difference(&sample, &cluster.b.disks[0], 16 << 20), None);
+    let map = run(inside(&node.namespace, "nbdinfo").args(["--map", uri]));
+    assert!(map.contains("hole") && map.contains("data"), "{map}");
+
+    node.ok(&["secondary", "db"]);
+    let refused = output(inside(&node.namespace, "qemu-img").args(["info", "nbd://127.0.0.1/db"]));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("db is Secondary here"), "{refused:?}");
+}
