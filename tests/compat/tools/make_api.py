@@ -79,7 +79,8 @@ class Writer:
         arguments = []
         if inner:
             arguments = [self.argument(argument) for argument in inner["args"]]
-            arguments += [f"{it['name']} = {self.type(it['binding']['equality']['type'])}" for it in inner["constraints"]]
+            for constraint in inner["constraints"]:
+                arguments.append(f"{constraint['name']} = {self.type(constraint['binding']['equality']['type'])}")
         return self.name(path["id"]) + angled([*arguments, *more])
 
     def callable(self, inputs, output):

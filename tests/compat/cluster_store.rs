@@ -1,0 +1,151 @@
+//! The stores of a three-member cluster that the release has written: log, snapshot, history, timeline, certificates.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use serde_json::{Value, json};
+use shimai::cluster::state::{ClusterState, Entry};
+
+use crate::samples::{assert_survives, first_loss};
+use crate::site::{MEMBERS, Site};
+use crate::volumes::{FIRST_WRITE, assert_contents};
+use crate::wait::{SHORT, until};
+
+/// The first three numbers of the members' addresses in the fixture.
+const FIXTURE_NET: &str = "127.100.100";
+
+/// The length of a record's header, and the alignment of records.
+const RECORD_HEADER_BYTES: usize = 16;
+
+#[test]
+fn stored_snapshot_and_log_entries_decode_without_loss() {
+    let site = Site::with_fixture("cluster");
+    let snapshot = read_records(&site.path("alpha/state/cluster/snapshot"));
+    assert_survives::<ClusterState>("the snapshot", snapshot[1].as_bytes());
+
+    let mut count = 0;
+    for record in &read_records(&site.path("alpha/state/cluster/log"))[1..] {
+        let changes: Vec<Value> = serde_json::from_str(record).unwrap();
+        for entry in changes.iter().filter_map(|change| change.pointer("/Append/payload/Normal")) {
+            assert_survives::<Entry>("a log entry", &serde_json::to_vec(entry).unwrap());
+            count += 1;
+        }
+    }
+    assert!(count > 50, "the log has only {count} entries");
+}
+
+#[test]
+fn cluster_restarts_with_its_members_history_timeline_and_data() {
+    let site = start_cluster();
+    let released: Value = serde_json::from_str(&site.text("status.json")).unwrap();
+    let timeline =
+        |text: &str| -> Vec<Value> { text.lines().map(|line| serde_json::from_str(line).unwrap()).collect() };
+    let released_timeline = timeline(&site.text("timeline.jsonl"));
+    assert!(released_timeline.iter().any(|event| event["kind"] == "FailoverSucceeded"));
+
+    for member in MEMBERS {
+        let status = site.json(member, "cluster status --json");
+        // A member that rejects its store joins again, under a new number.
+        assert_eq!(member_numbers(&status), member_numbers(&released), "on {member}");
+        assert_eq!(status["revision"], released["revision"]);
+        assert_eq!(site.run(member, "config save"), site.text("configuration"));
+        let oldest_revision = released["revision"].as_u64().unwrap() - 99;
+        assert_eq!(site.run(member, &format!("config diff {oldest_revision}")), site.text("history"));
+
+        // The restart has added events, which have displaced the oldest ones.
+        let current = timeline(&site.run(member, "timeline -1 --json"));
+        let first = released_timeline.iter().position(|event| event["number"] == current[0]["number"]).unwrap();
+        let kept = &released_timeline[first..];
+        assert!(kept.len() > 200, "{member} has only {} events of the release", kept.len());
+        assert_eq!(first_loss(&json!(kept), &json!(current[..kept.len()])), None);
+    }
+    // This change is in the log only: it was made after the snapshot.
+    assert!(site.text("configuration").contains("rack=after-snapshot"));
+    assert_contents(&site.read_export(site.wait_for_health(), "data"), &[FIRST_WRITE, (0x22, 1 << 20, 8 << 10)]);
+}
+
+#[test]
+fn stored_certificate_authority_admits_a_new_member() {
+    let mut site = start_cluster();
+    site.start("delta");
+    let token = site.run("alpha", "cluster token");
+    site.try_run("delta", &format!("cluster join --arbiter --address {}.4", site.net), &token).unwrap();
+    until("the new member has received the cluster's state", SHORT, || {
+        let names: Vec<String> = member_numbers(&site.json("delta", "cluster status --json")).into_keys().collect();
+        (names == ["alpha", "bravo", "charlie", "delta"]).then_some(()).ok_or_else(|| names.join(" "))
+    });
+}
+
+/// The number of each member in the output of `cluster status --json`.
+pub(crate) fn member_numbers(status: &Value) -> std::collections::BTreeMap<String, u64> {
+    let members = status["members"].as_array().unwrap().iter();
+    members.map(|member| (member["name"].as_str().unwrap().to_owned(), member["number"].as_u64().unwrap())).collect()
+}
+
+/// Starts the current daemons on the release's stores, and waits until the cluster is healthy.
+pub(crate) fn start_cluster() -> Site {
+    let mut site = Site::with_fixture("cluster");
+    for member in MEMBERS {
+        relocate_store(&site, member);
+        site.start(member);
+    }
+    site.wait_for_health();
+    site
+}
+
+/// Makes a store look as if the release had written it here.
+///
+/// A log names its machine and inode, so that a daemon can reject a copy. The addresses change too, so that tests can
+/// run at the same time.
+fn relocate_store(site: &Site, member: &str) {
+    let [log, snapshot, notes] = ["log", "snapshot", "listen.json"].map(|it| format!("{member}/state/cluster/{it}"));
+    fs::write(site.path(&notes), site.text(&notes).replace(FIXTURE_NET, &site.net)).unwrap();
+    let relocated = |name: &str| -> Vec<String> {
+        read_records(&site.path(name)).iter().map(|record| record.replace(FIXTURE_NET, &site.net)).collect()
+    };
+    write_records(&site.path(&snapshot), &relocated(&snapshot));
+
+    let (mut records, file) = (relocated(&log), fs::metadata(site.path(&log)).unwrap());
+    let mut head: Value = serde_json::from_str(&records[0]).unwrap();
+    let born = file.created().ok().map(|born| born.duration_since(UNIX_EPOCH).unwrap());
+    head["binding"] = json!({
+        "machine": fs::read_to_string("/etc/machine-id").unwrap_or_default().trim(),
+        "inode": file.ino(),
+        "born": born.map(|born| (born.as_secs(), born.subsec_nanos())),
+    });
+    records[0] = head.to_string();
+    write_records(&site.path(&log), &records);
+}
+
+/// Reads the release's record format: magic, length, CRC of the payload, CRC of these three, payload, padding.
+fn read_records(path: &Path) -> Vec<String> {
+    let (bytes, mut at, mut records) = (fs::read(path).unwrap(), 0, Vec::new());
+    while at < bytes.len() {
+        let length = u32::from_le_bytes(bytes[at + 4..at + 8].try_into().unwrap()) as usize;
+        records.push(String::from_utf8(bytes[at + RECORD_HEADER_BYTES..][..length].to_vec()).unwrap());
+        at += (RECORD_HEADER_BYTES + length).next_multiple_of(RECORD_HEADER_BYTES);
+    }
+    records
+}
+
+/// Writes records in the release's format. The file keeps its inode.
+fn write_records(path: &Path, records: &[String]) {
+    let mut bytes = Vec::new();
+    for payload in records.iter().map(String::as_bytes) {
+        let header = [*b"smRC", (payload.len() as u32).to_le_bytes(), crc32c::crc32c(payload).to_le_bytes()].concat();
+        bytes.extend([&header[..], &crc32c::crc32c(&header).to_le_bytes(), payload].concat());
+        bytes.resize(bytes.len().next_multiple_of(RECORD_HEADER_BYTES), 0);
+    }
+    fs::write(path, bytes).unwrap();
+}
+
+#[test]
+fn record_writer_of_these_tests_reproduces_the_released_files() {
+    let site = Site::with_fixture("cluster");
+    for path in ["log", "snapshot"].map(|name| site.path(&format!("alpha/state/cluster/{name}"))) {
+        write_records(&site.path("copy"), &read_records(&path));
+        assert!(fs::read(site.path("copy")).unwrap() == fs::read(&path).unwrap(), "{} differs", path.display());
+    }
+}

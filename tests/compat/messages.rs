@@ -1,0 +1,64 @@
+//! The control protocol and the messages between members, with every field and variant of the release.
+//!
+//! Unit tests named `released_…` check the samples of private types: Raft's messages, the handshake, joining, surveys
+//! and rollouts.
+
+use serde_json::{Value, json};
+use shimai::cluster::agent::{catalogue, tools};
+use shimai::cluster::{controller, execution, grants, overview, state};
+use shimai::control::{self, checkpoint, split_brain};
+use shimai::manager::consensus;
+
+use crate::samples::{assert_samples_survive, first_loss, golden};
+
+/// The release rejects unknown keys in requests and responses, so none may be added.
+#[test]
+fn control_requests_and_responses_keep_their_exact_encoding() {
+    for line in golden("control/request.jsonl").lines() {
+        let request = control::decode_request(line.as_bytes()).unwrap_or_else(|error| panic!("{line}: {error}"));
+        assert_eq!(String::from_utf8(control::encode(&request)).unwrap(), format!("{line}\n"));
+    }
+    for line in golden("control/response.jsonl").lines() {
+        let response = control::decode_response(line.as_bytes()).unwrap_or_else(|error| panic!("{line}: {error}"));
+        assert_eq!(String::from_utf8(control::encode(&response)).unwrap(), format!("{line}\n"));
+    }
+}
+
+#[test]
+fn documents_inside_control_messages_keep_every_field() {
+    assert_samples_survive::<tools::Request>("control/agent-request");
+    assert_samples_survive::<tools::Reply>("control/agent-reply");
+    assert_samples_survive::<checkpoint::CheckpointStatus>("control/checkpoint");
+    assert_samples_survive::<split_brain::SplitBrainReport>("control/split-brain");
+    assert_samples_survive::<overview::Overview>("control/overview");
+    assert_samples_survive::<shimai::watch::Report>("control/report");
+}
+
+#[test]
+fn log_entries_and_snapshots_keep_every_field() {
+    assert_samples_survive::<state::Entry>("members/entry");
+    assert_samples_survive::<state::ClusterState>("members/state");
+    assert_samples_survive::<state::Refusal>("members/refusal");
+    assert_samples_survive::<consensus::ProposeError>("members/propose-error");
+}
+
+#[test]
+fn calls_between_members_keep_every_field() {
+    assert_samples_survive::<grants::Renewal>("members/renewal");
+    assert_samples_survive::<grants::Answer>("members/renewal-answer");
+    assert_samples_survive::<execution::Demand>("members/demand");
+    assert_samples_survive::<execution::inquiry::InFlight>("members/in-flight");
+    assert_samples_survive::<controller::Declined>("members/declined");
+    assert_samples_survive::<controller::Force>("members/force");
+    assert_samples_survive::<overview::Work>("members/work");
+    assert_samples_survive::<catalogue::Description>("members/survey-description");
+}
+
+#[test]
+fn comparison_allows_added_keys_and_reports_every_other_change() {
+    let loss = |current: Value| first_loss(&json!({"a": [{"b": 1}]}), &current);
+    assert_eq!(loss(json!({"a": [{"b": 1, "new": 2}], "new": 3})), None);
+    assert_eq!(loss(json!({"a": [{"c": 1}]})).unwrap(), ".a[0].b is missing");
+    assert_eq!(loss(json!({"a": [{"b": 0}]})).unwrap(), ".a[0].b was 1 in the release, and is 0");
+    assert_eq!(loss(json!({"a": []})).unwrap(), r#".a was [{"b":1}] in the release, and is []"#);
+}
