@@ -278,3 +278,18 @@ impl Participant {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "../../tests/compat/samples.rs"]
+mod samples;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_rollout_messages_keep_every_field() {
+        samples::assert_samples_survive::<Question>("members/rollout-question");
+        samples::assert_samples_survive::<Prepared>("members/rollout-prepared");
+    }
+}

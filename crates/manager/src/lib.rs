@@ -22,6 +22,9 @@ mod power;
 pub mod program;
 mod pulse;
 mod restart;
+#[cfg(test)]
+#[path = "../../../tests/compat/samples.rs"]
+mod samples;
 mod store;
 mod survey;
 mod tools;

@@ -151,3 +151,13 @@ impl Manager {
         message::decode(&answer.map_err(|error| format!("{node} does not answer: {error}"))?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_survey_questions_keep_every_field() {
+        crate::samples::assert_samples_survive::<Question>("members/survey-question");
+    }
+}

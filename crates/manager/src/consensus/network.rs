@@ -243,3 +243,19 @@ pub(super) fn decode_snapshot(body: &[u8]) -> Option<InstallSnapshotRequest<Type
     request.data = body[end + 1..].to_vec();
     Some(request)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::assert_samples_survive;
+
+    #[test]
+    fn released_raft_messages_keep_every_field() {
+        assert_samples_survive::<Append>("members/append");
+        assert_samples_survive::<AppendEntriesResponse<u64>>("members/append-answer");
+        assert_samples_survive::<VoteRequest<u64>>("members/vote");
+        assert_samples_survive::<VoteResponse<u64>>("members/vote-answer");
+        assert_samples_survive::<InstallSnapshotRequest<Types>>("members/snapshot");
+        assert_samples_survive::<InstallSnapshotResponse<u64>>("members/snapshot-answer");
+    }
+}

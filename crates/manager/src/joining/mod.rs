@@ -259,3 +259,15 @@ async fn call(address: SocketAddr, (client, name): &Client, question: &Frame) ->
     })
     .await?
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_join_messages_keep_every_field() {
+        crate::samples::assert_samples_survive::<Application>("members/application");
+        crate::samples::assert_samples_survive::<Comeback>("members/comeback");
+        crate::samples::assert_samples_survive::<Welcome>("members/welcome");
+    }
+}

@@ -37,3 +37,14 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     serde_json::from_slice(body).map_err(|error| format!("this cannot be understood: {error}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_call_kinds_keep_their_names() {
+        let released = ["renew", "demand", "in-flight", "decline", "force", "work", "fenced", "survey", "rollout"];
+        assert_eq!([RENEW, DEMAND, IN_FLIGHT, DECLINE, FORCE, WORK, FENCED, SURVEY, ROLLOUT], released);
+    }
+}

@@ -290,4 +290,9 @@ mod tests {
         let (again, found) = Journal::open(&path).unwrap();
         assert_eq!((found.vote, found.head, again.end), (log.vote, log.head, journal.end));
     }
+
+    #[test]
+    fn released_log_changes_keep_every_field() {
+        crate::samples::assert_samples_survive::<Change>("members/log-change");
+    }
 }

@@ -176,4 +176,10 @@ mod tests {
         let seen = starts(&[5, 6, 8]).pop();
         assert!(matches!(judge(&|_| (), seen), Err(Rejection::Forgetful { .. })), "seen, though not in the log yet");
     }
+
+    #[test]
+    fn released_handshake_keeps_every_field() {
+        crate::samples::assert_samples_survive::<Hello>("members/hello");
+        crate::samples::assert_samples_survive::<Rejection>("members/rejection");
+    }
 }
