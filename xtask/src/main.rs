@@ -4,6 +4,7 @@
 //! continue, and name the failed steps at the end.
 
 mod bench;
+mod compat;
 mod dist;
 mod fuzz;
 mod messages;

@@ -200,6 +200,7 @@ pub(crate) const FULL: &[Step] = &[
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
         || run(&mut optimised(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
+    function("compat", "the release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
     function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(optimised(&["--test", "cluster", "an_upgrade_is"])
