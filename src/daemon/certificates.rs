@@ -99,7 +99,7 @@ fn read_for_link(folder: &Path) -> Result<LinkTls, CertificateError> {
 }
 
 fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
-    #[expect(deprecated, reason = "it knows nothing against quantum computers, and docs/nbd.md says so")]
+    #[expect(deprecated, reason = "no post-quantum key exchange; see docs/reference/nbd.md")]
     let provider = Arc::new(ring::default_provider());
     let mut identities = Identities { default: identity(folder, &provider)?, named: BTreeMap::new() };
     for entry in std::fs::read_dir(folder).map_err(at(folder))? {

@@ -1,4 +1,4 @@
-//! A counted peer is lost, and may be back before the record has gone on without it (grants.md, rule 16).
+//! A counted peer is lost, and may be back before the record has gone on without it.
 //!
 //! ```text
 //! in step ─▶ connection lost: unconfirmed writes are kept ─┬─▶ the same daemon, the same generation ─▶ sent again ─▶ it counts as before

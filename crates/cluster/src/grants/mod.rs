@@ -11,7 +11,7 @@
 //! ```
 //!
 //! Not here: the log itself, data, carrying out what is asked for, and what two nodes tell each other before any data
-//! (`replica::introduction`). `docs/grants.md` is the page for people.
+//! (`replica::introduction`). `docs/dev/grants.md` describes the protocol.
 
 mod holder;
 mod leader;

@@ -1,4 +1,4 @@
-//! Which processes a service has, and their end where its agent does not bring it about (grants.md, rule 37).
+//! Which processes a service has, and their end where its agent does not bring it about.
 //!
 //! An agent that may leave something running is begun in a cgroup of the service. Where there are no cgroups, what it starts is known
 //! by the environment that it inherits, as long as it keeps that.

@@ -356,7 +356,7 @@ impl Consensus {
         inner
     }
 
-    /// Makes this member the only voter of a new history (grants.md, rule 35); its process goes on, with all that it knows. Whoever took
+    /// Makes this member the only voter of a new history; its process goes on, with all that it knows. Whoever took
     /// part in the old history is refused from then on, and has to `joining::rejoin`. `dead` is the other one if its run was ended, `since` from
     /// when on it could renew no lease.
     ///
@@ -381,7 +381,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// Whether this member takes no part in the log for now: it neither votes nor answers, and is still heard (grants.md, rule 34).
+    /// Whether this member takes no part in the log for now: it neither votes nor answers, and is still heard.
     pub fn stand_aside(&self, is_aside: bool) {
         self.inner().is_aside.store(is_aside, Ordering::Release);
     }
@@ -467,8 +467,8 @@ impl Consensus {
         Box::pin(async move { self.inner().propose(entry).await })
     }
 
-    /// Has an entry written by this member, if it leads, and by nobody else. The entry names the leader that it counts on (grants.md,
-    /// rule 9): `Leadership::reign` has its id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// Has an entry written by this member, if it leads, and by nobody else. The entry names the leader that it counts on:
+    /// `Leadership::reign` has its id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
     /// The answer comes when the entry's fate is known or the lead is lost, however long a majority is away.
     ///
     /// # Errors
