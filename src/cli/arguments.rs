@@ -21,7 +21,7 @@ pub use super::target::Target;
 use super::watching::Watching;
 use crate::control::{Options, Request, Verb};
 
-/// Administers volumes that are replicated between two machines.
+/// Administers replicated volumes and the cluster that serves them.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimai", version, max_term_width = 100, infer_subcommands = false, disable_help_subcommand = true)]
 pub struct Arguments {
@@ -36,16 +36,16 @@ pub struct Arguments {
 /// Options of all commands.
 #[derive(Args, Clone, Debug)]
 pub struct Common {
-    /// The configuration file, `-` for standard input; where DRBD's tools look if not given
+    /// Configuration file, or `-` for standard input; by default, the file that drbdadm would use
     #[arg(long, short = 'c', global = true, value_name = "FILE", env = "SHIMAI_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Be this node of the configuration; the host name if not given
+    /// Name of this node in the configuration; by default, the host name
     #[arg(long, global = true, value_name = "NAME", env = "SHIMAI_NODE")]
     pub node: Option<String>,
-    /// Where the daemon keeps its sockets
+    /// Directory that holds the daemon's sockets
     #[arg(long, global = true, value_name = "DIR", env = "SHIMAI_RUN_DIR", default_value = "/run/shimai")]
     pub run_dir: PathBuf,
-    /// Give up after so many seconds; 60 if not given, and never for commands that wait
+    /// Time limit for the command; by default 60 seconds, or none for commands that wait
     #[arg(long, global = true, value_name = "SECONDS")]
     pub timeout: Option<u64>,
     /// A configuration that came from there.
@@ -86,7 +86,7 @@ pub struct On {
 pub struct Forced {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Although data may be lost, or without the peer's word
+    /// Proceed even if data may be lost, or without the peer's agreement
     #[arg(long)]
     pub force: bool,
 }
@@ -94,50 +94,50 @@ pub struct Forced {
 /// What `shimai` can do.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Write fresh metadata on the backing disk
+    /// Create the metadata on a backing disk
     CreateMd(CreateMd),
-    /// Attach the disk and look for the peer
+    /// Start a resource: attach its disks and connect to the peer
     Up(On),
-    /// Leave the peer and let the disk go
+    /// Stop a resource: disconnect from the peer and detach its disks
     Down(On),
-    /// Take the backing disk into use
+    /// Attach the backing disk
     Attach(On),
-    /// Let the backing disk go; a Primary goes on with the peer's
+    /// Detach the backing disk; a Primary continues on the peer's disk
     Detach(Forced),
-    /// Look for the peer
+    /// Connect to the peer
     Connect(Connect),
-    /// Leave the peer
+    /// Disconnect from the peer
     Disconnect(Forced),
-    /// Become the one that may write
+    /// Promote this node to Primary, so that clients can use the volumes
     Primary(Primary),
-    /// Become the one that may not write
+    /// Demote this node to Secondary
     Secondary(On),
-    /// Declare this node's data worthless and fetch all of it from the peer
+    /// Discard this node's data and resync everything from the peer
     Invalidate(On),
-    /// Declare the peer's data worthless and send it all of ours
+    /// Discard the peer's data and resync everything from this node
     InvalidateRemote(InvalidateRemote),
-    /// Look at a split brain, solve it, and look at what was lost in it
+    /// Inspect or resolve a split brain, or recover discarded data
     #[command(subcommand)]
     SplitBrain(SplitBrain),
-    /// Declare this node's data older than another copy
+    /// Mark this node's data as Outdated
     Outdate(On),
-    /// Hold the resync
+    /// Pause the resync
     PauseSync(On),
-    /// Let the resync go on
+    /// Resume a paused resync
     ResumeSync(On),
-    /// Hold the application's requests
+    /// Suspend application I/O
     SuspendIo(On),
-    /// Let the application's requests go on
+    /// Resume suspended application I/O
     ResumeIo(On),
-    /// Begin a new data generation
+    /// Start a new data generation
     NewCurrentUuid(NewCurrentUuid),
-    /// Compare all blocks with the peer's, and mark those that differ
+    /// Compare all blocks with the peer and mark those that differ
     Verify(Verify),
-    /// Take a changed size of the backing disks into use
+    /// Resize a volume after its backing disks have changed size
     Resize(Resize),
-    /// Wait until connected
+    /// Wait until the peer is connected
     WaitConnect(Wait),
-    /// Wait until connected and both disks are UpToDate
+    /// Wait until the peer is connected and both disks are UpToDate
     WaitSync(Wait),
     /// Print both roles, as Local/Peer
     Role(On),
@@ -145,48 +145,48 @@ pub enum Command {
     Cstate(On),
     /// Print both disk states, as Local/Peer
     Dstate(On),
-    /// Show resources, their disks and their peers
+    /// Show the state of the cluster, resources, disks and peers
     Status(Status),
     /// Show the status in the format of /proc/drbd
     Proc,
-    /// Print what there is, then state changes as they happen
+    /// Print the current state, then each change as it happens
     #[command(name = "events2", visible_alias = "events")]
     Events(Events),
-    /// Explain the state a resource is in, and which command helps
+    /// Explain the state of a resource or service, and what to do next
     Why(MaybeOn),
-    /// Print the configuration as it was understood
+    /// Print the parsed configuration
     Dump(MaybeOn),
-    /// Print it as XML, as drbdadm does
+    /// Print the parsed configuration as XML, like drbdadm
     DumpXml(MaybeOn),
-    /// Look for mistakes and risks in the configuration
+    /// Check the configuration for mistakes and risky settings
     Lint(Lint),
-    /// Print a configuration with every option, its default and its limits, to begin with
+    /// Print a sample configuration with every option and its default
     SampleConfig,
-    /// Bring what runs in line with the configuration
+    /// Apply configuration changes to running resources
     Adjust(Adjust),
-    /// Change options of disks, until the next adjust; without options take such changes back
+    /// Override disk options until the next adjust; without options, remove the overrides
     DiskOptions(Changes<changes::Disk>),
-    /// Change options of the connection, until the next adjust
+    /// Override connection options until the next adjust
     NetOptions(Changes<changes::Net>),
-    /// Change options of the resource, until the next adjust
+    /// Override resource options until the next adjust
     ResourceOptions(Changes<changes::Resource>),
-    /// Change options of the resync, until the next adjust
+    /// Override resync options until the next adjust
     PeerDeviceOptions(Changes<changes::PeerDevice>),
     /// Print the generation identifiers with an explanation
     ShowGi(On),
     /// Print the generation identifiers on one line
     GetGi(On),
-    /// Change the generation identifiers of a disk that is not in use
+    /// Change the generation identifiers of a detached disk
     SetGi(SetGi),
     /// Print the metadata as text
     DumpMd(DumpMd),
-    /// Write metadata from the text of dump-md
+    /// Restore metadata from the output of dump-md
     RestoreMd(RestoreMd),
-    /// Remove the metadata
+    /// Erase the metadata
     WipeMd(Forced),
     /// Apply the activity log to the bitmap, as after a crash
     ApplyAl(On),
-    /// Find the metadata of a disk that has grown while it was down, and move it to the new end
+    /// Move the metadata to the new end of a disk that grew while detached
     CheckResize(CheckResize),
     /// Backups
     #[command(flatten)]
@@ -194,32 +194,32 @@ pub enum Command {
     /// Block devices
     #[command(flatten)]
     Devices(Devices),
-    /// On a client: make a block device of a volume, and keep it connected through moves and failovers
+    /// On a client, create a block device that stays connected through failovers
     Map(Map),
     /// Monitoring
     #[command(flatten)]
     Watching(Watching),
-    /// Make our configuration of that of DRBD, Pacemaker, Corosync, rgmanager or keepalived, and name its hazards
+    /// Convert a DRBD, Pacemaker, Corosync, rgmanager or keepalived configuration, and report its risks
     Import(Import),
-    /// End the daemon, after bringing everything down
+    /// Stop all resources, then stop the daemon
     Shutdown,
-    /// Show a pair, or a whole cluster, at work on this machine, with files for disks
+    /// Demonstrate a pair or a cluster on this machine, with files as disks
     Demo(Demo),
     /// The web server of `demo --cluster`
     #[command(hide = true)]
     DemoPage,
-    /// Let things fail on purpose, and see whether clients are served on
+    /// Inject failures and check that clients are still served
     #[command(long_about = DRILL)]
     Drill(Drill),
-    /// Measure a volume
+    /// Measure the throughput and latency of a volume
     Bench(Bench),
-    /// Say what would follow if a node, a cable or a disk failed now; or what the manager would do with Pacemaker's state
+    /// Predict the effect of a failure, or compute a plan for a Pacemaker CIB
     #[command(long_about = SIMULATE)]
     Simulate(Simulate),
     /// What the cluster manager does
     #[command(flatten)]
     Manager(Group),
-    /// Explain commands
+    /// Show the help for a command
     Help(Words),
 }
 
@@ -228,23 +228,23 @@ pub enum Command {
 pub struct CreateMd {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Also over metadata or data that is there
+    /// Overwrite existing metadata or data
     #[arg(long)]
     pub force: bool,
-    /// The metadata's version; without it v08 is kept where it is found (a kernel with DRBD 8.4 reads nothing else), and new
-    /// disks get v09
+    /// Metadata version; by default, existing v08 metadata stays v08 (the only version that DRBD 8.4 reads), and new disks
+    /// get v09
     #[arg(long, value_name = "VERSION", value_parser = ["v08", "v09"])]
     pub format: Option<String>,
-    /// How many peers the metadata has room for (v09)
+    /// Number of peers that the metadata has room for (v09 only)
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=31))]
     pub max_peers: Option<u8>,
-    /// The largest request of the peer to assume until it says so itself, in bytes (0 to 1048576)
+    /// Largest request size to assume for the peer until it reports its own, in bytes (0 to 1048576)
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(0..=1 << 20))]
     pub peer_max_bio_size: Option<u32>,
-    /// Stripes of the activity log (1 to 1024); for metadata on a RAID
+    /// Number of activity log stripes (1 to 1024), for metadata on a RAID
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub al_stripes: Option<u32>,
-    /// Size of each stripe in KiB (4 to 16777216, a multiple of 4); 32 if not given
+    /// Size of each stripe in KiB (4 to 16777216, a multiple of 4); 32 by default
     #[arg(long = "al-stripe-size-kB", value_name = "KIB", value_parser = stripe_blocks)]
     pub al_stripe_size: Option<StripeBlocks>,
 }
@@ -265,10 +265,10 @@ fn stripe_blocks(text: &str) -> Result<StripeBlocks, String> {
 pub struct Connect {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// In a split brain, give up this node's changes
+    /// In a split brain, discard this node's changes
     #[arg(long)]
     pub discard_my_data: bool,
-    /// What this node loses in a split brain need not be kept
+    /// Do not save the data that this node loses in a split brain
     #[arg(long)]
     pub no_undo: bool,
 }
@@ -278,10 +278,10 @@ pub struct Connect {
 pub struct Primary {
     /// RESOURCE or all
     pub target: Target,
-    /// Declare this node's data good, whatever the peer has
+    /// Declare this node's data UpToDate, even if the peer may have newer data
     #[arg(long)]
     pub force: bool,
-    /// Do not ask, also where writes of the peer may be given up; for failover agents
+    /// Do not ask for confirmation, even if the peer's writes may be lost; for failover scripts
     #[arg(long, short = 'y')]
     pub yes: bool,
 }
@@ -291,7 +291,7 @@ pub struct Primary {
 pub struct InvalidateRemote {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Do not ask, also where the peer is known to have writes that this node lacks
+    /// Do not ask for confirmation, even if the peer has writes that this node lacks
     #[arg(long, short = 'y')]
     pub yes: bool,
 }
@@ -299,13 +299,13 @@ pub struct InvalidateRemote {
 /// What there is to do about a split brain.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SplitBrain {
-    /// Show how far each side went on alone, and what is kept of what was lost
+    /// Show what each node wrote alone, and which discarded data was saved
     Show(SplitBrainShow),
-    /// Keep one node's writes and give up the other's; to be called on both
+    /// Keep one node's writes and discard the other's; with a kernel peer, print the command to run there
     Resolve(SplitBrainResolve),
-    /// Export this node's data as it was before it lost, read-only
+    /// Export this node's data from before the resolution, read-only
     Undo(SplitBrainUndo),
-    /// Throw away what is kept
+    /// Delete the saved data
     Forget(On),
 }
 
@@ -315,7 +315,7 @@ pub struct SplitBrainShow {
     /// RESOURCE, RESOURCE/VOLUME or all
     #[arg(default_value = "all")]
     pub target: Target,
-    /// All ranges, not only the first ten
+    /// List all ranges instead of the first ten
     #[arg(long)]
     pub all: bool,
     /// Print JSON
@@ -331,7 +331,7 @@ pub struct SplitBrainResolve {
     /// The node whose writes are kept
     #[arg(long, value_name = "NODE")]
     pub keep: String,
-    /// What this node loses need not be kept
+    /// Do not save the data that this node loses
     #[arg(long)]
     pub no_undo: bool,
 }
@@ -341,7 +341,7 @@ pub struct SplitBrainResolve {
 pub struct SplitBrainUndo {
     /// RESOURCE or RESOURCE/VOLUME
     pub target: Target,
-    /// End the export
+    /// Stop the export
     #[arg(long)]
     pub stop: bool,
 }
@@ -380,7 +380,7 @@ impl SplitBrain {
 pub struct NewCurrentUuid {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Declare both disks equal; on two fresh disks this skips the first resync
+    /// Declare both disks identical; on two new disks, this skips the initial resync
     #[arg(long)]
     pub clear_bitmap: bool,
 }
@@ -390,10 +390,10 @@ pub struct NewCurrentUuid {
 pub struct Verify {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Begin at that sector (or so many K, M or G); where the last verify stopped if not given
+    /// Start at this sector, or at a size with K, M or G; by default, where the last verify stopped
     #[arg(long, short = 's', value_name = "SECTOR", value_parser = crate::config::sectors)]
     pub start: Option<u64>,
-    /// End before that sector; given alone it moves the end of a verify that runs
+    /// Stop before this sector; if given alone, it changes the end of a running verify
     #[arg(long, short = 'S', value_name = "SECTOR", value_parser = crate::config::sectors)]
     pub stop: Option<u64>,
 }
@@ -403,13 +403,14 @@ pub struct Verify {
 pub struct Resize {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// So many sectors (or so many K, M or G), also fewer than now; as many as both disks have room for if not given
+    /// New size in sectors, or with K, M or G; it can be smaller than the current size; by default, the largest that fits
+    /// both disks
     #[arg(long, value_name = "SECTORS", value_parser = crate::config::sectors)]
     pub size: Option<u64>,
-    /// Grow although the peer is not connected; it must find as much room when it is back
+    /// Grow while the peer is disconnected; the peer must have enough space when it reconnects
     #[arg(long)]
     pub assume_peer_has_space: bool,
-    /// Do not resync what was added
+    /// Do not resync the added space
     #[arg(long)]
     pub assume_clean: bool,
 }
@@ -419,10 +420,10 @@ pub struct Resize {
 pub struct CheckResize {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// The metadata at the end of the disk counts, whatever was kept of where it was
+    /// Use the metadata at the end of the disk, and ignore the recorded earlier position
     #[arg(long)]
     pub forget: bool,
-    /// Where the daemon keeps how large each disk was
+    /// State directory, in which the daemon records the size of each disk
     #[arg(long, value_name = "DIR", env = "SHIMAI_STATE_DIR", default_value = "/var/lib/shimai")]
     pub state_dir: PathBuf,
 }
@@ -432,7 +433,7 @@ pub struct CheckResize {
 pub struct Wait {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
-    /// Keep waiting while nobody looks for the peer, as after a split brain, until somebody has solved that
+    /// Keep waiting while the resource is StandAlone, as after a split brain
     #[arg(long)]
     pub wait_after_sb: bool,
 }
@@ -443,25 +444,25 @@ pub struct Status {
     /// RESOURCE or all
     #[arg(default_value = "all")]
     pub target: Target,
-    /// Show everything, also what is as it should be
+    /// Show all fields, including those with normal values
     #[arg(long, short = 'v')]
     pub verbose: bool,
     /// Show counters
     #[arg(long, short = 's')]
     pub statistics: bool,
-    /// Print the volumes as JSON with DRBD's keys; nodes and services are in `shimai cluster status --json`
+    /// Print the volumes as JSON with DRBD's keys; for nodes and services, use `shimai cluster status --json`
     #[arg(long, short = 'j')]
     pub json: bool,
-    /// Print assignments for a shell, as sh-status of DRBD 8.4 does
+    /// Print shell variable assignments, like sh-status of DRBD 8.4
     #[arg(long, conflicts_with = "json")]
     pub shell: bool,
-    /// Only the volumes, also where the node belongs to a cluster
+    /// Show only the volumes, even on a cluster member
     #[arg(long)]
     pub volumes: bool,
-    /// Show it once, as crm_mon -1 does; this is the default
+    /// Print the status once, like crm_mon -1; this is the default
     #[arg(long, short = '1')]
     pub one_shot: bool,
-    /// Go on showing it as it changes, as crm_mon does, until interrupted
+    /// Update the display on every change until interrupted, like crm_mon
     #[arg(long, short = 'w', conflicts_with_all = ["one_shot", "shell", "json"])]
     pub watch: bool,
     /// When to use colours
@@ -475,25 +476,25 @@ pub struct Events {
     /// RESOURCE or all
     #[arg(default_value = "all")]
     pub target: Target,
-    /// End after what there is now
+    /// Exit after printing the current state
     #[arg(long)]
     pub now: bool,
-    /// With counters
+    /// Include counters
     #[arg(long)]
     pub statistics: bool,
-    /// Begin each line with the time (UTC)
+    /// Start each line with the time (UTC)
     #[arg(long)]
     pub timestamps: bool,
-    /// Changes tell everything, counters too, not only what has changed
+    /// On a change, print all fields and counters
     #[arg(long)]
     pub full: bool,
-    /// Changes tell old and new, as `role:Secondary->Primary`
+    /// On a change, print the old and new values, as in `role:Secondary->Primary`
     #[arg(long)]
     pub diff: bool,
-    /// For each line `n` on standard input, print what has other counters than the last time
+    /// For each line `n` on standard input, print the objects whose counters have changed
     #[arg(long, conflicts_with_all = ["now", "diff"])]
     pub poll: bool,
-    /// A JSON object a line, with the time; what happens to the cluster too
+    /// Print one JSON object per line, with the time, and include cluster events
     #[arg(long, conflicts_with = "poll")]
     pub json: bool,
 }
@@ -512,7 +513,7 @@ pub struct Lint {
     /// RESOURCE or all
     #[arg(default_value = "all")]
     pub target: Target,
-    /// Look through this instead: a script or runbook, keepalived.conf, corosync.conf, /etc/hosts
+    /// Check this file instead: a script, a runbook, keepalived.conf, corosync.conf or /etc/hosts
     #[arg(long = "file", value_name = "FILE", conflicts_with = "target")]
     pub files: Vec<String>,
 }
@@ -523,13 +524,14 @@ pub struct Adjust {
     /// RESOURCE or all
     #[arg(default_value = "all")]
     pub target: Target,
-    /// Only print what would be done
+    /// Print the changes without applying them
     #[arg(long, short = 'd', visible_alias = "plan")]
     pub dry_run: bool,
-    /// In a cluster: on all nodes of the resource or on none, each with its daemon's own file; always on trial
+    /// In a cluster, apply the change on all nodes of the resource or on none; each node reads its own file, and rolls back
+    /// if it loses its peer
     #[arg(long)]
     pub all_nodes: bool,
-    /// Run what ran before, if the peers are not back within so many seconds
+    /// Restore the previous settings if the peer has not reconnected within this time
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=3600), conflicts_with = "dry_run")]
     pub trial: Option<u32>,
 }
@@ -539,7 +541,7 @@ pub struct Adjust {
 pub struct SetGi {
     /// RESOURCE/VOLUME, or RESOURCE if it has one volume
     pub target: Target,
-    /// As get-gi prints it; an empty field stays as it is, and fields may be missing at the end
+    /// Identifiers in the format of get-gi; empty and omitted fields keep their values
     #[arg(value_name = "IDENTIFIERS")]
     pub line: String,
 }
@@ -549,7 +551,7 @@ pub struct SetGi {
 pub struct DumpMd {
     /// RESOURCE/VOLUME, or RESOURCE if it has one volume
     pub target: Target,
-    /// Also while the activity log has not been applied
+    /// Dump even if the activity log has not been applied
     #[arg(long)]
     pub force: bool,
 }
@@ -559,9 +561,9 @@ pub struct DumpMd {
 pub struct RestoreMd {
     /// RESOURCE/VOLUME, or RESOURCE if it has one volume
     pub target: Target,
-    /// The text; standard input if not given, or `-`
+    /// File with the dump; by default, or with `-`, standard input
     pub file: Option<PathBuf>,
-    /// Also over metadata that is there
+    /// Overwrite existing metadata
     #[arg(long)]
     pub force: bool,
 }
@@ -572,33 +574,33 @@ const LOADS: [&str; 5] = ["read", "write", "randread", "randwrite", "randrw"];
 /// Options of `bench`.
 #[derive(Args, Clone, Debug)]
 pub struct Bench {
-    /// An NBD address (nbd://… or nbd+unix://…), or RESOURCE[/VOLUME] of this node
+    /// An NBD URI (nbd://… or nbd+unix://…), or RESOURCE[/VOLUME] on this node
     pub volume: String,
-    /// What to do; what writes destroys what is on the volume
+    /// Type of load; loads that write destroy the data on the volume
     #[arg(long, value_name = "LOAD", default_value = "randread", value_parser = LOADS)]
     pub load: String,
-    /// Bytes of a request; with several sizes each request takes one by chance
+    /// Request size in bytes; with several sizes, each request picks one at random
     #[arg(long, value_name = "BYTES", value_delimiter = ',', default_values_t = [4096])]
     pub block_bytes: Vec<u32>,
     /// Requests in flight on each connection
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub depth: u32,
-    /// Connections, each served by a thread
+    /// Number of connections, each with its own thread
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub connections: u32,
-    /// For how long
+    /// Duration of the measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86400))]
     pub seconds: u64,
-    /// Of 100 requests of randrw, how many read
+    /// Percentage of reads in the randrw load
     #[arg(long, value_name = "PERCENT", default_value_t = 70, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub read_percent: u8,
-    /// A flush after so many writes; 0 is never
+    /// Flush after this many writes; 0 means never
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub flush_every: u32,
-    /// Of 100 writes, how many have to be stable before they are answered (FUA)
+    /// Percentage of writes that must be durable before they are acknowledged (FUA)
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     pub fua_percent: u8,
-    /// Use only so many bytes from the start of the volume
+    /// Use only this many bytes at the start of the volume
     #[arg(long, value_name = "BYTES")]
     pub range_bytes: Option<u64>,
     /// Print JSON

@@ -48,7 +48,7 @@ impl<K: Sets> Args for Changes<K> {
         let defaults = Arg::new("set-defaults").long("set-defaults").action(ArgAction::SetTrue);
         let command = command
             .arg(target.help("RESOURCE, RESOURCE/VOLUME or all"))
-            .arg(defaults.help("Everything that is not named gets its default"));
+            .arg(defaults.help("Reset all options that are not named to their defaults"));
         K::OPTIONS.specs().fold(command, |command, spec| command.arg(argument(K::OPTIONS, spec)))
     }
 
@@ -70,7 +70,7 @@ pub(super) const NET_TIMEOUT: &str = "net-timeout";
 
 fn argument(of: Settable, spec: &'static OptionSpec) -> Arg {
     let checked = move |text: &str| check_typed(of, spec.name, text).map(|()| text.to_owned());
-    let effect = if spec.effect { "" } else { " Without effect here." };
+    let effect = if spec.effect { "" } else { " Has no effect in shimai." };
     let argument = Arg::new(typed_as(spec)).long(typed_as(spec)).aliases(spec.aliases).value_parser(checked);
     let argument = argument.help(format!("{}{effect} [{}]", spec.help.trim_end(), spec.allowed()));
     match spec.kind {

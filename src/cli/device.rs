@@ -13,19 +13,19 @@ use crate::manager::Device;
 /// Block devices of volumes.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Devices {
-    /// Make block devices of a Primary's volumes, under the names that the configuration has
+    /// Create block devices for a Primary's volumes, with the names from the configuration
     #[command(name = "attach-device")]
     Attach {
         /// RESOURCE or RESOURCE/VOLUME
         target: Target,
-        /// Another name, for one volume
+        /// Use this device path instead; only for a single volume
         #[arg(long, value_name = "PATH")]
         device: Option<PathBuf>,
     },
-    /// Take them away; needs neither the daemon nor the configuration
+    /// Remove the block devices; this needs neither the daemon nor the configuration
     #[command(name = "detach-device")]
     Detach(On),
-    /// Read from them; exits with 7 if there are none, with 1 if one does not work
+    /// Read from the block devices; exit with 7 if there are none, or 1 if one fails
     #[command(name = "check-device")]
     Check(On),
 }

@@ -12,7 +12,7 @@ use super::client::ClientError;
 use super::groups::Group;
 use super::{
     administer, bench, configuration, consent, demo, device, drill, help, import, language, map, metadata, monitor,
-    named, saved, simulate, timeline, watching,
+    named, overview, saved, simulate, timeline, watching,
 };
 
 /// Exit code: it could not be tried.
@@ -34,7 +34,7 @@ pub(super) fn understood<A: Parser>(words: impl IntoIterator<Item = OsString>) -
     let words: Vec<OsString> = words.into_iter().collect();
     A::try_parse_from(&words).map_err(|error| {
         // Only now is it worth translating the help.
-        let command = language::explained_in(language::spoken(), A::command());
+        let command = overview::with_help(language::spoken(), A::command());
         let error = command.try_get_matches_from(&words).err().unwrap_or(error);
         // Who asked may be gone; the exit code is told to who started us.
         let _ = error.print();

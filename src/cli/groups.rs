@@ -7,43 +7,43 @@ use clap::{Args, Subcommand};
 /// What the cluster manager does.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Group {
-    /// Begin a cluster, let nodes in, show how it does
+    /// Create a cluster, add and remove members, and show its status
     #[command(disable_help_flag = true)]
     Cluster(Words),
-    /// Show who has a vote, and what would follow if one were lost
+    /// Show the votes, and the effect of losing a member
     #[command(disable_help_flag = true)]
     Quorum(Words),
-    /// Create, change and move services
+    /// Create, change and move cluster resources (services)
     #[command(disable_help_flag = true)]
     Resource(Words),
-    /// Say which services belong where, together, or after each other
+    /// Manage location, colocation and order constraints
     #[command(disable_help_flag = true)]
     Constraint(Words),
-    /// Change options of the cluster
+    /// Show and change cluster properties
     #[command(disable_help_flag = true)]
     Property(Words),
-    /// Take nodes out of service, and describe them
+    /// Put nodes in standby or maintenance, and set their attributes
     #[command(disable_help_flag = true)]
     Node(Words),
-    /// Say with what lost nodes are cut off
+    /// Configure fence devices
     #[command(disable_help_flag = true)]
     Stonith(Words),
-    /// Cut a node off, or say that it is dead; try the devices
+    /// Fence a node, confirm that it is off, or test the fence devices
     #[command(disable_help_flag = true)]
     Fence(Words),
-    /// Have programs told of what happens
+    /// Run programs when cluster events occur
     #[command(disable_help_flag = true)]
     Alert(Words),
-    /// Tell what has happened on all nodes
+    /// Show the events of all nodes in order
     #[command(disable_help_flag = true)]
     Timeline(Words),
-    /// Name sets of nodes, as rgmanager does
+    /// Manage failover domains, as in rgmanager
     #[command(disable_help_flag = true)]
     Domain(Words),
-    /// Treat services as rgmanager does
+    /// Manage services with rgmanager's operations
     #[command(disable_help_flag = true)]
     Service(Words),
-    /// Show, compare and change the cluster's configuration
+    /// Show, save, load, compare and roll back the cluster configuration
     #[command(disable_help_flag = true)]
     Config(Words),
 }
@@ -51,7 +51,7 @@ pub enum Group {
 /// What stands behind the group; `--help` there lists it.
 #[derive(Args, Clone, Debug)]
 pub struct Words {
-    /// What to do
+    /// The subcommand and its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub words: Vec<String>,
 }

@@ -7,7 +7,8 @@ use std::io::Write;
 use clap::CommandFactory;
 
 use super::arguments::Arguments;
-use super::language::{explained_in, spoken, translated};
+use super::language::{spoken, translated};
+use super::overview::with_help;
 use crate::cluster::words;
 
 /// Exit code: there is no such command.
@@ -15,7 +16,7 @@ const EXIT_USAGE: u8 = 1;
 
 /// What stands after `help`.
 pub(super) fn help(typed: &[String]) -> u8 {
-    let mut program = explained_in(spoken(), Arguments::command());
+    let mut program = with_help(spoken(), Arguments::command());
     program.build();
     let Some(first) = typed.first() else { return printed(&program.render_long_help().to_string()) };
     if first == "--page" {

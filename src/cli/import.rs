@@ -22,13 +22,14 @@ const EXIT_CONFIGURATION: u8 = 10;
 /// Options of `import`.
 #[derive(Args, Clone, Debug)]
 pub struct Import {
-    /// drbd.conf or .res, lines of pcs or crm, a CIB, corosync.conf, cluster.conf, keepalived.conf; each is known by what is in it
+    /// drbd.conf or .res files, pcs or crm commands, a CIB, corosync.conf, cluster.conf or keepalived.conf; the type is
+    /// detected from the content
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,
-    /// Write drbd.conf and cluster.shimai into this folder; without it they are printed
+    /// Write drbd.conf and cluster.shimai to this directory instead of printing them
     #[arg(long, short = 'o', value_name = "DIR")]
     pub output: Option<PathBuf>,
-    /// Write them also if something has to be left out
+    /// Write the output even if parts cannot be converted
     #[arg(long)]
     pub partial: bool,
 }

@@ -1,4 +1,4 @@
-//! `shimai manuals DIR`: manual pages and completions for shells, from the tables that the programs read; for who makes a package.
+//! `shimai manuals DIR`: writes the man pages and shell completions for packaging, from the programs' own definitions.
 
 use std::io;
 use std::path::Path;
@@ -7,16 +7,18 @@ use std::process::ExitCode;
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use clap_mangen::roff::{Roff, bold, roman};
 
 use super::arguments::Arguments;
 use super::language::explained_in;
+use super::{examples, overview};
 use crate::cluster::timeline::Language;
 use crate::cluster::words;
 
-/// Writes them, of this program and of the daemon; the Japanese pages of this program into `ja`.
+/// Writes the man pages and completions of `shimai` and of the daemon. The Japanese pages of `shimai` go into `ja`.
 #[must_use]
 pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
-    // The manager's commands have their grammar in a table of their own.
+    // The cluster commands are described in a table of their own.
     let own = Arguments::command().mut_subcommands(|command| match words::explain(&[command.get_name().into()]) {
         Ok(text) if command.is_disable_help_flag_set() => command.long_about(text),
         _ => command,
@@ -28,16 +30,78 @@ pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             clap_complete::generate_to(shell, &mut program, &name, folder)?;
         }
-        pages(&program, folder)
+        pages(Language::English, &program, folder)
     });
     written
         .and_then(|()| std::fs::create_dir_all(&ja))
-        .and_then(|()| pages(&japanese, &ja))
+        .and_then(|()| pages(Language::Japanese, &japanese, &ja))
         .inspect_err(|error| remark!("{}: {error}", folder.display()))
         .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-fn pages(command: &Command, folder: &Path) -> io::Result<()> {
-    Man::new(command.clone()).section("8").source(concat!("shimai ", env!("CARGO_PKG_VERSION"))).generate_to(folder)?;
-    command.get_subcommands().filter(|it| !it.is_hide_set()).try_for_each(|it| pages(it, folder))
+/// Writes the page of a command and those of its subcommands.
+fn pages(language: Language, command: &Command, folder: &Path) -> io::Result<()> {
+    std::fs::write(folder.join(man(command).get_filename()), page(language, command)?)?;
+    command.get_subcommands().filter(|it| !it.is_hide_set()).try_for_each(|it| pages(language, it, folder))
+}
+
+fn man(command: &Command) -> Man {
+    Man::new(command.clone()).section("8").source(concat!("shimai ", env!("CARGO_PKG_VERSION")))
+}
+
+fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
+    let (page, mut text) = (man(command), Vec::new());
+    if command.get_name() != "shimai" {
+        page.render(&mut text)?;
+        // A nested command, such as `checkpoint list`, has no examples of its own.
+        let name = command.get_display_name().and_then(|name| name.strip_prefix("shimai-"));
+        write_examples(language, name.unwrap_or_default(), &mut text)?;
+        return Ok(text);
+    }
+    page.render_title(&mut text)?;
+    page.render_name_section(&mut text)?;
+    page.render_synopsis_section(&mut text)?;
+    page.render_description_section(&mut text)?;
+    page.render_options_section(&mut text)?;
+    for (title, group) in overview::groups(language, command) {
+        let mut roff = Roff::new();
+        roff.control("SH", [title.to_uppercase().as_str()]);
+        for command in group.get_subcommands() {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            roff.control("TP", []).text([bold(format!("shimai-{command}")), roman("(8)")]).text([roman(about)]);
+        }
+        roff.to_writer(&mut text)?;
+    }
+    page.render_version_section(&mut text)?;
+    Ok(text)
+}
+
+fn write_examples(language: Language, command: &str, text: &mut Vec<u8>) -> io::Result<()> {
+    let examples: Vec<_> = examples::of(language, command).collect();
+    if examples.is_empty() {
+        return Ok(());
+    }
+    let mut roff = Roff::new();
+    roff.control("SH", ["EXAMPLES"]);
+    for (purpose, line) in examples {
+        roff.control("TP", []).text([bold(line)]).text([roman(purpose)]);
+    }
+    roff.to_writer(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn man_pages_have_the_groups_and_the_examples() {
+        let mut program = Arguments::command();
+        program.build();
+        let text = |command| String::from_utf8(page(Language::English, command).unwrap()).unwrap();
+        let main = text(&program);
+        assert!(main.contains(".SH \"GETTING STARTED\"\n.TP\n\\fBshimai\\-status\\fR(8)\n"), "{main}");
+        let up = text(program.find_subcommand("up").unwrap());
+        assert!(up.contains(".SH EXAMPLES\n.TP\n\\fBshimai up data\\fR\n"), "{up}");
+        assert!(!text(program.find_subcommand("role").unwrap()).contains("EXAMPLES"));
+    }
 }

@@ -40,22 +40,22 @@ const SECONDS_MAX: u64 = 86_400;
 /// Options of `map`.
 #[derive(Clone, Debug, Args)]
 pub struct Map {
-    /// The volume, at an address that follows it
+    /// URI of the volume, with an address that follows the Primary
     #[arg(value_name = "nbd://HOST:PORT/EXPORT")]
     uri: String,
-    /// The device to make, or to carry on with; `nbd-client -d` takes it away
+    /// The device to create or take over; `nbd-client -d` removes it
     #[arg(value_name = "/dev/nbdN", value_parser = index)]
     device: u32,
-    /// How long to try when the volume is not served at first, as after a power cut
+    /// How long to retry if the volume is not available at first, as after a power failure
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=SECONDS_MAX))]
     open_timeout: u64,
     /// How long requests wait for a connection before they fail
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
     reconnect_delay: u64,
-    /// When a request without an answer is sent again; longer than the slowest takes
+    /// Resend a request after this time without a reply; it must exceed the slowest request
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = value_parser!(u64).range(1..=SECONDS_MAX))]
     io_timeout: u64,
-    /// Have writes answered before they are stable; if all copies lose power, the device goes on without them, and no error
+    /// Acknowledge writes before they are durable; if both nodes lose power, these writes are lost without an error
     #[arg(long)]
     writeback: bool,
 }

@@ -18,32 +18,33 @@ const EXIT_CONFIGURATION: u8 = 10;
 /// Options of `simulate`.
 #[derive(Args, Clone, Debug)]
 pub struct Simulate {
-    /// Pacemaker's CIB with its status (`pcs cluster cib FILE`, `cibadmin --query`); `-` for standard input
+    /// A Pacemaker CIB with its status (`pcs cluster cib FILE`, `cibadmin --query`), or `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["fail", "cut", "disk_fail"])]
     pub cib: Option<PathBuf>,
-    /// This member is lost
+    /// Assume that this member fails
     #[arg(long, value_name = "NODE")]
     pub fail: Vec<String>,
-    /// These two do not hear each other
+    /// Assume that the link between these two members fails
     #[arg(long, value_name = "NODE-NODE")]
     pub cut: Vec<String>,
-    /// The disks of this node's replicated volumes fail
+    /// Assume that the disks of this node's replicated volumes fail
     #[arg(long, value_name = "NODE")]
     pub disk_fail: Vec<String>,
 }
 
 /// What `--help` says.
 pub(super) const SIMULATE: &str = "\
-Say what would follow if something failed now, or what the manager would do with the state in a file
+Predict the effect of a failure, or compute a plan for a Pacemaker CIB
 
-With --fail, --cut and --disk-fail, each as often as needed: who would still decide, which node would serve each replicated \
-volume and with whose data, and where services would go. The cluster that runs is asked, and nothing is changed.
+With --fail, --cut and --disk-fail, which can be repeated, the command shows which members would keep quorum, which \
+node would serve each volume and from which copy, and where services would run. It queries the running cluster and \
+changes nothing.
 
-With --cib: reads Pacemaker's configuration and status, decides as the bundled scheduler does, and prints the nodes, where each \
-service is and where it goes, why it stays stopped, and the actions in an order that works. No daemon is asked. What the \
-scheduler does not know is refused by its name and line, never skipped.
+With --cib, it reads a Pacemaker configuration and status and runs the built-in scheduler, without a daemon. It prints \
+the nodes, where each service runs and will run, why a service stays stopped, and the actions in a valid order. An \
+unsupported feature is refused with its name and line, and is never skipped.
 
-Exit codes: 0 if there is an answer, 10 if the file says something that is not supported, 20 if it cannot be read.";
+Exit codes: 0 on success, 10 if the file uses an unsupported feature, 20 if it cannot be read.";
 
 impl Simulate {
     /// What the daemon is asked.

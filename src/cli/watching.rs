@@ -27,30 +27,30 @@ const TRACK: Duration = Duration::from_millis(250);
 /// For those who watch.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Watching {
-    /// Exit with 0 if something holds, else say why not and exit with 1; for track scripts and probes
+    /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
-        /// What
+        /// The check to run
         #[arg(value_parser = checks())]
         check: Check,
-        /// Of which resource
+        /// Name of the resource
         #[arg(default_value = "all")]
         resource: String,
-        /// How much a replica may lack, as 16MB
+        /// How far a replica may be behind, such as 16MB
         #[arg(long, value_name = "SIZE", value_parser = lag_bytes)]
         lag: Option<u64>,
-        /// Go on, and keep that 0 or 1 in this file: keepalived's track_file
+        /// Keep running, and write the result (0 or 1) to this file, for keepalived's track_file
         #[arg(long, value_name = "FILE")]
         track_file: Option<PathBuf>,
     },
-    /// Show nodes, warnings, volumes, traffic and the timeline as they change, until interrupted
+    /// Show a live view of nodes, warnings, volumes, traffic and events
     Top {
-        /// Show it once, and exit with 0 if all is well, 1 with warnings, 2 without an answer
+        /// Print once; exit with 0 if healthy, 1 with warnings, or 2 if the daemon does not reply
         #[arg(long, short = '1')]
         once: bool,
     },
-    /// Print what to type when, with the names of this installation
+    /// Print operating procedures with the names of this installation
     Runbook,
-    /// Answer snmpd, as its pass_persist program for SHIMAI-MIB
+    /// Serve SHIMAI-MIB as a pass_persist program of snmpd
     Snmp,
 }
 

@@ -299,118 +299,122 @@ const NO: Option<&str> = Some("no");
 table! {
     Global {
         "usage-count" Kind::Choice(&["yes", "no", "ask"]), Some("ask"), Both, false, []
-            "Take part in counting installations; nothing is ever reported from here.";
-        "minor-count" number(Unit::One, 1, 255), Some("32"), Both, false, [] "How many devices to expect.";
+            "Take part in DRBD's usage statistics; shimai never reports anything.";
+        "minor-count" number(Unit::One, 1, 255), Some("32"), Both, false, [] "Expected number of devices.";
         "dialog-refresh" number(Unit::Second, 0, 600), Some("1"), Both, false, []
-            "How often the countdown at start is redrawn; 0 is never.";
+            "Refresh interval of the startup countdown; 0 means never.";
         "disable-ip-verification" Kind::Flag, None, Both, false, []
-            "Do not check that our address belongs to this host.";
+            "Do not check that the configured address belongs to this host.";
         "udev-always-use-vnr" Kind::Flag, None, Both, false, []
-            "Name links by resource and volume, even of single volumes.";
+            "Include the volume number in link names, even for a single volume.";
         "cmd-timeout-short" number(Unit::Second, 0, 900), Some("5"), Both, false, []
-            "Limit of quick administrative commands.";
+            "Timeout for quick administrative commands.";
         "cmd-timeout-medium" number(Unit::Second, 0, 900), Some("121"), Both, false, []
-            "Limit of administrative commands that touch disk or network.";
+            "Timeout for administrative commands that use the disk or the network.";
         "cmd-timeout-long" number(Unit::Second, 0, 900), Some("600"), Both, false, []
-            "Limit of long administrative commands.";
+            "Timeout for long administrative commands.";
     }
     Options {
-        "cpu-mask" Kind::Text(4096), None, Both, false, []
-            "Processors for the resource's threads, as a hexadecimal mask.";
+        "cpu-mask" Kind::Text(4096), None, Both, false, [] "CPUs for the resource's threads, as a hexadecimal mask.";
         "on-no-data-accessible" Kind::Choice(OnNoData::WORDS), Some("io-error"), Both, true, []
-            "What a request gets when no good copy is reachable.";
+            "What happens to a request when no up-to-date copy is reachable.";
         "auto-promote" Kind::Boolean, YES, Nine, false, [] "Become Primary when the device is opened for writing.";
         "peer-ack-window" number(Unit::Sector, 2048, 204_800), Some("4096"), Nine, false, []
-            "How much may be written before peers are told which writes reached everyone.";
+            "Amount of written data after which peers are notified of the writes that reached all nodes.";
         "peer-ack-delay" number(Unit::Millisecond, 1, 10_000), Some("100"), Nine, false, []
-            "How long an idle Primary waits before it tells peers which writes reached everyone.";
+            "Idle time after which the Primary notifies peers of the writes that reached all nodes.";
         "twopc-timeout" number(Unit::Tenth, 50, 600), Some("300"), Nine, false, []
-            "Limit of a change all nodes must agree on.";
+            "Timeout for a state change that all nodes must agree on.";
         "twopc-retry-timeout" number(Unit::Tenth, 1, 50), Some("1"), Nine, false, []
-            "Pause before a change that collided with another is tried again.";
+            "Delay before retrying a state change that collided with another.";
         "auto-promote-timeout" number(Unit::Tenth, 0, 600), Some("20"), Nine, false, []
-            "How long opening the device waits until it may be promoted.";
+            "How long opening the device waits for a promotion.";
         "max-io-depth" number(Unit::One, 4, 4_294_967_295), Some("8000"), Nine, false, []
-            "Requests in flight before new ones wait.";
-        "quorum" QUORUM, Some("off"), Nine, false, [] "How many nodes must be reachable to write.";
+            "Maximum number of requests in flight; further requests wait.";
+        "quorum" QUORUM, Some("off"), Nine, false, [] "Number of nodes that must be reachable to allow writes.";
         "on-no-quorum" Kind::Choice(OnNoData::WORDS), Some("suspend-io"), Nine, false, []
-            "What a request gets without quorum.";
-        "quorum-minimum-redundancy" QUORUM, Some("off"), Nine, false, [] "How many of the quorum must hold good data.";
+            "What happens to a request without quorum.";
+        "quorum-minimum-redundancy" QUORUM, Some("off"), Nine, false, []
+            "Number of nodes in the quorum that must have up-to-date data.";
         "on-suspended-primary-outdated" Kind::Choice(OnSuspendedPrimaryOutdated::WORDS), Some("disconnect"), Nine, false, []
-
-            "What becomes of a suspended Primary when its peers went on without it.";
+            "What happens to a suspended Primary whose peers have continued without it.";
         "split-brain-undo" Kind::Boolean, YES, Ours, true, []
-            "Keep what this node loses in a split brain before it is overwritten.";
+            "Save the data that this node loses in a split brain before it is overwritten.";
         "split-brain-undo-retention" number(Unit::Second, 60, 31_536_000), Some("604800"), Ours, true, []
-            "How long that is kept.";
+            "How long the saved split-brain data is kept.";
         "split-brain-undo-reserve" number(Unit::Byte, 0, 1 << 50), Some("256M"), Ours, true, []
-            "Space that it leaves free on the file system of the state directory.";
-        "drbd8-api-compatibility" Kind::Boolean, NO, Nine, false, []
-            "Answer tools of the older generation for this resource.";
+            "Free space that the saved data must leave on the state directory's file system.";
+        "drbd8-api-compatibility" Kind::Boolean, NO, Nine, false, [] "Let DRBD 8 tools query this resource.";
     }
     Net {
         "protocol" Kind::Choice(ReplicationProtocol::WORDS), Some("C"), Both, true, []
-            "When a write is done: A handed to the network, B received by the peer, C written by the peer.";
+            "When a write is acknowledged: A when it is sent, B when the peer has received it, C when the peer has written it.";
         "timeout" number(Unit::Tenth, 1, 600), Some("60"), Both, true, []
-            "How long a peer may take to answer; below connect-int and ping-int.";
-        "max-epoch-size" number(Unit::One, 1, 20_000), Some("2048"), Both, true, [] "Writes between two barriers.";
+            "How long the peer may take to reply; must be lower than connect-int and ping-int.";
+        "max-epoch-size" number(Unit::One, 1, 20_000), Some("2048"), Both, true, []
+            "Maximum number of writes between two barriers.";
         "barrier-delay" number(Unit::Millisecond, 0, 100), Some("10"), Ours, true, []
-            "Protocol C with shimai: how long the peer's disk may go unflushed if no application asks; 0 is DRBD's way.";
+            "In protocol C with a shimai peer, how long its disk may stay unflushed if no client requests a flush; 0 behaves like DRBD.";
         "resync-compression" Kind::Choice(&["none", "lz4"]), Some("none"), Ours, true, []
-            "Compress what a resync sends, if both nodes say so, from the next connection on.";
-        "connect-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "Pause between attempts to connect.";
-        "ping-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "How long a quiet link stays unchecked.";
+            "Compress resync data if both nodes enable it; applies from the next connection.";
+        "connect-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "Interval between connection attempts.";
+        "ping-int" number(Unit::Second, 1, 120), Some("10"), Both, true, []
+            "Idle time after which the link is checked with a ping.";
         "sndbuf-size" number(Unit::Byte, 0, 10 << 20), Some("0"), Both, true, []
-            "Send buffer, from the next connection on; 0 lets the system choose.";
+            "Send buffer size, from the next connection; 0 lets the system choose.";
         "rcvbuf-size" number(Unit::Byte, 0, 10 << 20), Some("0"), Both, true, []
-            "Receive buffer, from the next connection on; 0 lets the system choose.";
+            "Receive buffer size, from the next connection; 0 lets the system choose.";
         "ko-count" number(Unit::One, 0, 200), Some("7"), Both, true, []
-            "After how many missed timeouts a peer is dropped; 0 is never.";
-        "allow-two-primaries" Kind::Boolean, NO, Both, true, [] "Both nodes may be Primary at once; needs protocol C.";
-        "cram-hmac-alg" NAME, None, Both, true, [] "Digest with which peers prove that they know the secret.";
-        "shared-secret" NAME, None, Both, true, [] "The secret of that proof.";
+            "Number of timeouts after which the peer is disconnected; 0 means never.";
+        "allow-two-primaries" Kind::Boolean, NO, Both, true, []
+            "Allow both nodes to be Primary at once; needs protocol C.";
+        "cram-hmac-alg" NAME, None, Both, true, []
+            "Digest algorithm for authenticating the peer with the shared secret.";
+        "shared-secret" NAME, None, Both, true, [] "The secret for authenticating the peer.";
         "after-sb-0pri" Kind::Choice(AfterSb0Pri::WORDS), Some("disconnect"), Both, true, []
-            "Who loses after split brain when no node is Primary.";
+            "Policy for resolving a split brain when no node is Primary.";
         "after-sb-1pri" Kind::Choice(AfterSb1Pri::WORDS), Some("disconnect"), Both, true, []
-            "Who loses after split brain when one node is Primary.";
+            "Policy for resolving a split brain when one node is Primary.";
         "after-sb-2pri" Kind::Choice(AfterSb2Pri::WORDS), Some("disconnect"), Both, true, []
-            "Who loses after split brain when both nodes are Primary.";
+            "Policy for resolving a split brain when both nodes are Primary.";
         "always-asbp" Kind::Boolean, NO, Both, true, []
-            "Decide split brain also when older history cannot be excluded.";
+            "Apply the split-brain policies even if the nodes may have diverged earlier in their history.";
         "rr-conflict" Kind::Choice(RrConflict::WORDS), Some("disconnect"), Both, true, []
-            "What happens when a Primary would have to take the peer's data; auto-discard is disconnect.";
-        "ping-timeout" number(Unit::Tenth, 1, 300), Some("5"), Both, true, [] "How long a ping may stay unanswered.";
+            "What to do if a Primary would become a resync target; auto-discard acts like disconnect.";
+        "ping-timeout" number(Unit::Tenth, 1, 300), Some("5"), Both, true, []
+            "How long the peer may take to reply to a ping.";
         "data-integrity-alg" NAME, None, Both, true, [] "Digest sent with every write and checked by the peer.";
-        "tcp-cork" Kind::Boolean, YES, Both, false, [] "Let the system gather small packets.";
+        "tcp-cork" Kind::Boolean, YES, Both, false, [] "Let the system combine small packets.";
         "on-congestion" Kind::Choice(OnCongestion::WORDS), Some("block"), Both, true, []
-            "What to do when the link cannot keep up; all but block need protocol A.";
+            "What to do when the link is congested; values other than block need protocol A.";
         "congestion-fill" number(Unit::Sector, 0, 20_971_520), Some("0"), Both, true, []
-            "Data in flight that counts as congestion; 0 is off: no amount does.";
+            "Amount of data in flight that counts as congestion; 0 turns this check off.";
         "congestion-extents" number(Unit::One, 67, 65_534), Some("1237"), Both, true, []
-            "Extents with unconfirmed writes that count as congestion.";
-        "csums-alg" NAME, None, Both, true, [] "Digest that spares the resync of blocks that are equal.";
+            "Number of extents with unconfirmed writes that counts as congestion.";
+        "csums-alg" NAME, None, Both, true, [] "Digest algorithm that lets a resync skip identical blocks.";
         "csums-after-crash-only" Kind::Boolean, NO, Both, true, [] "Compare digests only in the resync after a crash.";
         "verify-alg" NAME, None, Both, true, []
-            "Digest of online verification; both nodes must name the same one to connect.";
+            "Digest algorithm for online verification; it must be the same on both nodes.";
         "use-rle" Kind::Boolean, YES, Both, true, [] "Compress bitmaps on the wire.";
         "socket-check-timeout" number(Unit::Tenth, 0, 300), Some("0"), Both, false, []
-            "Limit of the first exchange on a new socket; 0 is ping-timeout.";
+            "Timeout for the first exchange on a new socket; 0 means ping-timeout.";
         "fencing" Kind::Choice(Fencing::WORDS), Some("dont-care"), Nine, true, []
-            "What a Primary does before it goes on without this peer.";
+            "What a Primary does before it continues without its peer.";
         "max-buffers" number(Unit::Page, 32, 131_072), Some("2048"), Both, true, []
-            "Memory for data received from the peer; for writes at least 1024 count.";
+            "Memory for data received from the peer; writes always get at least 1024 pages.";
         "unplug-watermark" number(Unit::One, 1, 131_072), Some("128"), Eight, false, []
-            "Requests waiting before the backing device is told to begin.";
+            "Number of queued requests at which the backing device is unplugged.";
         "allow-remote-read" Kind::Boolean, YES, Nine, false, []
-            "Read from this peer when the local disk cannot answer.";
-        "transport" NAME, Some("tcp"), Nine, false, [] "What carries the connection.";
+            "Read from this peer if the local disk cannot serve the read.";
+        "transport" NAME, Some("tcp"), Nine, false, [] "The transport for the connection.";
         "load-balance-paths" Kind::Boolean, NO, Nine, false, [] "Use all paths at once.";
         "tls" Kind::Boolean, NO, Nine, true, []
-            "TLS between two nodes of shimai (--link-tls-certificates), from the next connection on.";
+            "Use TLS between two shimai nodes (see --link-tls-certificates); applies from the next connection.";
         "tls-keyring" number(Unit::One, 0, 4_294_967_295), None, Nine, false, [] "Kernel keyring with the keys.";
-        "tls-privkey" number(Unit::One, 0, 4_294_967_295), None, Nine, false, [] "Kernel key that is the private key.";
+        "tls-privkey" number(Unit::One, 0, 4_294_967_295), None, Nine, false, []
+            "Kernel key that holds the private key.";
         "tls-certificate" number(Unit::One, 0, 4_294_967_295), None, Nine, false, []
-            "Kernel key that is the certificate.";
+            "Kernel key that holds the certificate.";
         "rdma-ctrl-rcvbuf-size" number(Unit::Byte, 0, 10 << 20), Some("0"), Nine, false, []
             "Receive buffer of the RDMA control stream.";
         "rdma-ctrl-sndbuf-size" number(Unit::Byte, 0, 10 << 20), Some("0"), Nine, false, []
@@ -419,94 +423,99 @@ table! {
     }
     Disk {
         "size" number(Unit::Sector, 0, 1 << 41), Some("0"), Both, true, []
-            "Size of the device; 0 is all the backing device has.";
+            "Size of the volume; 0 uses the whole backing device.";
         "max-bio-bvecs" number(Unit::One, 0, 128), Some("0"), Eight, false, []
-            "Pieces in one request to the backing device.";
+            "Maximum number of segments in one request to the backing device.";
         "on-io-error" Kind::Choice(OnIoError::WORDS), Some("detach"), Both, true, []
             "What to do when the backing device fails.";
         "fencing" Kind::Choice(Fencing::WORDS), Some("dont-care"), Eight, true, []
-            "What a Primary does before it goes on without its peer.";
+            "What a Primary does before it continues without its peer.";
         "disk-barrier" Kind::Boolean, NO, Both, true, []
-            "Order writes by barriers of the backing device; accepted: flushes order them, as in Linux's own DRBD.";
+            "Order writes with barriers on the backing device; shimai accepts this but uses flushes, like kernel DRBD.";
         "disk-flushes" Kind::Boolean, YES, Both, true, [] "Flush the backing device between epochs.";
         "disk-drain" Kind::Boolean, YES, Both, true, []
-            "Let an epoch's writes finish before the next ones begin; here they always do.";
+            "Finish the writes of an epoch before starting the next; shimai always does this.";
         "md-flushes" Kind::Boolean, YES, Both, true, [] "Flush the metadata device after writing to it.";
         "resync-after" Kind::Text(255), None, Both, true, ["after"]
-            "Resynchronise only after this volume (RESOURCE/VOLUME, or a minor) of the same node has.";
+            "Resync only after this volume (RESOURCE/VOLUME, or a minor number) on the same node has finished.";
         "al-extents" number(Unit::One, 0, 65_534), Some("1237"), Both, true, []
-            "Extents of 4 MiB that may be written to at once, at least 67; more is rarer records and longer crash resync.";
+            "Number of 4 MiB extents in the activity log, at least 67; more extents mean fewer log writes but a longer resync after a crash.";
         "al-updates" Kind::Boolean, YES, Both, false, []
-            "Keep the activity log; without it a crash means a full resync.";
+            "Maintain the activity log; without it, a crash causes a full resync.";
         "discard-zeroes-if-aligned" Kind::Boolean, YES, Both, false, []
             "Use discards of aligned ranges to write zeroes.";
         "disable-write-same" Kind::Boolean, NO, Both, false, [] "Never pass write-same to the backing device.";
         "disk-timeout" number(Unit::Tenth, 0, 6000), Some("0"), Both, true, []
-            "Give up a backing device that does not answer for so long; 0 is never.";
+            "Treat the backing device as failed if it does not complete a request within this time; 0 means never.";
         "read-balancing" Kind::Choice(ReadBalancing::WORDS), Some("prefer-local"), Both, true, []
-            "Who answers reads while both copies are good; when-congested-remote is prefer-local.";
+            "Which node serves reads while both copies are up to date; when-congested-remote acts like prefer-local.";
         "rs-discard-granularity" number(Unit::Byte, 0, 1 << 20), None, Both, true, []
             "Resync zeroed ranges of this size by discarding; 0 is never. Unset: any zeroed range, if the peer is shimai.";
         "use-bmbv" Kind::Boolean, NO, Eight, false, [] "Obsolete since DRBD 8.4: use the merge function of the backing device.";
         "resync-rate" number(Unit::KibibytePerSecond, 1, 8_388_608), Some("250"), Both, true, ["rate"]
-            "Resync speed while c-plan-ahead is 0, and at its start.";
+            "Resync rate if c-plan-ahead is 0, and the initial rate otherwise.";
         "c-plan-ahead" number(Unit::Tenth, 0, 300), Some("20"), Both, true, []
-            "How far resync speed is planned; 0 is a fixed rate.";
+            "Planning horizon of the resync rate controller; 0 selects a fixed rate.";
         "c-delay-target" number(Unit::Tenth, 1, 100), Some("10"), Both, true, []
-            "Delay that resync requests aim at, without c-fill-target.";
+            "Target latency of resync requests, used if c-fill-target is 0.";
         "c-fill-target" number(Unit::Sector, 0, 1_048_576), Some("100"), Both, true, []
-            "Resync data to keep in flight.";
-        "c-max-rate" number(Unit::KibibytePerSecond, 0, 4_194_304), Some("102400"), Both, true, [] "Most resync speed.";
+            "Amount of resync data to keep in flight.";
+        "c-max-rate" number(Unit::KibibytePerSecond, 0, 4_194_304), Some("102400"), Both, true, []
+            "Maximum resync rate.";
         "c-min-rate" number(Unit::KibibytePerSecond, 0, 4_194_304), Some("250"), Both, true, []
-            "Resync speed that applications do not push aside; 0 lets resync ignore applications.";
+            "Resync rate that is maintained during application I/O; 0 means that a resync never yields to applications.";
         "bitmap" Kind::Boolean, YES, Nine, false, [] "Keep a bitmap for this peer.";
         "resync-without-replication" Kind::Boolean, YES, Nine, false, []
-            "Resynchronise also with a peer that is not replicated to.";
-        "peer-tiebreaker" Kind::Boolean, YES, Nine, false, [] "Count this diskless peer when quorum is even.";
+            "Allow a resync with a peer that receives no replicated writes.";
+        "peer-tiebreaker" Kind::Boolean, YES, Nine, false, [] "Use this diskless peer as a tiebreaker for quorum.";
         "block-size" number(Unit::Byte, 512, 4096), Some("512"), Nine, false, [] "Logical block size of the device.";
         "discard-granularity" number(Unit::Byte, 0, 128 << 20), None, Nine, false, []
-            "Discard granularity of the device; 0 offers no discard.";
+            "Discard granularity of the device; 0 disables discards.";
         "max-bio-size" number(Unit::Byte, 512, 1 << 20), Some("1048576"), Nine, false, []
-            "Largest request of the device.";
-        "diskless" Kind::Boolean, NO, Nine, false, [] "The node has no disk on purpose.";
+            "Largest request size of the device.";
+        "diskless" Kind::Boolean, NO, Nine, false, [] "The node is intentionally diskless.";
     }
     Startup {
         "wfc-timeout" number(Unit::Second, 0, 300_000), Some("0"), Both, true, []
-            "How long starting waits for peers; 0 is for ever.";
+            "How long to wait for the peer at startup; 0 means indefinitely.";
         "degr-wfc-timeout" number(Unit::Second, 0, 300_000), Some("0"), Both, true, []
-            "The same, if this node crashed as a Primary without its peer.";
+            "Replaces wfc-timeout if this node crashed as Primary without its peer.";
         "outdated-wfc-timeout" number(Unit::Second, 0, 300_000), Some("0"), Both, true, []
-            "The same, if the peer is known to be outdated.";
-        "wait-after-sb" Kind::Boolean, NO, Both, true, [] "Keep waiting when split brain keeps the nodes apart.";
+            "Replaces wfc-timeout if the peer is known to be outdated.";
+        "wait-after-sb" Kind::Boolean, NO, Both, true, [] "Keep waiting if a split brain prevents the connection.";
         "stacked-timeouts" Kind::Flag, None, Both, false, [] "Use these timeouts also for stacked resources.";
         "become-primary-on" Kind::Words, None, Eight, false, []
             "Nodes (or both) that become Primary when the service starts.";
     }
     Proxy {
-        "memlimit" number(Unit::Byte, 0, 1 << 63), None, Both, false, [] "Memory of the long-distance proxy.";
-        "read-loops" number(Unit::One, 0, 1 << 31), None, Both, false, [] "Reads of the proxy in a row.";
+        "memlimit" number(Unit::Byte, 0, 1 << 63), None, Both, false, [] "Memory limit of DRBD Proxy.";
+        "read-loops" number(Unit::One, 0, 1 << 31), None, Both, false, [] "Number of consecutive reads by the proxy.";
         "compression" NAME, None, Both, false, [] "Compress in the proxy.";
         "bwlimit" number(Unit::Byte, 0, 1 << 63), None, Both, false, [] "Bandwidth limit of the proxy.";
         "sndbuf-size" number(Unit::Byte, 0, 1 << 63), None, Both, false, [] "Send buffer of the proxy.";
         "rcvbuf-size" number(Unit::Byte, 0, 1 << 63), None, Both, false, [] "Receive buffer of the proxy.";
-        "ping-timeout" number(Unit::Tenth, 0, 300), None, Both, false, [] "Ping limit of the proxy.";
+        "ping-timeout" number(Unit::Tenth, 0, 300), None, Both, false, [] "Ping timeout of the proxy.";
         "sockopt-keepalive" Kind::Boolean, None, Both, false, [] "Keep the proxy's idle sockets alive.";
     }
     Handlers {
-        "pri-on-incon-degr" HANDLER, None, Both, true, [] "A Primary has lost its last good copy.";
-        "pri-lost-after-sb" HANDLER, None, Both, true, [] "A Primary lost after split brain and could not step down.";
-        "pri-lost" HANDLER, None, Both, true, [] "A Primary would have to take the peer's data.";
-        "initial-split-brain" HANDLER, None, Both, true, [] "Split brain was found; it may still be resolved.";
-        "split-brain" HANDLER, None, Both, true, [] "Split brain was found and could not be resolved.";
-        "fence-peer" HANDLER, None, Both, true, ["outdate-peer"] "A Primary needs to know that its peer cannot write.";
-        "unfence-peer" HANDLER, None, Both, true, [] "The peer has good data again.";
-        "local-io-error" HANDLER, None, Both, true, [] "The backing device failed.";
-        "before-resync-target" HANDLER, None, Both, true, [] "This node is about to take the peer's data.";
-        "after-resync-target" HANDLER, None, Both, true, [] "This node has taken the peer's data.";
-        "before-resync-source" HANDLER, None, Both, true, [] "This node is about to give its data.";
-        "out-of-sync" HANDLER, None, Both, true, [] "Online verification found differences.";
-        "quorum-lost" HANDLER, None, Nine, false, [] "A volume of a Primary lost its quorum.";
-        "disconnected" HANDLER, None, Nine, false, [] "A connection went down.";
+        "pri-on-incon-degr" HANDLER, None, Both, true, [] "Called when a Primary has lost its last good copy.";
+        "pri-lost-after-sb" HANDLER, None, Both, true, []
+            "Called when a Primary has lost a split-brain decision and cannot be demoted.";
+        "pri-lost" HANDLER, None, Both, true, [] "Called when a Primary would have to become a resync target.";
+        "initial-split-brain" HANDLER, None, Both, true, []
+            "Called when a split brain is detected, before any automatic resolution.";
+        "split-brain" HANDLER, None, Both, true, []
+            "Called when a split brain is detected and cannot be resolved automatically.";
+        "fence-peer" HANDLER, None, Both, true, ["outdate-peer"]
+            "Called when a Primary must make sure that its peer cannot write.";
+        "unfence-peer" HANDLER, None, Both, true, [] "Called when the peer is up to date again.";
+        "local-io-error" HANDLER, None, Both, true, [] "Called when the backing device fails.";
+        "before-resync-target" HANDLER, None, Both, true, [] "Called before this node becomes a resync target.";
+        "after-resync-target" HANDLER, None, Both, true, [] "Called after a resync to this node has finished.";
+        "before-resync-source" HANDLER, None, Both, true, [] "Called before this node becomes a resync source.";
+        "out-of-sync" HANDLER, None, Both, true, [] "Called when online verification finds differences.";
+        "quorum-lost" HANDLER, None, Nine, false, [] "Called when a volume of a Primary loses quorum.";
+        "disconnected" HANDLER, None, Nine, false, [] "Called when a connection is lost.";
     }
 }
 

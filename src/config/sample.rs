@@ -15,7 +15,7 @@ const RESOURCE: &str = "\
 
 /// A configuration in which every option stands as a comment.
 pub(super) fn file() -> String {
-    let mut text = String::from("# Every option, each with its default. Take the # away from what you change.\n\n");
+    let mut text = String::from("# Every option with its default. To change one, remove the # in front of it.\n\n");
     text.push_str("global {\n");
     options::section(Section::Global).for_each(|spec| option(&mut text, 1, spec));
     text.push_str("}\n\ncommon {\n");
@@ -35,10 +35,10 @@ fn option(text: &mut String, depth: usize, spec: &OptionSpec) {
         Generation::Eight => " DRBD 8.4 only.",
         Generation::Nine => " DRBD 9 only.",
         Generation::Both => "",
-        Generation::Ours => " Not of DRBD.",
+        Generation::Ours => " Only in shimai.",
     };
-    let effect = if spec.effect { "" } else { " No effect yet." };
-    text.push_str(&format!("{indent}# {}{generation}{effect} Takes {}.\n", spec.help, spec.allowed()));
+    let effect = if spec.effect { "" } else { " Has no effect in shimai." };
+    text.push_str(&format!("{indent}# {}{generation}{effect} Values: {}.\n", spec.help, spec.allowed()));
     let value = match (spec.default, spec.kind) {
         (Some(default), _) => format!(" {default}"),
         (None, Kind::Flag) => String::new(),

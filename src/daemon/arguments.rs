@@ -13,90 +13,92 @@ use crate::engine::{AllowedClient, NbdLimits};
 #[derive(Clone, Debug, Parser)]
 #[command(name = "shimaid", version, max_term_width = 100)]
 pub struct Arguments {
-    /// The configuration file; where DRBD's tools look if not given
+    /// Configuration file; by default, the file that drbdadm would use
     #[arg(long, short = 'c', value_name = "FILE", env = "SHIMAI_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Be this node of the configuration; the host name if not given
+    /// Name of this node in the configuration; by default, the host name
     #[arg(long, value_name = "NAME", env = "SHIMAI_NODE")]
     pub node: Option<String>,
-    /// Where the sockets are
+    /// Directory for the admin and NBD sockets
     #[arg(long, value_name = "DIR", env = "SHIMAI_RUN_DIR", default_value = "/run/shimai")]
     pub run_dir: PathBuf,
-    /// What must survive a restart and is on none of the disks: how large each was when its metadata was written, what this node
-    /// lost in split brains; made at the start
+    /// Directory for persistent state: the cluster store, checkpoints, split-brain undo files and disk sizes; created at
+    /// start
     #[arg(long, value_name = "DIR", env = "SHIMAI_STATE_DIR", default_value = "/var/lib/shimai")]
     pub state_dir: PathBuf,
     /// Serve NBD over TCP, one port for each resource, counted up from this one; a resource keeps its port
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_LISTEN")]
     pub nbd_listen: Option<SocketAddr>,
-    /// Serve NBD to virtual machines as well, on vsock ports counted in the same way
+    /// Also serve NBD to virtual machines over vsock, with consecutive ports as for TCP
     #[arg(long, value_name = "PORT")]
     pub nbd_vsock: Option<u32>,
-    /// Serve those ports with TLS: a folder with server-cert.pem, server-key.pem and ca-cert.pem; read again at SIGHUP
+    /// Use TLS on the NBD ports, with server-cert.pem, server-key.pem and ca-cert.pem from this directory; reloaded on
+    /// SIGHUP
     #[arg(long, value_name = "DIR", env = "SHIMAI_NBD_TLS_CERTIFICATES")]
     pub nbd_tls_certificates: Option<PathBuf>,
-    /// What is asked of clients there; verify-peer if not given
+    /// What NBD clients must provide when TLS is configured; verify-peer by default
     #[arg(long, value_name = "MODE", requires = "nbd_tls_certificates")]
     pub nbd_tls: Option<TlsMode>,
-    /// Let a client whose certificate has this name open this; may be given several times, and all else is refused then
+    /// Allow clients with a certificate for NAME to open this volume, and refuse all other access; can be repeated
     #[arg(long, value_name = "RESOURCE[/VOLUME]=NAME", requires = "nbd_tls_certificates")]
     pub nbd_allow: Vec<AllowedClient>,
-    /// NBD connections to each resource, half of them from one host
+    /// Maximum number of NBD connections per resource; one host can use half of them
     #[arg(long, value_name = "N", default_value_t = NbdLimits::DEFAULT.clients as u16, value_parser = value_parser!(u16).range(1..=3000))]
     pub nbd_max_clients: u16,
-    /// Data that the NBD clients of each resource may have in memory
+    /// Memory limit for the requests and replies of all NBD clients of a resource
     #[arg(long, value_name = "MIB", default_value_t = NbdLimits::DEFAULT.memory_bytes >> 20, value_parser = value_parser!(u64).range(256..=1 << 20))]
     pub nbd_memory: u64,
-    /// Data in flight from which on a connection is not read from
+    /// Stop reading from an NBD connection while it has this much data in flight
     #[arg(long, value_name = "MIB", default_value_t = NbdLimits::DEFAULT.client_bytes >> 20, value_parser = value_parser!(u64).range(1..=1 << 20))]
     pub nbd_client_memory: u64,
-    /// Close NBD connections that ask nothing for so long; never if not given
+    /// Close NBD connections that are idle for this long; by default, never
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
     pub nbd_idle_timeout: Option<u32>,
-    /// For `net { tls yes; }`: a folder as for NBD, with a certificate for this node's name; read again at SIGHUP
+    /// Certificates for `net { tls yes; }`: the same files as for NBD, issued for this node's name; reloaded on SIGHUP
     #[arg(long, value_name = "DIR", env = "SHIMAI_LINK_TLS_CERTIFICATES")]
     pub link_tls_certificates: Option<PathBuf>,
-    /// Serve health checks, metrics, events and the status page
+    /// Serve health checks, metrics, events and the status page over HTTP
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_HTTP_LISTEN")]
     pub http_listen: Option<SocketAddr>,
-    /// Serve them with TLS: a folder with server-cert.pem and server-key.pem; read again at SIGHUP
+    /// Use TLS on the HTTP port, with server-cert.pem and server-key.pem from this directory; reloaded on SIGHUP
     #[arg(long, value_name = "DIR", env = "SHIMAI_HTTP_TLS_CERTIFICATES", requires = "http_listen")]
     pub http_tls_certificates: Option<PathBuf>,
-    /// Ask for a password for all but health checks: lines `viewer NAME:PASSWORD` and `operator NAME:PASSWORD`; read again at SIGHUP
+    /// Require a password except for health checks; the file has lines `viewer NAME:PASSWORD` and `operator NAME:PASSWORD`,
+    /// and is reloaded on SIGHUP
     #[arg(long, value_name = "FILE", env = "SHIMAI_HTTP_USERS", requires = "http_listen")]
     pub http_users: Option<PathBuf>,
-    /// Names by which that port is called, besides addresses, localhost and the node's name
+    /// Host names to accept in HTTP requests, besides IP addresses, localhost and the node's name
     #[arg(long, value_name = "NAME", env = "SHIMAI_HTTP_HOSTS", value_delimiter = ',', requires = "http_listen")]
     pub http_host: Vec<String>,
-    /// Answer HAProxy's agent-check
+    /// Serve HAProxy's agent-check on this address
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_AGENT_LISTEN")]
     pub agent_listen: Option<SocketAddr>,
     /// Send the metrics to this OpenTelemetry collector, over OTLP/HTTP
     #[arg(long, value_name = "URL", env = "SHIMAI_OTLP_ENDPOINT", value_parser = Collector::at)]
     pub otlp_endpoint: Option<Collector>,
-    /// How often
+    /// Interval between two exports to the OpenTelemetry collector
     #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = value_parser!(u64).range(1..=3600))]
     pub otlp_interval: u64,
-    /// Look for work so long before sleeping, while it comes that soon: less latency for more CPU
+    /// Poll for this long before sleeping, while requests arrive that quickly; lowers latency but uses more CPU
     #[arg(long, value_name = "MICROSECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=10_000))]
     pub busy_poll: u64,
-    /// The watchdog that ends this node when it has lost its lease; opened only if a fencing device says so (`stonith create ID
+    /// Watchdog that resets this node if it loses its lease; opened only if a fence device uses it (`stonith create ID
     /// watchdog`)
     #[arg(long, value_name = "DEVICE", env = "SHIMAI_WATCHDOG", default_value = "/dev/watchdog")]
     pub watchdog: PathBuf,
-    /// Run this, with `reboot` or `off`, instead of ending the machine when a poison pill says so: for nodes that are containers
+    /// On a poison pill, run this program with `reboot` or `off` instead of stopping the machine; for nodes in containers
     #[arg(long, value_name = "PROGRAM", env = "SHIMAI_SELF_FENCE")]
     pub self_fence: Option<PathBuf>,
-    /// Only vote: read no configuration, serve no volume, and join a cluster as its arbiter
+    /// Run as an arbiter, which only votes: it reads no configuration and serves no volumes
     #[arg(long, conflicts_with_all = ["up", "nbd_listen", "nbd_vsock"])]
     pub arbiter: bool,
-    /// Use the page cache for backing stores
+    /// Use the page cache for backing disks instead of direct I/O
     #[arg(long)]
     pub buffered: bool,
-    /// End when the process with this number, which has started this one, ends
+    /// Exit when the parent process with this ID exits
     #[arg(long, value_name = "PROCESS", hide = true)]
     pub parent: Option<i32>,
-    /// Bring all resources up at the start
+    /// Bring up all resources at start
     #[arg(long)]
     pub up: bool,
 }
@@ -135,11 +137,11 @@ impl Arguments {
 /// What is asked of NBD clients over TCP, in nbdkit's words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TlsMode {
-    /// Nothing: they may use TLS
+    /// TLS is optional
     On,
-    /// TLS
+    /// TLS is required
     Require,
-    /// TLS, and a certificate that ca-cert.pem vouches for
+    /// TLS is required, with a client certificate that chains to ca-cert.pem
     VerifyPeer,
 }
 

@@ -232,7 +232,8 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
     assert!(create.starts_with("shimai resource create ID AGENT|@TEMPLATE [NAME=VALUE]..."), "{create}");
     assert!(create.contains("\nFor example: shimai resource create vip IPaddr2 "), "{create}");
     assert_eq!(place.ok(&["help", "resource", "create"]), create);
-    let fence = "shimai stonith fence NODE [--off]\n\nCuts a node off, now.\n\nFor example: shimai stonith fence c\n";
+    let fence =
+        "shimai stonith fence NODE [--off]\n\nFences a node immediately.\n\nFor example: shimai stonith fence c\n";
     for words in [&["fence", "--help", "c"][..], &["stonith", "fence", "c", "--help"], &["stonith", "help", "fence"]] {
         let expected = if words[0] == "fence" { place.ok(&["stonith", "--help"]) } else { fence.to_owned() };
         assert_eq!(place.ok(words), expected, "{words:?}");

@@ -1,6 +1,6 @@
-//! The table of options in `docs/reference/configuration.md`, written from the one in `src/config/options.rs`.
+//! The table of options in `docs/reference/configuration.md`, generated from the one in `src/config/options.rs`.
 //!
-//! `UPDATE_GOLDEN=1` writes it anew.
+//! `UPDATE_GOLDEN=1` regenerates it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -19,7 +19,7 @@ fn page() -> PathBuf {
 fn tables() -> String {
     let mut text = String::new();
     for section in Section::ALL {
-        let line = "| option | takes | default | DRBD | effect | |\n|---|---|---|---|---|---|\n";
+        let line = "| Option | Values | Default | DRBD | Has effect | Description |\n|---|---|---|---|---|---|\n";
         write!(text, "\n### {}\n\n{line}", section.keyword()).expect("a String takes all");
         options::section(*section).for_each(|spec| row(&mut text, spec));
     }
@@ -29,15 +29,15 @@ fn tables() -> String {
 
 fn row(text: &mut String, spec: &OptionSpec) {
     let mut names = format!("`{}`", spec.name);
-    spec.aliases.iter().for_each(|alias| write!(names, ", once `{alias}`").expect("a String takes all"));
+    spec.aliases.iter().for_each(|alias| write!(names, ", formerly `{alias}`").expect("a String takes all"));
     let generation = match spec.generation {
         Generation::Eight => "8.4",
         Generation::Nine => "9",
-        Generation::Both => "both",
-        Generation::Ours => "ours",
+        Generation::Both => "8.4, 9",
+        Generation::Ours => "shimai only",
     };
     let default = spec.default.map_or_else(|| "–".to_owned(), |default| format!("`{default}`"));
-    let effect = if spec.effect { "yes" } else { "not yet" };
+    let effect = if spec.effect { "yes" } else { "no" };
     let cells = [names, spec.allowed(), default, generation.into(), effect.into(), spec.help.into()];
     let cells = cells.map(|cell| cell.replace('|', "\\|"));
     writeln!(text, "| {} |", cells.join(" | ")).expect("a String takes all");
@@ -53,5 +53,5 @@ fn the_page_about_the_configuration_has_every_option_as_it_is() {
         fs::write(page(), [before, BEGIN, &expected, END, after].concat()).expect("the page can be written");
         return;
     }
-    assert_eq!(found, expected, "write it anew with UPDATE_GOLDEN=1");
+    assert_eq!(found, expected, "regenerate the page with UPDATE_GOLDEN=1");
 }

@@ -27,11 +27,11 @@ use crate::control::{Request, Response, Verb};
 /// The commands about backups.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Backups {
-    /// Copy all volumes as they are at this instant, or what has changed since the last time; best on the Secondary
+    /// Take a full or incremental backup of all volumes, preferably on the Secondary
     Backup(Backup),
-    /// Write a backup over the volumes, on the Primary
+    /// Overwrite the volumes with a backup; run it on the Primary
     Restore(Restore),
-    /// Moments that incremental backups count from, for other backup programs
+    /// Manage checkpoints for incremental backups with other programs
     #[command(subcommand)]
     Checkpoint(Checkpoint),
 }
@@ -39,14 +39,14 @@ pub enum Backups {
 /// Options of `backup`.
 #[derive(Args, Clone, Debug)]
 pub struct Backup {
-    /// Of which resource
+    /// Name of the resource
     pub resource: String,
-    /// It goes to FOLDER/RESOURCE/NUMBER
+    /// The backup is written to FOLDER/RESOURCE/NUMBER
     pub folder: PathBuf,
-    /// Everything, so that no earlier backup is needed for it
+    /// Take a full backup, which does not depend on earlier ones
     #[arg(long)]
     pub full: bool,
-    /// Do nothing if the peer is the better place: for the same timer on both nodes
+    /// Do nothing if the peer is the preferred node for backups; use it to run the same timer on both nodes
     #[arg(long)]
     pub if_preferred: bool,
 }
@@ -54,14 +54,14 @@ pub struct Backup {
 /// Options of `restore`.
 #[derive(Args, Clone, Debug)]
 pub struct Restore {
-    /// Which resource is overwritten
+    /// The resource to overwrite
     pub resource: String,
-    /// FOLDER/RESOURCE/NUMBER, or FOLDER/RESOURCE for the last one
+    /// FOLDER/RESOURCE/NUMBER, or FOLDER/RESOURCE for the latest backup
     pub backup: PathBuf,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short = 'y')]
     pub yes: bool,
-    /// Only read the backup and check it; needs no daemon
+    /// Only read and verify the backup; this needs no daemon
     #[arg(long, short = 'd')]
     pub dry_run: bool,
 }
@@ -69,37 +69,37 @@ pub struct Restore {
 /// What there is to do about checkpoints.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Checkpoint {
-    /// Mark what changes from now on, and export the volumes as they are now, read-only
+    /// Start tracking changes, and export a read-only image of the volumes
     Create {
-        /// Of which resource
+        /// Name of the resource
         resource: String,
-        /// Only what has changed since this checkpoint will be read, so writes elsewhere need no copy
+        /// Export only the changes since this checkpoint, so that other writes need no copy-on-write
         #[arg(long, value_name = "NAME")]
         since: Option<String>,
         /// Print JSON
         #[arg(long, short = 'j')]
         json: bool,
     },
-    /// Show them, the oldest first
+    /// List the checkpoints, oldest first
     List {
-        /// Of which resource
+        /// Name of the resource
         resource: String,
         /// Print JSON
         #[arg(long, short = 'j')]
         json: bool,
     },
-    /// End the exports of one; they end by themselves when nobody has had them open for a minute
+    /// Stop the exports of a checkpoint; they also stop after a minute without clients
     Release(Named),
-    /// Drop one, on both nodes
+    /// Delete a checkpoint on both nodes
     Forget(Named),
 }
 
 /// One checkpoint.
 #[derive(Args, Clone, Debug)]
 pub struct Named {
-    /// Of which resource
+    /// Name of the resource
     pub resource: String,
-    /// As `checkpoint list` shows it
+    /// Name of the checkpoint, from `checkpoint list`
     pub name: String,
 }
 

@@ -12,13 +12,13 @@ const PATIENCE: u64 = 60;
 /// How a drill is done and told, here and in the demonstration.
 #[derive(Args, Clone, Debug)]
 pub struct Manner {
-    /// Try only rows whose line has one of these words, as `power,arbiter`
+    /// Run only the scenarios whose description has one of these words, such as `power,arbiter`
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// How long the cluster may take for what is expected of it, and to be normal again
+    /// Time limit for the cluster to react to a failure, and to recover afterwards
     #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE, value_parser = clap::value_parser!(u64).range(5..=3600))]
     pub patience: u64,
-    /// Write the report there: NAME.json, NAME.xml for JUnit, or text; may be given several times
+    /// Write the report to this file: NAME.json, NAME.xml for JUnit, or text; can be repeated
     #[arg(long, value_name = "FILE")]
     pub report: Vec<PathBuf>,
 }
@@ -35,19 +35,19 @@ impl Manner {
 pub struct Drill {
     /// The replicated volume, if the cluster has several
     pub resource: Option<String>,
-    /// What clients use, as nbd://10.0.0.100/data or http://10.0.0.100/; may be given several times
+    /// URI that the test clients use, such as nbd://10.0.0.100/data or http://10.0.0.100/; can be repeated
     #[arg(long, value_name = "URL", required = true)]
     pub client: Vec<Client>,
-    /// Begin; without it the plan is printed and nothing is done
+    /// Name of the cluster, to confirm the drill; without it, only the plan is printed
     #[arg(long, value_name = "CLUSTER")]
     pub confirm: Option<String>,
-    /// A program that causes what commands cannot: lost power, pulled cables, killed processes
+    /// Fault injector: a program that cuts power, breaks links and kills processes
     #[arg(long, value_name = "PROGRAM")]
     pub hands: Option<PathBuf>,
-    /// The volume holds nothing: overwrite its beginning, and look for every acknowledged write
+    /// Overwrite the start of the volume and check every acknowledged write; this destroys its data
     #[arg(long)]
     pub overwrite: bool,
-    /// Clients may have no answer for so long; a row in which they wait longer has failed
+    /// Fail a scenario if clients wait longer than this for a reply
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub gap_max: Option<u64>,
     /// How it is done and told.
@@ -57,13 +57,14 @@ pub struct Drill {
 
 /// What `--help` says in front of them.
 pub(in crate::cli) const DRILL: &str = "\
-Let things fail on purpose, and see whether clients are served on
+Inject failures and check that clients are still served
 
-Finds out what the cluster consists of, and tries what can happen to each part: moves and standby by command, and with --hands \
-also lost power, pulled cables, and killed processes. Clients use the cluster meanwhile, and measure how long they have no \
-answer. After each row everything is taken back, and the next one begins when the cluster is as it was.
+The drill inspects the cluster and runs a scenario for each possible failure. Moves and standby use ordinary commands. \
+With --hands, it also cuts power, breaks links and kills processes. Test clients use the cluster meanwhile and measure \
+each outage. After a scenario, the drill undoes the failure and waits until the cluster has recovered.
 
-It interrupts the service several times. So it only prints its plan until the cluster's name is typed behind --confirm. \
-Start it on the arbiter, where it sees every node fail.
+A drill interrupts the service several times, so it only prints its plan unless you pass the cluster's name to \
+--confirm. Run it on the arbiter, which can observe the failure of every node.
 
-Exit codes: 0 if everything went as expected, 1 if it was not confirmed, 10 if something did not, 20 if it could not be tried.";
+Exit codes: 0 if every scenario passed, 1 if the drill was not confirmed, 10 if a scenario failed, 20 if it could not \
+run.";

@@ -337,7 +337,7 @@ fn help() -> String {
     verbs.sort_unstable();
     format!(
         "USAGE: drbdadm COMMAND [OPTION...] {{all|RESOURCE...}}\n\n\
-         This is shimai under the name of drbdadm; options of a command are those of `shimai COMMAND --help`.\n\n\
+         This is shimai running as drbdadm. For the options of a command, see `shimai COMMAND --help`.\n\n\
          GENERAL OPTIONS: -c FILE, -d (adjust), -v (status), -V, -h\n\n\
          COMMANDS: {}\n",
         verbs.join(" ")

@@ -182,10 +182,9 @@ fn usage(sentence: String) -> Complaint {
 }
 
 fn help() -> String {
-    let mut text =
-        "USAGE: drbdsetup command {arguments} [options]\n\nThis is shimai under the name of drbdsetup; options \
-                    of a command are those of `shimai COMMAND --help`.\n\nCommands:\n"
-            .to_owned();
+    let mut text = "USAGE: drbdsetup command {arguments} [options]\n\nThis is shimai running as drbdsetup. For the \
+                    options of a command, see `shimai COMMAND --help`.\n\nCommands:\n"
+        .to_owned();
     for (name, _, form) in COMMANDS {
         text.push_str(&format!("    {name}: {}\n", form.text()));
     }

@@ -77,52 +77,52 @@ macro_rules! properties {
 
 /// Options of resources.
 pub const META: &[OptionRow<Meta>] = meta! {
-    priority "priority" [] "0" "Who is placed first, and stays when there is not enough room for all.";
-    target_role "target-role" [] "Started" "The most that is wanted of it: Stopped, Unpromoted, or as much as possible.";
-    is_managed "is-managed" [] "true" "Whether the manager may start and stop it.";
-    is_maintained "maintenance" [] "false" "Whether it is left alone and not even watched.";
-    stickiness "resource-stickiness" [] "0, and 1 for clones" "How much it likes to stay where it runs.";
-    migration_threshold "migration-threshold" [] "INFINITY" "Failures on a node after which it goes elsewhere; 0 is never.";
-    failure_timeout "failure-timeout" [] "0s" "After how long without a new one failures are forgotten; 0 is never.";
-    clone_max "clone-max" [] "one for each node" "Instances of a clone in all.";
-    interleaves "interleave" [] "false" "Whether instances of clones that depend on each other do so node by node.";
+    priority "priority" [] "0" "Resources with a higher priority are placed first, and keep running if capacity is short.";
+    target_role "target-role" [] "Started" "The highest role that the resource may have. Started allows every role.";
+    is_managed "is-managed" [] "true" "Whether the manager may start and stop the resource.";
+    is_maintained "maintenance" [] "false" "Whether the resource is neither managed nor monitored.";
+    stickiness "resource-stickiness" [] "0, and 1 for clones" "How strongly the resource prefers its current node.";
+    migration_threshold "migration-threshold" [] "INFINITY" "Number of failures on a node after which the resource moves; 0 means never.";
+    failure_timeout "failure-timeout" [] "0s" "Time without a new failure after which the fail count is reset; 0 means never.";
+    clone_max "clone-max" [] "one for each node" "Total number of instances of a clone.";
+    interleaves "interleave" [] "false" "Whether an instance depends only on the other clone's instance on the same node.";
     is_promotable "promotable" [] "false" "Whether instances may be promoted.";
     promoted_max "promoted-max" ["master-max"] "1" "How many instances may be promoted.";
-    promoted_node_max "promoted-node-max" ["master-node-max"] "1" "How many of them may be on one node.";
-    notifies "notify" [] "false" "Whether instances of a clone are told what happens to the others.";
-    clone_min "clone-min" [] "0" "Instances that must run before what is ordered after the clone may start; 0 is all that are going to.";
+    promoted_node_max "promoted-node-max" ["master-node-max"] "1" "How many promoted instances may run on one node.";
+    notifies "notify" [] "false" "Whether instances of a clone are notified of actions on the other instances.";
+    clone_min "clone-min" [] "0" "Number of instances that must run before resources ordered after the clone may start; 0 means all that will start.";
     is_ordered "ordered" [] "false" "Whether instances start one after the other.";
-    is_unique "globally-unique" [] "false" "Whether instances differ, and have numbers. Only false is taken, except in a CIB that is simulated.";
-    clone_node_max "clone-node-max" [] "1" "How many such instances may be on one node.";
-    multiple_active "multiple-active" [] "stop_start" "What happens when it is found on several nodes.";
-    requires "requires" [] "fencing" "What must be sure before it may start. Where nothing fences, it waits until a lost node must have stopped it; with quorum it may run twice.";
-    migrates "allow-migrate" [] "false" "Whether it may move while it runs.";
-    is_critical "critical" [] "true" "Whether others move with it when it has to.";
+    is_unique "globally-unique" [] "false" "Whether instances are distinct and numbered. Only false is accepted, except in a simulated CIB.";
+    clone_node_max "clone-node-max" [] "1" "How many globally unique instances may run on one node.";
+    multiple_active "multiple-active" [] "stop_start" "What to do if the resource is found running on several nodes.";
+    requires "requires" [] "fencing" "The precondition for starting the resource. Without a fence device, it waits until a lost node must have stopped it; with quorum, it may run twice.";
+    migrates "allow-migrate" [] "false" "Whether the resource may be live-migrated.";
+    is_critical "critical" [] "true" "Whether colocated resources move with this one when it has to move.";
 };
 
 /// Options of the cluster.
 pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
-    options.no_quorum "no-quorum-policy" [] "stop" "What nodes do that are too few to decide: stop what runs, freeze it, or ignore that.";
-    tiebreakers.disk "quorum-disk" [] "none" "The disk that two nodes share as their third vote; `quorum prepare` makes it one.";
-    tiebreakers.ping "quorum-ping" [] "none" "A node that none of these answers fences nobody, claims no quorum disk, and takes no volume over. It gives no vote.";
-    tiebreakers.exec "quorum-exec" [] "none" "The same for a node on which this program, with its arguments, does not end with 0 within two seconds.";
-    options.is_symmetric "symmetric-cluster" [] "true" "Whether a resource may run where no rule says anything.";
-    options.is_maintained "maintenance-mode" [] "false" "Nothing is touched or watched.";
-    options.stops_all "stop-all-resources" [] "false" "Nothing runs.";
-    options.probes "enable-startup-probes" [] "true" "Whether the state of a resource is asked for on nodes where it is not known.";
+    options.no_quorum "no-quorum-policy" [] "stop" "What a partition without quorum does with its resources: stop them, freeze them, or keep managing them.";
+    tiebreakers.disk "quorum-disk" [] "none" "A shared disk that provides the third vote for two nodes; initialize it with `quorum prepare`.";
+    tiebreakers.ping "quorum-ping" [] "none" "A node that can reach none of these addresses does not fence, claim the quorum disk or take over a volume. This adds no vote.";
+    tiebreakers.exec "quorum-exec" [] "none" "Like quorum-ping, for a node on which this command does not exit with 0 within two seconds.";
+    options.is_symmetric "symmetric-cluster" [] "true" "Whether a resource may run on nodes for which it has no location constraint.";
+    options.is_maintained "maintenance-mode" [] "false" "Whether the manager stops managing and monitoring all resources.";
+    options.stops_all "stop-all-resources" [] "false" "Whether all resources are stopped.";
+    options.probes "enable-startup-probes" [] "true" "Whether resources are probed on nodes where their state is unknown.";
     options.fences "stonith-enabled" [] "true" "Whether lost nodes are fenced before their resources start elsewhere.";
-    options.fencing_action "stonith-action" [] "reboot" "What is done to a node that is fenced.";
-    options.is_start_failure_fatal "start-failure-is-fatal" [] "true" "Whether a resource leaves a node after the first start that fails there.";
-    options.fences_unseen "startup-fencing" [] "true" "Whether nodes that were never seen are fenced, too.";
-    options.stops_leftovers "stop-orphan-resources" [] "true" "Whether what has left the configuration is stopped.";
-    options.balance "placement-strategy" [] "default" "What counts when several nodes are equally good: how many resources they have, or what is free.";
-    options.priority_fencing_delay "priority-fencing-delay" [] "0s" "How long the node with the most important resources is spared when half of the nodes or more are lost.";
-    options.policy "policy-exec" [] "none" "A program, with its arguments, that the leader tells how things are, and that answers where services go.";
-    options.is_locked "service-lock" [] "false" "Whether nothing is started any more; what runs goes on, and lost nodes are fenced afterwards.";
-    pace.fencing "stonith-timeout" [] "1min" "How long fencing a node may take.";
-    pace.fencing_attempts_max "stonith-max-attempts" [] "10" "How often fencing a node is tried before the next round of decisions.";
-    pace.actions_max "batch-limit" [] "0" "Actions that run at the same time in the whole cluster; 0 is as many as the nodes can do.";
-    pace.node_actions_max "node-action-limit" [] "0" "Actions that run at the same time on one node; 0 is all that there are.";
+    options.fencing_action "stonith-action" [] "reboot" "The action that fences a node.";
+    options.is_start_failure_fatal "start-failure-is-fatal" [] "true" "Whether one failed start bans a resource from that node.";
+    options.fences_unseen "startup-fencing" [] "true" "Whether nodes that were never seen are also fenced.";
+    options.stops_leftovers "stop-orphan-resources" [] "true" "Whether resources that were removed from the configuration are stopped.";
+    options.balance "placement-strategy" [] "default" "How to choose between nodes with equal scores: by their number of resources, or by their free capacity.";
+    options.priority_fencing_delay "priority-fencing-delay" [] "0s" "Delay before fencing the node with the highest-priority resources, if at least half of the nodes are lost.";
+    options.policy "policy-exec" [] "none" "A command that receives the cluster state from the leader, and replies with the placement of services.";
+    options.is_locked "service-lock" [] "false" "Whether starting services is prevented. Running services continue, and lost nodes are fenced afterwards.";
+    pace.fencing "stonith-timeout" [] "1min" "Time limit for fencing a node.";
+    pace.fencing_attempts_max "stonith-max-attempts" [] "10" "Number of attempts to fence a node before the scheduler runs again.";
+    pace.actions_max "batch-limit" [] "0" "Maximum number of concurrent actions in the cluster; 0 means as many as the nodes allow.";
+    pace.node_actions_max "node-action-limit" [] "0" "Maximum number of concurrent actions on one node; 0 means no limit.";
 };
 
 /// Options that Pacemaker's clusters have and nobody sets here, and why.

@@ -33,262 +33,262 @@ macro_rules! verbs {
 /// All commands, in the order in which help shows them.
 pub const VERBS: &[Verb] = verbs! {
     "status" "[resources|nodes|ID]..." wish::status,
-        "Shows what runs where, and what has failed." "";
+        "Shows where resources run, and which have failed." "";
 
     "why" "ID" wish::why,
-        "Says why a resource is where it is, or runs nowhere: what speaks for each node, and which rules." "web";
+        "Explains why a resource runs where it does, or nowhere, with the reasons and rules for each node." "web";
     "simulate" "[--fail NODE]... [--cut NODE-NODE]... [--disk-fail NODE]..." wish::forecast,
-        "Says what would follow for members, volumes and services if this went wrong now. Nothing is changed." "--fail a --cut b-c";
+        "Predicts the effect of these failures on members, volumes and services. It changes nothing." "--fail a --cut b-c";
     "timeline" "[-1] [--lang en|ja] [--since TIME] [--after NUMBER] [--causes] [--json]" wish::timeline,
-        "Tells what has happened on all nodes, and goes on telling; with -1 only what has happened so far." "-1 --lang ja --since 2h";
+        "Shows the events of all nodes and follows new ones; with -1, only past events." "-1 --lang ja --since 2h";
     "help" "[WORD]... [--page]" property::help,
-        "Explains commands, or prints the page of the manual." "resource move";
+        "Explains commands, or prints the reference page." "resource move";
 
     "cluster init" "NAME [--address IP[:PORT]]... [--tight]" member::init,
-        "Begins a cluster whose first member is this node. Others reach it at these addresses; without any, at that of its replicated volumes. With --tight a lost node is followed after half a second; that is for machines and networks where nothing is ever late." "lab --address 10.0.0.1";
+        "Creates a cluster with this node as its first member. Other members reach it at these addresses; by default, at the address of its replicated volumes. With --tight, a failover starts after half a second; use it only on machines and networks without delays." "lab --address 10.0.0.1";
     "cluster token" "[NODE]" member::token,
-        "Prints what lets one more node in, within ten minutes. With a name only that node, which may take the place of a member that has lost its disk." "";
+        "Prints a token that lets one node join within ten minutes. With NODE, only that node can use it, and it can replace a member that has lost its disk." "";
     "cluster join" "[--arbiter] [--address IP[:PORT]]..." member::join,
-        "Makes this node a member. The token is read from standard input. An arbiter runs nothing, and is the third vote of two nodes." "--arbiter";
+        "Joins this node to a cluster, with a token from standard input. An arbiter runs no services, and provides the third vote for two nodes." "--arbiter";
     "cluster status" "[--json]" member::status,
-        "Shows the cluster, its members and the paths to them, and what is being done now." "";
+        "Shows the cluster, its members, the network paths to them, and the actions in progress." "";
     "cluster leave" "NODE [--force]" member::leave,
-        "Lets a member go for good: it loses its vote and its place." "c";
+        "Removes a member and its vote permanently." "c";
     "cluster promote" "RESOURCE --alone NODE..." member::promote,
-        "Has this node serve a replicated volume although there is no majority. All members that are missing must be named, and be off: else two nodes write. The manager ends here." "data --alone b c";
+        "Serves a replicated volume on this node without quorum. Name all missing members and make sure that they are off, or two nodes will write. The cluster manager stops on this node." "data --alone b c";
     "cluster resume" "" member::resume,
-        "Has this node take part again after that." "";
+        "Restarts the cluster manager on this node after `cluster promote --alone`." "";
     "cluster destroy" "--confirm NAME [--force]" member::destroy,
-        "Has this node forget the cluster, whose name must be typed. Volumes and their data stay." "--confirm lab";
+        "Deletes the cluster state on this node. Confirm with the cluster's name. Volumes and their data are kept." "--confirm lab";
     "quorum status" "" member::votes,
-        "Shows who has a vote, who is missing, and whether this part of the cluster may decide." "";
+        "Shows the votes, the missing members, and whether this partition has quorum." "";
     "quorum explain" "" member::votes_explained,
-        "The same, and what would follow if one more member were lost." "";
+        "Shows the quorum status, and the effect of losing one more member." "";
     "quorum votes" "NODE NUMBER" member::weigh,
-        "Gives a member from 1 to 8 votes; more than half of all decide." "a 2";
+        "Gives a member 1 to 8 votes. Quorum needs more than half of all votes." "a 2";
 
     "resource create" "ID AGENT|@TEMPLATE [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
         create::resource,
-        "Makes a resource of what an agent starts and stops. Without a provider the agent is one of ocf:heartbeat. From a template it has the agent, and all else that it does not say itself. With another resource it runs where that runs (or is promoted), and after it. An agent that no node has, or parameters that it does not take, need --force."
+        "Creates a resource that an agent starts and stops. The default provider is ocf:heartbeat. A template supplies the agent and every setting that the resource does not override. With --with, the resource runs where the other one runs or is promoted, and starts after it. An agent that no node has, or an unknown parameter, needs --force."
         "vip IPaddr2 ip=192.0.2.1 cidr_netmask=24 op monitor interval=30s meta migration-threshold=3 --group shop";
     "resource update" "ID [NAME=VALUE]... [when CONDITION] [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" resource::update,
-        "Changes parameters, operations and options; an empty value takes a parameter back." "web port=8080 op monitor interval=5s";
+        "Changes parameters, operations and options; an empty value removes a parameter." "web port=8080 op monitor interval=5s";
     "resource delete" "ID..." resource::delete,
-        "Removes resources with all that is in them and all that is said about them." "web";
+        "Deletes resources, including their members and constraints." "web";
     "resource agents" "[WORD]" wish::agents,
-        "Lists the built-in and OCF agents of the nodes, or those with this in their names." "heartbeat";
+        "Lists the built-in and OCF agents on the nodes, or those whose names contain WORD." "heartbeat";
     "resource describe" "AGENT" wish::describe,
-        "Shows what an agent can be told, and what it advises." "IPaddr2";
+        "Shows an agent's parameters and recommended settings." "IPaddr2";
     "resource config" "[ID]" property::resources,
-        "Shows resources as the commands that make them, and what they have from templates." "web";
+        "Shows resources as the commands that create them, and the settings inherited from templates." "web";
     "resource meta" "ID NAME=VALUE... [when CONDITION]" resource::meta,
         "Sets options of a resource, a group or a clone." "web resource-stickiness=100";
     "resource when clear" "[ID]" resource::clear_when,
-        "Takes back all that was said of a resource with `when`; without one, of all of them." "web";
+        "Removes the settings that were made with `when`, for one resource or for all." "web";
     "resource defaults" "[update] [NAME=VALUE]... [when CONDITION]" resource::defaults,
-        "Sets options for all resources that do not say them; without any, shows them." "resource-stickiness=1";
+        "Sets default options for all resources; without arguments, shows them." "resource-stickiness=1";
     "resource utilization" "ID NAME=NUMBER..." resource::utilization,
-        "Says how much a resource needs of what nodes have." "web cpu=2";
+        "Sets how much node capacity a resource needs." "web cpu=2";
     "resource op defaults" "[update] [timeout=TIME] [on-fail=...]" resource::operation_defaults,
-        "Sets what holds for operations that do not say it; without any, shows it." "timeout=1min";
+        "Sets defaults for all operations; without arguments, shows them." "timeout=1min";
     "resource op add" "ID ACTION [NAME=VALUE]..." resource::operation_add,
         "Adds an operation." "web monitor interval=1min timeout=40s";
     "resource op remove" "ID ACTION [interval=TIME]" resource::operation_remove,
         "Removes operations." "web monitor";
     "resource template create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--no-default-ops] [--force]" template::create,
-        "Says once what several resources have in common. `resource create ID @TEMPLATE` makes one that has all of it, unless it says something else." "site apache statusurl=http://localhost/status op monitor interval=30s meta migration-threshold=3";
+        "Creates a template with settings for several resources. `resource create ID @TEMPLATE` creates a resource that inherits them and can override them." "site apache statusurl=http://localhost/status op monitor interval=30s meta migration-threshold=3";
     "resource template update" "ID [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--force]" template::update,
-        "Changes a template, and with it all resources that use it. `resource op add`, `op remove` and `utilization` take its name, too." "guest hypervisor=qemu:///system op stop timeout=5min";
+        "Changes a template and all resources that use it. `resource op add`, `op remove` and `utilization` also accept a template's name." "guest hypervisor=qemu:///system op stop timeout=5min";
     "resource template delete" "ID..." template::delete,
-        "Removes templates that no resource uses." "guest";
+        "Deletes templates that no resource uses." "guest";
     "resource template list" "" template::list,
-        "Shows templates, and which resources use them." "";
+        "Lists templates and the resources that use them." "";
     "resource template config" "[ID]" template::show,
-        "Shows templates as the commands that make them." "guest";
+        "Shows templates as the commands that create them." "guest";
     "resource group add" "GROUP ID... [--before ID|--after ID]" resource::group_add,
-        "Puts resources into a group: on one node, started in this order, stopped in the opposite one." "shop web";
+        "Adds resources to a group. They run on one node, start in this order, and stop in reverse order." "shop web";
     "resource group remove" "GROUP [ID]..." resource::group_remove,
-        "Takes resources out of a group, all if none is named." "shop files";
+        "Removes resources from a group; by default, all of them." "shop files";
     "resource clone" "ID [CLONE-ID] [NAME=VALUE]..." resource::clone,
         "Runs a resource or a group on several nodes." "web interleave=true";
     "resource promotable" "ID [CLONE-ID] [NAME=VALUE]..." resource::promotable,
-        "Runs it on several nodes, and promotes it on some." "web clone-max=2 promoted-max=1";
+        "Runs a resource on several nodes, and promotes it on some of them." "web clone-max=2 promoted-max=1";
     "resource unclone" "ID" resource::unclone,
-        "Runs it on one node again." "data-clone";
+        "Turns a clone back into a resource that runs on one node." "data-clone";
     "resource enable" "ID..." resource::enable,
-        "Lets resources run." "web";
+        "Allows resources to run." "web";
     "resource disable" "ID..." resource::disable,
         "Stops resources until they are enabled." "web";
     "resource manage" "ID..." resource::manage,
-        "Lets the manager start and stop resources." "web";
+        "Allows the manager to start and stop resources." "web";
     "resource unmanage" "ID..." resource::unmanage,
-        "Keeps the manager from starting and stopping resources; it still watches them." "web";
+        "Prevents the manager from starting and stopping resources; it still monitors them." "web";
     "resource move" "ID [NODE] [--promoted]" constraint::relocate,
-        "Moves a resource, to this node or away from where it is. Nothing of that stays when it is done." "web b";
+        "Moves a resource to NODE, or away from its current node. The move leaves no constraint behind." "web b";
     "resource ban" "ID [NODE] [--promoted]" constraint::ban,
-        "Keeps a resource away from a node until `resource clear`." "web a";
+        "Bans a resource from a node until `resource clear`." "web a";
     "resource clear" "ID [NODE]" constraint::clear,
-        "Removes what `move` and `ban` have left." "web";
+        "Removes the constraints that `move` and `ban` created." "web";
     "resource restart" "ID [NODE]" wish::restart,
-        "Stops a resource and starts it where it was, with all that depends on it; of a clone only the instance on NODE, if that is named." "web";
+        "Restarts a resource and its dependents on the same node. For a clone, NODE selects one instance." "web";
     "resource cleanup" "[ID] [node=NODE]" wish::cleanup,
-        "Forgets failures, and tries again." "web node=a";
+        "Clears failures, so that the manager tries again." "web node=a";
     "resource refresh" "[ID] [node=NODE]" wish::refresh,
-        "Forgets all that is known about resources, and looks anew." "web";
+        "Clears the recorded state of resources, and probes them again." "web";
     "resource failcount" "[show|reset] [ID] [node=NODE]" wish::failures,
-        "Shows or forgets how often resources have failed." "show web";
+        "Shows or resets the fail counts of resources." "show web";
     "resource debug-start" "ID" |draft, phrase| wish::debug(draft, phrase, "start"),
-        "Runs the agent here by hand, and shows what it says." "web";
+        "Runs the agent's `start` action on this node, and shows the result." "web";
     "resource debug-stop" "ID" |draft, phrase| wish::debug(draft, phrase, "stop"),
-        "The same with `stop`." "web";
+        "Runs the agent's `stop` action on this node, and shows the result." "web";
     "resource debug-promote" "ID" |draft, phrase| wish::debug(draft, phrase, "promote"),
-        "The same with `promote`." "data";
+        "Runs the agent's `promote` action on this node, and shows the result." "data";
     "resource debug-demote" "ID" |draft, phrase| wish::debug(draft, phrase, "demote"),
-        "The same with `demote`." "data";
+        "Runs the agent's `demote` action on this node, and shows the result." "data";
     "resource debug-monitor" "ID" |draft, phrase| wish::debug(draft, phrase, "monitor"),
-        "The same with `monitor`." "web";
+        "Runs the agent's `monitor` action on this node, and shows the result." "web";
 
     "constraint location" "ID prefers|avoids NODE[=SCORE]..." constraint::location_wish,
-        "Says which nodes a resource likes; without a score, that it runs there whenever it can, or never." "web prefers a=50 b=20";
+        "Sets the nodes that a resource prefers or avoids. Without a score, it runs there whenever possible, or never." "web prefers a=50 b=20";
     "constraint location rule" "ID [score=SCORE|score-attribute=NAME] [role=Promoted] [resource-discovery=...] [id=NAME] CONDITION" rule::location_rule,
-        "Says for which nodes, and when, a resource has a score. Pacemaker's users type `constraint location ID rule ...`, which is the same." "web score=-INFINITY pingd lt 1 or not_defined pingd";
+        "Gives a resource a score on the nodes, and at the times, that match a condition. Pacemaker's form `constraint location ID rule ...` also works." "web score=-INFINITY pingd lt 1 or not_defined pingd";
     "constraint location add" "NAME ID NODE SCORE [role=Promoted] [resource-discovery=always|never|exclusive] [temporary]" constraint::location_add,
-        "The same with a name, and for being promoted there." "likes-a data-clone a 100 role=Promoted";
+        "Adds a named location constraint, optionally for the promoted role." "likes-a data-clone a 100 role=Promoted";
     "constraint colocation add" "[ROLE] ID with [ROLE] ID [SCORE] [id=NAME]" constraint::colocation,
-        "Says that the first resource is placed by where the second one is." "web with Promoted data-clone INFINITY";
+        "Places the first resource depending on where the second one runs." "web with Promoted data-clone INFINITY";
     "constraint colocation set" "ID... [sequential=false] [role=ROLE] [set ID...]... [setoptions score=SCORE id=NAME]" set::colocation,
-        "Says it of many: in a set each goes with the one before it, and each set with the one after it." "web files set data-clone role=Promoted";
+        "Colocates many resources. Within a set, each resource follows the previous one; each set follows the next set." "web files set data-clone role=Promoted";
     "constraint order set" "ID... [sequential=false] [action=ACTION] [require-all=false] [set ID...]... [setoptions kind=... id=NAME]" set::order,
-        "Says it of many, one set after the other." "data-clone action=promote set web shop sequential=false";
+        "Orders many resources, one set after the other." "data-clone action=promote set web shop sequential=false";
     "constraint order" "[ACTION] ID then [ACTION] ID [kind=Mandatory|Optional|Serialize] [symmetrical=false] [require-all=false] [id=NAME]" constraint::order,
-        "Says which action comes first." "promote data-clone then start web";
+        "Sets which of two actions runs first." "promote data-clone then start web";
     "constraint remove" "NAME..." constraint::remove,
         "Removes constraints." "location-web-a-50";
     "constraint list" "" constraint::show,
-        "Shows constraints as the commands that make them." "";
+        "Shows constraints as the commands that create them." "";
     "constraint ref" "ID" constraint::references,
-        "Shows constraints that a resource has part in." "web";
+        "Shows the constraints that refer to a resource." "web";
 
     "node standby" "NODE...|--all" node::standby,
-        "Lets all resources leave a node; it goes on voting." "a";
+        "Moves all resources off a node. The node keeps its vote." "a";
     "node unstandby" "NODE...|--all" node::unstandby,
-        "Lets resources run there again." "a";
+        "Allows resources to run on a node again." "a";
     "node maintenance" "NODE...|--all" node::maintenance,
-        "Leaves everything on a node alone, and does not watch it." "a";
+        "Stops managing and monitoring the resources on a node." "a";
     "node unmaintenance" "NODE...|--all" node::unmaintenance,
-        "Looks after it again." "a";
+        "Resumes managing and monitoring the resources on a node." "a";
     "node attribute" "[NODE [NAME=VALUE]...]" node::attribute,
-        "Sets or shows what is said about nodes." "a rack=7";
+        "Sets or shows node attributes." "a rack=7";
     "node utilization" "NODE NAME=NUMBER..." node::utilization,
-        "Says how much a node has of what resources need." "a cpu=8 memory=16384";
+        "Sets a node's capacity for resources." "a cpu=8 memory=16384";
     "node add" "NODE [id=NUMBER]" node::add,
-        "Names a node in a configuration that is written down; a running cluster takes in who joins." "d";
+        "Declares a node in a configuration file. A running cluster adds nodes when they join." "d";
     "node remove" "NODE" node::remove,
-        "Takes a node out of the configuration." "c";
+        "Removes a node from the configuration." "c";
 
     "stonith create" "ID AGENT [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [--disabled] [--no-default-ops] [--force]"
         create::device,
-        "Makes a fencing device: an agent that cuts the power or the storage of nodes." "power fence_ipmilan ip=192.0.2.9 username=ha password_script=/etc/ha/ipmi pcmk_host_list=a";
+        "Creates a fence device: an agent that cuts the power or the storage access of nodes." "power fence_ipmilan ip=192.0.2.9 username=ha password_script=/etc/ha/ipmi pcmk_host_list=a";
     "stonith update" "ID [NAME=VALUE]... [op ...] [meta ...] [--force]" resource::update,
-        "Changes a device." "switch ip=192.0.2.8";
+        "Changes a fence device." "switch ip=192.0.2.8";
     "stonith delete" "ID..." resource::delete,
-        "Removes devices." "switch";
+        "Deletes fence devices." "switch";
     "stonith enable" "ID..." resource::enable,
-        "Lets a device be used." "switch";
+        "Allows fence devices to be used." "switch";
     "stonith disable" "ID..." resource::disable,
-        "Keeps a device from being used." "switch";
+        "Prevents fence devices from being used." "switch";
     "stonith level add" "LEVEL NODE|regexp%PATTERN|attrib%NAME=VALUE DEVICE..." level::add,
-        "Says which devices fence a node together; the next level is tried if they do not succeed." "1 a switch";
+        "Sets the devices that together fence a node. If one of them fails, the next level is tried." "1 a switch";
     "stonith level remove" "LEVEL [NODE]" level::remove,
-        "Removes a level." "1 b";
+        "Removes a fencing level." "1 b";
     "stonith level clear" "[NODE]" level::clear,
-        "Removes all levels." "";
+        "Removes all fencing levels." "";
     "stonith level list" "" level::list,
-        "Shows levels as the commands that make them." "";
+        "Shows fencing levels as the commands that create them." "";
     "stonith fence" "NODE [--off]" wish::fence,
-        "Cuts a node off, now." "c";
+        "Fences a node immediately." "c";
     "stonith confirm" "NODE" wish::confirm,
-        "Says that a node does nothing any more, because you have made sure of it. If that is wrong, data is lost." "c";
+        "Confirms that you have made sure that a node is off. A false confirmation can lose data." "c";
     "stonith history" "[NODE]" wish::history,
         "Shows which nodes were fenced, when, and why." "";
     "stonith check" "" wish::check_fencing,
-        "Asks every device whether it works and whom it knows. Nobody is fenced. Fails if anything is a PROBLEM." "";
+        "Checks that each fence device works, and which nodes it can fence. No node is fenced. The command fails if it reports a PROBLEM." "";
     "stonith list" "" wish::devices,
-        "Shows the devices, how each node is fenced, and what was done." "";
+        "Shows the fence devices, how each node is fenced, and past fencing actions." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,
-        "Gives nodes places on a shared disk, by which they are told to end (poison-pill), or which is the third vote of two (quorum-disk)." "/dev/disk/by-id/scsi-SHARED a b c";
+        "Initializes a shared disk with a slot for each node, for poison-pill fencing or as the quorum-disk of two nodes." "/dev/disk/by-id/scsi-SHARED a b c";
     "stonith describe" "AGENT" wish::describe_device,
-        "Shows what a fence agent can be told." "fence_ipmilan";
+        "Shows the parameters of a fence agent." "fence_ipmilan";
     "stonith agents" "" wish::fencing_agents,
-        "Shows which fencing agents there are on this node." "";
+        "Lists the fence agents on this node." "";
 
     "property set" "NAME=VALUE..." property::set,
-        "Sets options of the cluster." "no-quorum-policy=freeze";
+        "Sets cluster properties." "no-quorum-policy=freeze";
     "property unset" "NAME..." property::unset,
-        "Takes options back to their defaults." "no-quorum-policy";
+        "Resets cluster properties to their defaults." "no-quorum-policy";
     "property show" "[NAME]... [--all]" property::show,
-        "Shows options, with --all also those that nobody has set." "--all";
+        "Shows cluster properties; with --all, also those that are not set." "--all";
     "property defaults" "" property::defaults,
-        "Shows what options are if nobody sets them." "";
+        "Shows the default value of each cluster property." "";
 
     "alert create" "path=PATH [id=NAME] [options NAME=VALUE...] [meta timeout=TIME enabled=true|false timestamp-format=FORMAT kinds=KIND,...]" alert::create,
-        "Has a program told of what happens to nodes, fencing, resources, attributes." "path=/usr/local/bin/page id=page options channel=ops meta timeout=10s kinds=nodes,fencing";
+        "Runs a program on node, fencing, resource and attribute events." "path=/usr/local/bin/page id=page options channel=ops meta timeout=10s kinds=nodes,fencing";
     "alert update" "ID [path=PATH] [options ...] [meta ...]" alert::update,
         "Changes an alert." "mail meta enabled=false";
     "alert remove" "ID..." alert::remove,
         "Removes alerts." "mail";
     "alert recipient add" "ALERT value=VALUE [id=NAME]" alert::recipient_add,
-        "Has an alert called for somebody." "mail value=night@example.org";
+        "Adds a recipient to an alert." "mail value=night@example.org";
     "alert recipient remove" "NAME..." alert::recipient_remove,
-        "Removes somebody for whom it was called." "mail-recipient";
+        "Removes recipients from alerts." "mail-recipient";
 
     "domain create" "NAME [ordered] [restricted] [failback|nofailback] NODE[:PRIORITY]..." service::domain_create,
-        "Names a set of nodes for services, as rgmanager does; 1 is the best place." "east ordered restricted failback a:1 b:2";
+        "Creates a failover domain, which is a set of nodes for services as in rgmanager. Priority 1 is the highest." "east ordered restricted failback a:1 b:2";
     "domain update" "NAME [ordered] [restricted] [failback|nofailback] NODE[:PRIORITY]..." service::domain_update,
-        "Says anew what a domain is." "west b a";
+        "Replaces the definition of a failover domain." "west b a";
     "domain remove" "NAME" service::domain_remove,
-        "Removes a domain." "west";
+        "Removes a failover domain." "west";
     "domain list" "" service::domain_list,
-        "Shows domains." "";
+        "Lists the failover domains." "";
     "service recovery" "ID restart|relocate|restart-disable|disable [max-restarts=N per=TIME]" service::recovery,
-        "Says what follows when a service fails." "web restart max-restarts=3 per=5min";
+        "Sets the recovery policy for a failed service." "web restart max-restarts=3 per=5min";
     "service update" "ID [domain=NAME] [recovery=...] [exclusive=true] [autostart=false]..." service::update,
-        "Sets what rgmanager says about services; an empty value takes it back." "web domain=west exclusive=true";
+        "Sets rgmanager's options for a service; an empty value removes an option." "web domain=west exclusive=true";
     "service tree" "GROUP [PARENT/]MEMBER[:independent|:non-critical]..." service::tree,
-        "Says which members of a group stand on which: parents start before their children." "shop files files/address";
+        "Sets the dependencies between the members of a group. Parents start before their children." "shop files files/address";
     "service enable" "ID [NODE]" |draft, phrase| service::operate(draft, phrase, Operation::Enable),
-        "Starts a service, there if it can." "web b";
+        "Starts a service, on NODE if possible." "web b";
     "service disable" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Disable),
-        "Stops a service until it is enabled; the only way out of `failed`." "web";
+        "Stops a service until it is enabled. This is the only way to leave the `failed` state." "web";
     "service stop" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Stop),
-        "Stops a service until a node comes or goes." "web";
+        "Stops a service until a node joins or leaves." "web";
     "service relocate" "ID [NODE]" |draft, phrase| service::operate(draft, phrase, Operation::Relocate),
-        "Starts a service elsewhere, and at home again if nobody else can." "web b";
+        "Moves a service to another node. If no other node can start it, it restarts on its current node." "web b";
     "service freeze" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Freeze),
-        "Leaves a service alone, whatever happens to it or its node." "web";
+        "Stops managing a service, even if the service or its node fails." "web";
     "service unfreeze" "ID [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Unfreeze),
-        "Looks after it again." "web";
+        "Resumes managing a frozen service." "web";
     "service leftovers" "ID" wish::leftovers,
-        "Shows what is still there of a service on each node: mounts and who uses them, processes, addresses. Look before you disable one that has failed." "shop";
+        "Shows what remains of a service on each node: mounts and their users, processes and addresses. Check this before you disable a failed service." "shop";
     "service lock" "" service::lock,
-        "Keeps everything from being started." "";
+        "Prevents all services from starting." "";
     "service unlock" "" service::unlock,
-        "Ends that." "";
+        "Allows services to start again." "";
 
     "config show" "[--xml] [--secrets]" property::configuration,
-        "Shows the configuration as the commands that make it, or as Pacemaker's CIB." "";
+        "Shows the configuration as the commands that create it, or as a Pacemaker CIB." "";
     "config save" "[FILE] [--xml] [--secrets]" wish::save,
-        "Writes the configuration, secrets included, to a file that only its owner reads. Without a file it is `config show`." "lab.shimai";
+        "Saves the configuration, including secrets, to a file that only its owner can read. Without FILE, it is the same as `config show`." "lab.shimai";
     "config load" "FILE [--replace] [--force]" wish::load,
-        "Follows a file of commands or a CIB (- is standard input) as one revision, all or nothing. With --replace nothing else holds afterwards." "lab.shimai --replace";
+        "Applies a file of commands or a CIB (- for standard input) atomically, as one revision. With --replace, it replaces the whole configuration." "lab.shimai --replace";
     "config lint" "" property::lint,
-        "Shows what is legal and dangerous, and what cures it." "";
+        "Reports settings that are valid but risky, and how to fix them." "";
     "config history" "" wish::revisions,
-        "Shows former configurations." "";
+        "Lists earlier revisions of the configuration." "";
     "config diff" "[FROM [TO]]" wish::difference,
-        "Shows what differs between two configurations." "3 4";
+        "Shows the differences between two revisions." "3 4";
     "config rollback" "REVISION" wish::back,
-        "Lets a former configuration hold again." "3";
+        "Restores an earlier revision of the configuration." "3";
 };
 
 /// A cluster in which every example of the table works.
@@ -310,28 +310,25 @@ alert create path=/usr/local/bin/mail id=mail
 alert recipient add mail value=ops@example.org
 ";
 
-/// What differs from the program that had these words first.
+/// The manual's section on differences from rgmanager.
 const RGMANAGER: &str = "
-## For those who know rgmanager
+## Differences from rgmanager
 
-`domain` and `service` are its failover domains and `clusvcadm`. They mean what they meant, but for this:
+`domain` manages failover domains, and `service` replaces `clusvcadm`. They behave as in rgmanager, with these exceptions:
 
-- A service stays where it is when a better node comes back, unless its domain says `failback`.
-- A change of a domain moves services at once.
-- `max-restarts=3 per=5min`: the fourth failure within any five minutes moves the service, as there. It may return to that node
-  five minutes after its last failure, and not at once.
-- When a member fails, it and those that start after it are restarted. What it stands on goes on, unless the service moves.
-- `service enable` without a node goes by the domain and the load, and does not prefer the node where it is typed.
-- `service migrate` is `relocate`: a machine moves while it runs if it has `allow-migrate=true`.
-- Event scripts (`central_processing`) are any program here: `policy-exec` in [cluster.md](cluster.md#a-policy-of-your-own). It says where
-  services go, and starts nothing itself.
-- `shimai import` reads `cluster.conf`. Its `<action>` is `resource op add`, `clustat` is `status`; `clusvcadm -e -d -s -r -R -Z -U -l -u` are
-  `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
-- `service leftovers` knows mounts and addresses by the parameters `directory`, `address` and `ip`, and processes by the environment that an
-  OCF agent or `exec` has given them. Of a process that has cleared it, and of a unit, only the agent's word is shown.
-- A node where a service did not start is tried again after a minute.
-- A service that is a tree is a group whose members stand on each other: `service tree`. Members that stand on nothing start by their
-  type: storage, file systems, exports, addresses, programs.
+- A service stays where it is when a preferred node returns, unless its domain has `failback`.
+- Changing a domain moves services immediately.
+- With `max-restarts=3 per=5min`, the fourth failure within five minutes moves the service. It can return five minutes later.
+- When a group member fails, it restarts with the members that start after it. Its parents keep running unless the service moves.
+- `service enable` without a node chooses by domain and load, and does not prefer the local node.
+- `service migrate` is an alias of `relocate`. A virtual machine is live-migrated if it has `allow-migrate=true`.
+- [`policy-exec`](../guide/services.md) replaces event scripts (`central_processing`). It only chooses nodes, and starts nothing.
+- `shimai import` reads `cluster.conf`. An `<action>` becomes `resource op add`, and `status` replaces `clustat`.
+- `clusvcadm -e -d -s -r -R -Z -U -l -u` are `service enable`, `disable`, `stop`, `relocate`, `restart`, `freeze`, `unfreeze`, `lock` and `unlock`.
+- `service leftovers` finds mounts and addresses by the parameters `directory`, `address` and `ip`.
+- It finds processes by the environment that an OCF agent or `exec` gave them. For other processes and for units, it shows only the agent's status.
+- A node on which a service failed to start is tried again after a minute.
+- `service tree` turns a group into a resource tree. Members without a parent start by type: storage, file systems, exports, addresses, programs.
 ";
 
 /// Other words for the same. What stands alone is meant only alone.
@@ -514,10 +511,10 @@ pub fn manual() -> String {
         text.push_str("\n\n");
     }
     text.push_str(RGMANAGER);
-    rows(&mut text, "Options of resources", META);
-    rows(&mut text, "Options of the cluster", PROPERTIES);
-    let _ = write!(text, "\n## The cluster of the examples\n\n```\n{SAMPLE}```\n");
-    text.push_str("\n## Other words\n\nThese are understood, too:\n\n| typed | means |\n|---|---|\n");
+    rows(&mut text, "Resource options", META);
+    rows(&mut text, "Cluster properties", PROPERTIES);
+    let _ = write!(text, "\n## Configuration used in the examples\n\n```\n{SAMPLE}```\n");
+    text.push_str("\n## Aliases\n\n| Alias | Command |\n|---|---|\n");
     for (alias, path) in ALIASES {
         let _ = writeln!(text, "| `{alias}` | `{path}` |");
     }
@@ -525,15 +522,15 @@ pub fn manual() -> String {
 }
 
 fn rows<T: Default>(text: &mut String, title: &str, table: &[OptionRow<T>]) {
-    let _ = write!(text, "\n## {title}\n\n| name | values | default | |\n|---|---|---|---|\n");
+    let _ = write!(text, "\n## {title}\n\n| Name | Values | Default | Description |\n|---|---|---|---|\n");
     for row in table {
         let allowed = (row.allowed)(&T::default());
         let _ = writeln!(text, "| `{}` | {allowed} | {} | {} |", row.name, row.default, row.sentence);
     }
 }
 
-const OPENING: &str = "# Commands of the cluster\n
-This page is made from the table that the program itself reads (`crates/cluster/src/words/table.rs`). Each command stands after `shimai`.
-What changes the configuration is also the text of the configuration: `shimai config show` prints the commands that make it. Lines of
-`pcs` can be loaded as they are, if they mean something here.
+const OPENING: &str = "# Cluster commands\n
+Each command on this page is an argument of `shimai`, and works on any member. Most follow the syntax of `pcs`.
+The configuration is a list of these commands: `shimai config show` prints it, and `shimai config load` also accepts `pcs` commands.
+This page is generated by `shimai help --page` from `crates/cluster/src/words/table.rs`.
 ";

@@ -57,7 +57,7 @@ fn other_words_name_commands_that_exist() {
 #[test]
 fn the_manual_is_what_the_program_says() {
     let page = include_str!("../../../../docs/reference/cluster-commands.md");
-    assert_eq!(page, manual(), "write it anew: shimai help --page > docs/reference/cluster-commands.md");
+    assert_eq!(page, manual(), "regenerate it: shimai help --page > docs/reference/cluster-commands.md");
 }
 
 #[test]

@@ -32,9 +32,9 @@ const EXIT_FAILED: u8 = 10;
 /// What can be wrong with a cluster, and is found by a drill only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Flaw {
-    /// The agent of the address says that it moves, and does nothing
+    /// The virtual IP agent reports success but does nothing
     Address,
-    /// The fencing device says that a node is off, and does nothing
+    /// The fence device reports that a node is off but does nothing
     Fence,
 }
 

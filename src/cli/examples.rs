@@ -1,0 +1,90 @@
+//! The examples in the help and the man pages of `shimai`. A test parses each of them.
+
+use super::language::translate;
+use crate::cluster::timeline::Language;
+
+/// Each example's command line and purpose. The line's first argument selects the command whose help shows it.
+const EXAMPLES: &[(&str, &str)] = &[
+    ("shimai status", "Show the cluster and all volumes"),
+    ("shimai status data --watch", "Follow one resource as it changes"),
+    ("shimai why data", "Find out why a resource is unhealthy, and how to fix it"),
+    ("shimai create-md data", "Prepare the disk of a new resource; run this on both nodes"),
+    ("shimai up data", "Start one resource; run this on both nodes"),
+    ("shimai up all", "Start every resource that is configured for this node"),
+    ("shimai primary data", "Serve the resource from this node"),
+    ("shimai primary --force data", "On a new pair, use this node's data and start the initial resync"),
+    ("shimai secondary data", "Stop serving the resource, so that the peer can be promoted"),
+    ("shimai down data", "Stop the resource on this node"),
+    ("shimai demo", "Kill one of two nodes under load, and check that no write is lost"),
+    ("shimai demo --cluster", "Run a failure drill on a cluster of two nodes and an arbiter"),
+    (
+        "shimai import --output imported /etc/drbd.d/data.res cib.xml",
+        "Convert a DRBD and Pacemaker setup into the directory `imported`",
+    ),
+    ("shimai help resource create", "Show the help for one cluster command"),
+    ("shimai adjust --dry-run data", "Preview the effect of an edited configuration file"),
+    ("shimai adjust --all-nodes data", "Apply it on both nodes of a cluster"),
+    ("shimai resize data", "Grow the volume after enlarging the backing disks on both nodes"),
+    ("shimai verify data", "Start comparing the two copies"),
+    ("shimai split-brain show data", "See what each node wrote while they were disconnected"),
+    ("shimai split-brain resolve data --keep alpha", "Keep the writes of the node alpha"),
+    ("shimai connect data", "Reconnect a resource that is StandAlone"),
+    ("shimai disconnect data", "Stop replicating until the next connect"),
+    ("shimai attach data/0", "Attach the disk of volume 0 after replacing it"),
+    ("shimai detach data/0", "Detach the disk of volume 0 before replacing it"),
+    ("shimai invalidate data", "Overwrite this node's copy with the peer's"),
+    ("shimai invalidate-remote data", "Overwrite the peer's copy with this node's"),
+    ("shimai wait-connect data --timeout 30", "Wait up to 30 seconds for the peer"),
+    ("shimai wait-sync data", "Wait for the end of a resync"),
+    ("shimai pause-sync data", "Pause a resync during a busy period"),
+    ("shimai resume-sync data", "Continue the paused resync"),
+    ("shimai sample-config", "Print a starting point for a new configuration file"),
+    ("shimai shutdown", "Hand over this node's services and stop its daemon"),
+    ("shimai cluster init lab", "Create a cluster on the first node"),
+    ("shimai cluster token", "Print a token for `shimai cluster join` on the next node"),
+    ("shimai resource create data volume promotable", "Let the cluster manage the replicated resource `data`"),
+    ("shimai resource move web bravo", "Move a service to the node bravo"),
+    ("shimai constraint location web prefers alpha=50", "Prefer the node alpha for a service"),
+    ("shimai node standby alpha", "Move all services off a node before maintenance"),
+    ("shimai quorum explain", "See which member failures the cluster would survive"),
+    ("shimai backup data /mnt/backups", "Take a backup; the first is full, and later ones are incremental"),
+    ("shimai restore --dry-run data /mnt/backups/data", "Verify the latest backup without restoring it"),
+    ("shimai restore data /mnt/backups/data/000002", "Restore the second backup"),
+    ("shimai checkpoint list data", "List the checkpoints of a resource"),
+    ("shimai map nbd://10.0.0.100:10809/data /dev/nbd0", "Use a volume through its virtual IP"),
+    ("shimai attach-device data", "Create local block devices on the Primary"),
+    ("shimai top -1", "Print a health summary once"),
+    ("shimai timeline -1 --since 2h", "Show the events of the last two hours"),
+    ("shimai lint", "Check all resources and the cluster"),
+    ("shimai check primary data", "Test in a script whether this node is Primary"),
+    ("shimai simulate --fail alpha", "See what would happen if the node alpha failed"),
+    ("shimai drill --client nbd://10.0.0.100/data", "Print the plan of a drill without running it"),
+    ("shimai bench data --load randread --depth 32", "Measure random reads, which leave the data unchanged"),
+    ("shimai disk-options --c-max-rate=400M data", "Allow a faster resync until the next adjust"),
+    ("shimai new-current-uuid --clear-bitmap data", "Skip the initial resync of two blank disks"),
+];
+
+/// Returns the examples of a command, each as its translated purpose and its command line.
+pub(super) fn of(language: Language, command: &str) -> impl Iterator<Item = (String, &'static str)> {
+    let own = EXAMPLES.iter().filter(move |(line, _)| line.split(' ').nth(1) == Some(command));
+    own.map(move |(line, purpose)| (translate(language, purpose), *line))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::arguments::{Arguments, Command};
+    use crate::cluster::words;
+
+    #[test]
+    fn every_example_is_a_valid_command_line() {
+        for (line, _) in EXAMPLES {
+            let parsed = Arguments::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+            if let Command::Manager(group) = parsed.command {
+                assert!(words::explain(&group.words()).is_ok(), "{line} is not a cluster command");
+            }
+        }
+    }
+}
