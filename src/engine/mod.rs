@@ -26,6 +26,7 @@ mod block_status;
 mod disk_reasons;
 mod exports;
 mod framing;
+mod generations_file;
 pub mod handle;
 mod handlers;
 mod handshakes;

@@ -27,6 +27,7 @@ use super::alarm::Alarm;
 use super::backing::Opened;
 use super::disk_reasons::{Aim, DiskReasons};
 use super::exports::{Exports, names};
+use super::generations_file::GenerationsFiles;
 use super::handle::{Answer, Control, EngineError, Post};
 use super::handlers;
 use super::handshakes::Handshakes;
@@ -119,6 +120,7 @@ pub(super) struct ResourceLoop {
     /// The last wait was shorter than `busy_poll`.
     is_busy: bool,
     snapshots: SnapshotStore,
+    generations: GenerationsFiles,
     /// When the next snapshot may come to its age; `None`: there is none.
     snapshot_expires_at: Option<Instant>,
     /// Volumes of which the image that a snapshot keeps is exported.
@@ -144,6 +146,7 @@ impl ResourceLoop {
         let ring = Ring::new(RING_ENTRIES)?;
         spec.resync_order.enter(&spec.settings.name, &spec.settings.volumes, &post);
         Ok(Self {
+            generations: GenerationsFiles::restore(&spec, &mut resource),
             resource,
             now: clock::now(),
             events: found.into(),
@@ -202,6 +205,7 @@ impl ResourceLoop {
             self.tend_images();
             self.tell_resync_order();
             self.tell_manager();
+            self.generations.update(&self.resource);
             if self.trim_at <= self.now {
                 self.pool.trim();
                 self.trim_at = self.now + TRIM_INTERVAL;

@@ -13,6 +13,7 @@
 
 mod compare;
 mod decide;
+mod freshness;
 mod policy;
 mod rotation;
 mod rules;
@@ -28,11 +29,13 @@ mod tuple;
 
 pub use self::compare::compare;
 pub use self::decide::{Decision, Outcome, RefuseReason, Side, decide};
+pub(crate) use self::freshness::{Freshness, LastDisk, freshness, is_older};
 pub use self::policy::{AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Policies, RoleConflict};
 pub use self::rotation::{
     HistoryRules, adopt_skip_initial_sync, become_primary, become_secondary, follow_source_start, new_current,
     new_current_by_admin, push, rename_current, resync_finished_source, resync_finished_target, resync_may_have_ended,
     resync_started_source, resync_started_target, skip_initial_sync, to_be_followed, tuple_of, was_begun_during,
 };
+pub(crate) use self::rotation::{continuation_of, is_continuation_of};
 pub use self::rules::{Repair, Rule, Strategy, Verdict};
 pub use self::tuple::{Context, Tuple};

@@ -223,6 +223,19 @@ pub fn was_begun_during(generation: GenerationId, resync: GenerationId) -> bool 
     (generation.0 ^ mix(resync.masked())) & FOLLOWED_BITS == 0
 }
 
+/// Returns an identifier for a *continuation* of `parent`: a generation that a Secondary begins for the writes of a Primary
+/// without a disk. Its upper half is from `random`, and its lower half is a hash of the upper half and the parent.
+pub(crate) fn continuation_of(parent: GenerationId, random: u64) -> u64 {
+    const HASH_BITS: u64 = 0xffff_ffff;
+    let upper = random & !HASH_BITS;
+    upper | mix(mix(parent.masked()) ^ upper) & HASH_BITS & !1
+}
+
+/// Whether `generation` was made by [`continuation_of`] from `parent`. One random identifier in 2³¹ also passes.
+pub(crate) fn is_continuation_of(generation: GenerationId, parent: GenerationId) -> bool {
+    !parent.is_none() && generation.masked() == continuation_of(parent, generation.0)
+}
+
 /// A resync to here begins, under the id the peer sent. Our data is a mix from now on, which only this id names.
 pub fn resync_started_target(set: &mut GenerationSet, peer: usize, sync_id: GenerationId, rules: HistoryRules) {
     let ended = set.current;

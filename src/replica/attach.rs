@@ -256,6 +256,7 @@ impl Resource {
         state.checkpoints.recall(disk);
         self.recall_parting(volume);
         self.recognise_disk(volume);
+        self.record_disk_found(volume);
         self.read_bitmap(volume, command, facts, 0, replay);
     }
 
@@ -429,6 +430,10 @@ impl Resource {
             (true, false) => DiskState::Outdated,
             // Beside a Primary without a disk nothing is compared, and it would go on from its old data.
             (true, true) if self.is_counted == Some(false) && self.role == Role::Secondary => DiskState::Outdated,
+            (true, true) if self.role == Role::Secondary && self.is_known_stale(volume) => {
+                self.log_stale_disk(volume);
+                DiskState::Outdated
+            }
             // With fencing somebody else is asked whether this copy is current, unless the peer's is known to be old.
             (true, true) if self.needs_fence(volume) => DiskState::Consistent,
             (true, true) => DiskState::UpToDate,
@@ -438,9 +443,11 @@ impl Resource {
         state.may_swap_node_ids = false;
         state.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         let reachable = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
-        if self.role == Role::Primary && !reachable && from_metadata < DiskState::UpToDate {
+        // The peer's disk, or its record of that disk, decides whether a Consistent one is current.
+        let is_asked = from_metadata == DiskState::Consistent && self.is_connected_with_records(volume);
+        if self.role == Role::Primary && !reachable && from_metadata < DiskState::UpToDate && !is_asked {
             // Applications would read, and overwrite, data that is known to be old.
-            return self.fail_attach(volume, attach.command, StateRefusal::NoUpToDateDisk.into());
+            return self.fail_attach(volume, attach.command, self.refuse_old_disk_of_primary(volume));
         }
         if let Err(refusal) = self.may_show(volume).and_then(|()| self.settle_size(volume, reachable)) {
             return self.fail_attach(volume, attach.command, refusal);
@@ -479,12 +486,13 @@ impl Resource {
     /// A diskless Primary shows its applications one generation; only that one may be attached.
     pub(super) fn may_show(&self, volume: usize) -> Result<(), Refusal> {
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
-        if connected || !self.is_passed_by(volume) {
+        if connected || !self.is_passed_by(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
         }
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let sentence = match state.exposed.same_as(own) {
+            true if self.is_known_stale(volume) => "the peer's disk has newer data than this disk".to_owned(),
             true => "this disk may lack writes that were answered, and that only the peer has".to_owned(),
             false => format!("this disk has generation {own}, applications saw {}", state.exposed),
         };
@@ -498,7 +506,8 @@ impl Resource {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.exposed.is_none() && !state.exposed.same_as(own);
-        self.role == Role::Primary && (other || state.left_behind)
+        let may_lack = state.left_behind && !(0..self.peers.len()).any(|peer| self.is_proven_current(volume, peer));
+        self.role == Role::Primary && (other || may_lack || self.is_known_stale(volume))
     }
 
     fn agreed_sectors(

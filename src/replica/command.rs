@@ -33,6 +33,8 @@ pub(super) struct Commands {
     /// Demoted; superblocks that are not durable yet. A disk may take so long that the node is demoted once more meanwhile.
     pub(super) demoted: Vec<(CommandId, usize)>,
     detaching: Vec<(usize, CommandId)>,
+    /// `invalidate` commands that wait for the resync of the next connection, by volume.
+    pub(super) invalidating: Vec<(usize, CommandId)>,
     wait_connect: Vec<CommandId>,
     wait_sync: Vec<(usize, CommandId)>,
     /// The operator who solves a split brain.
@@ -53,6 +55,7 @@ impl Commands {
     pub(super) fn give_up(&mut self, id: CommandId) {
         self.wait_connect.retain(|waiting| *waiting != id);
         self.wait_sync.retain(|(_, waiting)| *waiting != id);
+        self.invalidating.retain(|(_, waiting)| *waiting != id);
         if self.demotion == Some(id) {
             self.demotion = None;
         }
@@ -269,6 +272,9 @@ impl Resource {
             let sentence =
                 format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
             return self.answer(id, Err(Refusal::state(code, sentence).next(format!("why {}", self.settings.name))));
+        }
+        if remote && self.must_drop_peer_first(peer) {
+            return self.invalidate_in_sync_peer(id, volume, peer);
         }
         let agreement = if remote { Agreement::InvalidateRemote(id) } else { Agreement::Invalidate(id) };
         self.ask_connection(volume, peer, conn, agreement);
@@ -493,6 +499,7 @@ impl Resource {
             self.settle_demotion();
         }
         self.settle_detaching();
+        self.settle_invalidations();
         self.settle_waiting();
         self.settle_parting();
         self.settle_down();

@@ -521,6 +521,7 @@ impl Resource {
             self.give_up_resync(volume, peer);
             self.stop_waiting_for_name(volume);
         }
+        self.outdate_stale_disks();
         self.give_up_peer_request(peer);
         self.give_up_resizes(peer);
         if was_there {
@@ -537,8 +538,8 @@ impl Resource {
             self.volumes[volume].dropped_because = Some(refusal.sentence);
             return self.fail_disk(volume);
         }
-        let remembered = self.volumes[volume].remembered;
-        self.set_disk_state(volume, remembered);
+        let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };
+        self.set_disk_state(volume, self.volumes[volume].remembered.min(best));
     }
 
     /// The agreed version; what we speak ourselves while nothing is agreed.

@@ -134,6 +134,9 @@ impl Resource {
         self.consider_end_of_verify(volume, peer, word);
         // Our disk may have gone since its generations were let in, and then nothing is compared.
         let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
+        if is_first || theirs.disk == DiskState::Negotiating {
+            theirs.real_disk = self.state_of_arriving_disk(volume, peer, theirs.role, theirs.real_disk);
+        }
         if self.is_old_to_us(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
             theirs.real_disk = theirs.real_disk.min(DiskState::Outdated);
         }
@@ -168,6 +171,7 @@ impl Resource {
             self.peers[peer].volumes[volume].target_may_be_done = self.has_same_generation(volume, peer);
         }
         self.take_state(volume, peer, old, new, theirs);
+        self.accept_peer_data(volume, peer, word);
     }
 
     /// Whether our disk can be compared, as in any handshake: it has what it was sent, and would say after a loss of power what we say.
@@ -513,6 +517,17 @@ impl Resource {
             let is_behind = !is_compared && state.has_refused_writes;
             new.disk = if is_behind { state.remembered.min(DiskState::Outdated) } else { state.remembered };
         }
+        if !is_compared {
+            let arrives = old.conn < C::Connected || old.disk == DiskState::Negotiating;
+            match self.state_beside_diskless_peer(volume, peer, new.disk, arrives) {
+                Some(disk) => new.disk = disk,
+                None => return self.refuse_as_stale_primary(peer),
+            }
+        }
+        let is_only_copy = new.disk == DiskState::UpToDate && old.pdsk != DiskState::UpToDate;
+        if old.disk == DiskState::Negotiating && is_only_copy && self.exchanges_disk_records(peer) {
+            self.report_lost_cache(volume);
+        }
         if new.pdsk == DiskState::Unknown {
             new.pdsk = DiskState::Diskless;
         }
@@ -564,7 +579,9 @@ impl Resource {
             // A kernel ends a resync whose last blocks come when it is Behind already, and then overlooks the next name.
             self.send_state(volume, peer);
         }
-        if old.disk == DiskState::Negotiating && self.view(volume, peer).disk == DiskState::Outdated {
+        let disk = self.view(volume, peer).disk;
+        let is_by_record = !is_compared && old.conn >= C::Connected && self.exchanges_disk_records(peer);
+        if old.disk == DiskState::Negotiating && disk == DiskState::Outdated || is_by_record && disk != old.disk {
             // A peer without a disk compares nothing: it takes what is being attached for current, unless it hears better.
             self.send_state(volume, peer);
         }

@@ -190,13 +190,16 @@ impl Resource {
                 || self.is_asked_to_give_up(volume, peer)
         });
         let alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
+        let is_current = self.volumes[volume].disk_state == DiskState::UpToDate;
         match self.volumes[volume].settings.on_io_error {
             OnIoError::Detach | OnIoError::CallHandler => self.fail_disk(volume),
             // The copy that others are made from must not miss a write.
             OnIoError::PassOn if attempt != Attempt::Read && source => self.fail_disk(volume),
             // The record may have no other copy, or come to have none: a disk that has gone can be back as what it was.
             OnIoError::PassOn if self.door.is_managed() && !alone => self.fail_disk(volume),
-            OnIoError::PassOn if self.volumes[volume].disk_state == DiskState::UpToDate && !alone => {
+            // Made Inconsistent, this disk would be overwritten by the peer's, which lacks acknowledged writes.
+            OnIoError::PassOn if is_current && self.has_left_peer_behind(volume) => self.fail_disk(volume),
+            OnIoError::PassOn if is_current && !alone => {
                 self.set_disk_state(volume, DiskState::Inconsistent);
                 // What only the peer has is answered when the disk says so itself.
                 self.volumes[volume].reply_gate = self.superblock_changed(volume);

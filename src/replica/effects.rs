@@ -53,6 +53,7 @@ impl Resource {
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
             differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),
+            uses_disk_records: (0..self.peers.len()).any(|peer| self.exchanges_disk_records(peer)),
         }
     }
 
@@ -251,6 +252,7 @@ impl Resource {
 
     /// Sends P_STATE as things are.
     pub(super) fn send_state(&mut self, volume: usize, peer: usize) {
+        self.send_disk_record(volume, peer);
         let word = self.view(volume, peer).word();
         self.send(peer, Stream::Data, volume, &Packet::State(word));
     }

@@ -73,6 +73,7 @@ impl Resource {
         if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
             self.expose(volume, peer, old.disk);
         }
+        self.record_state_change(volume, peer, old, new);
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
             self.wait_for_name_of_target(volume, peer);
@@ -359,6 +360,7 @@ impl Resource {
         let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
         let view = self.view(volume, peer);
+        random = self.name_generation(volume, peer, random);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         // The manager's names are its own; under it nobody goes on alone without another one.
         if given.is_none() && view.conn > ConnectionState::Connected && view.pdsk > DiskState::Failed {
@@ -374,7 +376,7 @@ impl Resource {
     /// We become Primary, and a Primary without a good disk may come back that has known this generation: it must see that the data
     /// has gone on, or it would send again what it owes, over what is written now.
     pub(super) fn part_from_reader(&mut self, volume: usize, peer: usize) {
-        if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) {
+        if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) && !self.has_continuation(volume) {
             return;
         }
         if self.door.is_managed() || self.needs_generation(volume, peer) {
@@ -478,6 +480,14 @@ impl Resource {
     pub(super) fn on_uuids(&mut self, volume: usize, peer: usize, uuids: Uuids) {
         let skip = uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC);
         let current = uuids.current;
+        let is_inconsistent = uuids.flags.contains(UuidFlags::INCONSISTENT);
+        self.record_peer_disk(volume, peer, &uuids);
+        if self.continues_exposed_data(volume, peer, current) {
+            // Only this node's writes have changed that disk, so the writes that await retransmission are still valid.
+            self.peers[peer].volumes[volume].last_generation = Some(current);
+            self.volumes[volume].exposed = current;
+            self.stop_waiting_for_name(volume);
+        }
         let has_gone_on = self.has_gone_on_from(self.volumes[volume].exposed, &uuids);
         if self.peers[peer].volumes[volume].wrote_too && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY) {
             self.forget_owed(volume);
@@ -498,7 +508,10 @@ impl Resource {
             // It may have been Primary meanwhile, and what we owe it be older than what it has.
             self.give_up_owed(volume);
         }
-        if view.disk < DiskState::Inconsistent && !self.is_old_to_us(volume, peer) {
+        // No application reads an Inconsistent disk. With its generation exposed, a Primary would refuse its own good disk.
+        let is_unread = self.role == Role::Primary
+            && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
+        if view.disk < DiskState::Inconsistent && !is_unread && !self.is_old_to_us(volume, peer) {
             // Without a disk of our own the peer's generation is what applications see.
             let before = std::mem::replace(&mut self.volumes[volume].exposed, current);
             if !before.same_as(current) {

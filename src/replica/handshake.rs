@@ -40,7 +40,7 @@ impl Resource {
         let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
         ConnectionFeatures {
             protocol_min: PROTOCOL_MIN,
-            features: Features::OURS.with(managed).with(packed),
+            features: Features::OURS.with(Features::LAST_DISK).with(managed).with(packed),
             protocol_max,
         }
     }

@@ -18,6 +18,7 @@ use super::verify::Verify;
 use super::wishes::{Sparing, Wish};
 use crate::bitmap::Bitmap;
 use crate::control::status::Parting;
+use crate::generation::LastDisk;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{HandlerId, SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
@@ -128,6 +129,8 @@ pub(super) struct PeerVolume {
     pub(super) aftr_isp: bool,
     /// The peer's generations as it last sent them.
     pub(super) uuids: Option<Uuids>,
+    /// The record of its disk, while it has none attached.
+    pub(super) detached_disk: LastDisk,
     /// What it did alone under these, if it told that.
     pub(super) divergence: Option<Divergence>,
     pub(super) sizes: Option<Sizes>,
@@ -223,6 +226,7 @@ impl PeerVolume {
             peer_isp: false,
             aftr_isp: false,
             uuids: None,
+            detached_disk: LastDisk::Unknown,
             divergence: None,
             sizes: None,
             told_resync: None,
@@ -286,6 +290,7 @@ impl PeerVolume {
     pub(super) fn forget_connection(&mut self) {
         self.conn = ConnectionState::WfReportParams;
         self.forget_uuids();
+        self.detached_disk = LastDisk::Unknown;
         self.divergence = None;
         self.sizes = None;
         (self.told_blocks, self.told_room) = (None, 0);

@@ -358,6 +358,7 @@ impl Resource {
         let version = disk.writer.writing.take().expect("one superblock write is in flight");
         disk.writer.durable = version;
         self.note_disk_mark(volume);
+        self.record_own_disk(volume, self.volumes[volume].disk_state);
         self.open_gates(volume);
     }
 

@@ -57,8 +57,10 @@ mod generations;
 mod handshake;
 mod introduction;
 mod keepalive;
+mod known_generations;
 mod law;
 mod link;
+mod managed_invalidate;
 mod marks;
 mod metadata_move;
 mod metadata_writer;
@@ -82,6 +84,7 @@ mod resync_target;
 mod send_write;
 mod snapshot_copy;
 mod snapshot_read;
+mod stale;
 mod state;
 mod state_request;
 mod status;
@@ -106,6 +109,7 @@ use slab::Slab;
 
 pub use crate::model::mutants::mutant;
 pub use introduction::{Expectation, Precedence};
+pub use known_generations::KnownGenerations;
 pub use permission::Grant;
 pub use tenure::{LostCopy, TenureFacts, VolumeTenure};
 

@@ -8,7 +8,7 @@ use super::wishes::Wish;
 use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet};
+use crate::wire::packet::{BlockAck, BlockId, Packet, UuidFlags};
 
 impl Resource {
     pub(super) fn on_packet(&mut self, peer: usize, stream: Stream, number: VolumeNumber, packet: Packet) {
@@ -89,6 +89,9 @@ impl Resource {
             Packet::Bitmap(_) | Packet::CompressedBitmap(_) => self.on_bitmap(volume, peer, &packet),
             Packet::SyncParam(parameters) => self.on_sync_parameters(volume, peer, &parameters),
             Packet::Sizes(sizes) => self.on_sizes(volume, peer, sizes),
+            Packet::Uuids(uuids) if uuids.flags.contains(UuidFlags::DETACHED) && self.exchanges_disk_records(peer) => {
+                self.on_disk_record(volume, peer, &uuids);
+            }
             Packet::Uuids(uuids) => self.on_uuids(volume, peer, uuids),
             Packet::Divergence(divergence) => self.on_divergence(volume, peer, divergence),
             Packet::Checkpoint(word) => self.on_checkpoint_word(volume, peer, word),

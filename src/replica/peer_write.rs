@@ -45,6 +45,8 @@ pub(super) struct PeerWrite {
     /// The writer had no disk when it sent this: its own copy misses it, so it was marked on receipt, before bitmaps could
     /// be exchanged, and runs under the protection of our activity log.
     pub(super) for_diskless: bool,
+    /// The writer had no disk at all, not even one that was being compared.
+    from_diskless: bool,
     /// It met a write of ours and is not to be done here.
     pub(super) contest: Option<Contest>,
     /// Waits for its extents to become hot.
@@ -63,7 +65,9 @@ fn is_mistaken(view: View) -> bool {
         // For the one before, and this one may have missed the writes between.
         DiskState::Negotiating => view.pdsk == DiskState::UpToDate,
         // For current: without a disk it compares nothing, and hears better a moment later. Ours would be the only copy of the write.
-        DiskState::Outdated => view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent,
+        DiskState::Outdated | DiskState::Consistent => {
+            view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent
+        }
         _ => false,
     }
 }
@@ -150,6 +154,7 @@ impl Resource {
             epoch_open: false,
             started: false,
             for_diskless,
+            from_diskless: view.pdsk <= DiskState::Failed,
             contest: None,
             waiting_for_log: false,
             orphaned: false,
@@ -291,7 +296,10 @@ impl Resource {
             false => (!self.volumes[volume].has_disk()).then_some("no disk"),
         };
         if let Some(reason) = obstacle {
-            self.volumes[volume].has_refused_writes = true;
+            // A sender without a disk has stored the write nowhere, so this disk is not behind because of it.
+            let peer = self.peer_writes[write].peer;
+            let is_nowhere = self.peer_writes[write].from_diskless && self.exchanges_disk_records(peer);
+            self.volumes[volume].has_refused_writes |= !is_nowhere;
             let (offset, bytes) = (range.start.byte(), range.bytes());
             let error = DiskError { operation: "write", offset, bytes, reason: reason.into() };
             return self.finish_peer_write(write, Err(error));

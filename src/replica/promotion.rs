@@ -169,6 +169,9 @@ impl Resource {
                     let old = self.view(volume, peer);
                     let is_fenced = old.pdsk <= DiskState::Outdated;
                     match code {
+                        StateRefusal::NoUpToDateDisk if promotion.force && old.peer == Role::Primary => {
+                            return Judgement::Refuse(self.refuse_force_beside_primary(volume, peer));
+                        }
                         StateRefusal::NoUpToDateDisk if promotion.force && may_be_forced(old.disk) => {
                             promotion.forced[volume] = true;
                         }
@@ -208,6 +211,16 @@ impl Resource {
     fn may_be_raised(&self, view: View) -> bool {
         let has_policy = self.peers.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
         has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
+    }
+
+    /// The other Primary has no good disk either. Its applications would read this node's old data.
+    fn refuse_force_beside_primary(&self, volume: usize, peer: usize) -> Refusal {
+        let (resource, name) = (&self.settings.name, &self.peers[peer].settings.name);
+        let number = self.volumes[volume].settings.number;
+        let sentence = format!(
+            "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
+        );
+        Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(format!("secondary {resource}    (on {name})"))
     }
 
     fn explain_promotion(&self, volume: usize, peer: usize, code: StateRefusal) -> Refusal {
@@ -567,6 +580,7 @@ impl Resource {
         }
         self.role = Role::Secondary;
         self.end_tenure();
+        self.outdate_stale_disks();
         self.rejoin = None;
         self.volumes.iter_mut().for_each(|volume| volume.is_missing_writes = false);
         self.tell_role_of_further_volumes();

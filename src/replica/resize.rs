@@ -181,6 +181,7 @@ impl Resource {
             resize.limit_before = limit_before;
         }
         (state.user_sectors, state.unanswered_shrink) = (wanted.limit(), None);
+        state.limit_before_shrink = None;
         let shrinks_first = self.volumes[volume].is_shrinking(sectors) && self.role == Role::Primary;
         if peer.is_none() || shrinks_first {
             self.set_size(volume, sectors, !wanted.assume_clean);
@@ -284,6 +285,10 @@ impl Resource {
         for volume in 0..self.volumes.len() {
             let state = &mut self.volumes[volume];
             state.asked_for_room.retain(|(asker, _)| *asker != peer);
+            if let Some(limit) = state.limit_before_shrink.take() {
+                // The requester may have missed the reply, and may write beyond the new size before it is back.
+                state.user_sectors = limit;
+            }
             if let Some(change) = state.size_change.as_mut() {
                 change.tell.retain(|(asker, _)| *asker != peer);
                 change.sync = change.sync.filter(|target| *target != peer);
@@ -402,19 +407,31 @@ impl Resource {
         let holds_flag = self.peers[peer].link().is_some_and(|link| link.resolve);
         let follows = asks || is_answer || theirs.c_size != self.volumes[volume].device_sectors;
         let wish = self.volumes[volume].user_sectors;
+        if theirs.c_size == self.volumes[volume].device_sectors {
+            self.volumes[volume].limit_before_shrink = None;
+        }
         // Both operators at once: the wish of the node with the flag counts.
         if follows && !(asks && stage == Some(Stage::Asking(peer)) && holds_flag) && theirs.d_size > 0 {
             self.volumes[volume].user_sectors = theirs.u_size;
         }
         if follows && theirs.d_size > 0 && self.volumes[volume].has_disk() {
             let most = if asks { u64::MAX } else { theirs.c_size };
+            let before = self.volumes[volume].device_sectors;
             self.follow_peer(volume, peer, theirs.flags, most);
+            if asks && self.volumes[volume].device_sectors < before && self.has_feature(peer, Features::LAST_DISK) {
+                self.volumes[volume].limit_before_shrink.get_or_insert(wish);
+            }
             if self.peers[peer].link().is_none() {
                 self.volumes[volume].user_sectors = wish;
                 return;
             }
         }
         if is_answer {
+            let shrinks = self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.limit_before.is_some());
+            if shrinks && self.has_feature(peer, Features::LAST_DISK) {
+                // Without this confirmation the peer takes its new limit back when the connection ends.
+                self.tell_size(volume, peer, 0);
+            }
             return self.settle_resize(volume);
         }
         if asks {

@@ -46,6 +46,8 @@ pub(super) struct Rules {
     /// written now is mirrored: its disk stays what it is. Were it Outdated, the only copy would count as old once the
     /// source's disk is gone.
     pub(super) differs_in_added_only: bool,
+    /// A Consistent disk beside a node without one stays Consistent: that node's record decides whether it is current.
+    pub(super) uses_disk_records: bool,
 }
 
 /// Whose change it is.
@@ -143,7 +145,8 @@ fn sanitize(old: View, mut new: View, rules: Rules) -> View {
         // Two that need no sync are both current. A target whose sync was aborted before it began needs one, and an old disk
         // that meets a node without one has been compared with nothing: nobody has decided anything about its data.
         let undecided = |old_disk, new_disk, other| {
-            (old.conn >= C::Connected && old_disk == new_disk) || (new_disk == D::Outdated && other < D::Negotiating)
+            let needs_comparison = new_disk == D::Outdated || rules.uses_disk_records;
+            (old.conn >= C::Connected && old_disk == new_disk) || (needs_comparison && other < D::Negotiating)
         };
         let [disk, pdsk] = [new.disk, new.pdsk];
         let vague = |disk| matches!(disk, D::Consistent | D::Outdated);
@@ -284,6 +287,7 @@ mod tests {
         fencing: Fencing::DontCare,
         other_volume_peer_primary: false,
         differs_in_added_only: false,
+        uses_disk_records: false,
     };
 
     fn connected() -> View {

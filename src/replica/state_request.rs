@@ -4,6 +4,7 @@
 //! peer disk), checks its rules, applies, answers. When both ask at once, the node with the conflict flag refuses.
 
 use super::action::LogLevel;
+use super::managed_invalidate::AFTER_RECONNECT;
 use super::metadata_writer::Then;
 use super::refusal::Refusal;
 use super::settings::Fencing;
@@ -13,7 +14,7 @@ use super::{Resource, mutant};
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
-use crate::wire::framing::Stream;
+use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Packet, StateChange};
 
 const ROLE_MASK: u8 = 3;
@@ -173,6 +174,9 @@ impl Resource {
                 }
                 self.answer(id, Ok(()));
             }
+            Agreement::Invalidate(id) if code == AFTER_RECONNECT && self.has_feature(peer, Features::LAST_DISK) => {
+                self.await_full_resync(id, volume, peer);
+            }
             Agreement::Invalidate(id) => {
                 match self.start_full_sync(volume, peer, ConnectionState::StartingSyncT) {
                     // From then on the data counts as given up, whatever happens.
@@ -279,10 +283,20 @@ impl Resource {
             Ok(new) => new,
             Err(refusal) => return refusal.number(),
         };
+        let is_forced = change.mask.disk() == DISK_MASK && new.pdsk == DiskState::UpToDate;
+        if is_forced && old.role == Role::Primary && old.disk != DiskState::UpToDate && self.allows_two_primaries(peer)
+        {
+            // Applications here would go on with data that is older than what they have written.
+            return StateRefusal::NoUpToDateDisk.number();
+        }
         let wants_verify = old.conn != new.conn && new.conn == ConnectionState::VerifyT;
         let unverified = wants_verify.then(|| self.refusal_of_verify(volume, peer)).flatten();
         if let Some(refusal) = refusal_of_full_sync(old, new.conn).or(unverified) {
             return refusal.number();
+        }
+        let wants_full_sync = old.conn == ConnectionState::Connected && new.conn == ConnectionState::StartingSyncS;
+        if wants_full_sync && self.must_drop_peer_first(peer) && self.has_feature(peer, Features::LAST_DISK) {
+            return self.mark_for_full_resync(volume, peer).map_or_else(StateRefusal::number, |()| AFTER_RECONNECT);
         }
         // Our openers are no reason against a change of the peer's.
         let openers = std::mem::take(&mut self.volumes[volume].openers);

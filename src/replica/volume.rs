@@ -11,6 +11,7 @@ use super::metadata_writer::{MetadataWriter, Then};
 use super::resize::{Resize, SizeChange};
 use super::settings::VolumeSettings;
 use super::snapshot::Snapshots;
+use super::stale::DiskRecords;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::metadata::layout::{Format, Layout};
@@ -167,6 +168,8 @@ pub(super) struct Volume {
     pub(super) user_sectors: u64,
     /// A smaller size that we, as Secondary, have asked of the peer, whose answer was lost: it may have it by now.
     pub(super) unanswered_shrink: Option<u64>,
+    /// This node has shrunk at the peer's request, and the peer has not confirmed its own shrink: the limit that held before.
+    pub(super) limit_before_shrink: Option<u64>,
     /// The device has another size than its disk says durably.
     pub(super) size_change: Option<SizeChange>,
     /// A resize that an operator has asked for and that is not answered.
@@ -204,6 +207,7 @@ pub(super) struct Volume {
     pub(super) write_back_at: Option<Instant>,
     /// The generation that a diskless Primary shows to its applications.
     pub(super) exposed: GenerationId,
+    pub(super) records: DiskRecords,
     /// The name of the next generation that begins here, if the manager knows it already.
     pub(super) given_generation: Option<GenerationId>,
     /// When generations of ours began, seconds since 1970, the youngest last. For people.
@@ -247,6 +251,7 @@ impl Volume {
             device_sectors: 0,
             user_sectors: settings_sectors,
             unanswered_shrink: None,
+            limit_before_shrink: None,
             size_change: None,
             resize: None,
             asked_for_room: Vec::new(),
@@ -269,6 +274,7 @@ impl Volume {
             flushes: slab::Slab::new(),
             write_back_at: None,
             exposed: GenerationId::NONE,
+            records: DiskRecords::default(),
             given_generation: None,
             generations_began: Vec::new(),
             counters: Counters::default(),

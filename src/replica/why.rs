@@ -175,13 +175,26 @@ fn disk(
             "an Outdated disk is never promoted nor read: the newer copy may hold writes that were acknowledged",
             newer_data(name, number, peer),
         )),
+        DiskState::Consistent if is_connected && peer.is_some_and(|(_, it)| it.peer_disk <= DiskState::Failed) => {
+            let other = peer.map_or("the peer", |(peer, _)| &peer.name);
+            Some(explanation(
+                format!("volume {number} is Consistent, and the detached disk on {other} may have newer data"),
+                "a disk becomes UpToDate only when the other disk, or the other node's record of it, shows that it is current",
+                noted(format!("attach {target}"), &[&format!("on {other}"), &lost_disk(name)]),
+            ))
+        }
         DiskState::Consistent => Some(explanation(
             format!("the data of volume {number} is whole, but nobody knows whether the peer has newer data"),
             "after a start without the peer a disk is Consistent; the handshake, or an operator, makes it UpToDate",
-            format!("shimai wait-connect {name}    (the peer is lost for good: shimai primary --force {name})"),
+            noted(format!("wait-connect {name}"), &[&lost_disk(name)]),
         )),
         DiskState::UpToDate | DiskState::Unknown => None,
     }
+}
+
+/// The last resort when the newer disk cannot be brought back, with its cost.
+fn lost_disk(name: &str) -> String {
+    format!("if the peer's disk is lost for good, give up the writes that only it has: shimai primary --force {name}")
 }
 
 /// How an Outdated disk gets what it misses.
@@ -190,13 +203,12 @@ fn newer_data(name: &str, number: u16, peer: Option<(&PeerStatus, &PeerVolumeSta
     match peer {
         Some((peer, volume)) if peer.connection >= ConnectionState::Connected => match volume.peer_disk {
             _ if volume.replication > ConnectionState::Connected => noted(format!("wait-sync {target}"), &[]),
-            disk if disk <= DiskState::Failed => noted(format!("attach {target}"), &[&format!("on {}", peer.name)]),
+            disk if disk <= DiskState::Failed => {
+                noted(format!("attach {target}"), &[&format!("on {}", peer.name), &lost_disk(name)])
+            }
             _ => noted(format!("disconnect {name} && shimai connect {name}"), &[]),
         },
-        peer => {
-            let lost = format!("the peer is lost for good: shimai primary --force {name}");
-            reach(name, peer.map(|(peer, _)| peer), &[&lost])
-        }
+        peer => reach(name, peer.map(|(peer, _)| peer), &[&lost_disk(name)]),
     }
 }
 
@@ -538,7 +550,11 @@ fn role(status: &ResourceStatus) -> Option<Explanation> {
             "shimai status".to_owned(),
         ));
     }
-    let is_good = status.volumes.iter().all(|volume| volume.disk >= DiskState::Consistent);
+    let absent = status.peers.iter().find(|peer| peer.connection < ConnectionState::Connected);
+    // Without a connection, a promotion runs fence-peer for a Consistent disk.
+    let least = if absent.is_some() { DiskState::Consistent } else { DiskState::UpToDate };
+    let is_good = status.volumes.iter().all(|volume| volume.disk >= least);
+    let risk = absent.map(|peer| format!("{} is not connected: this gives up any writes that only it has", peer.name));
     let has_good_peer = status.peers.iter().any(|peer| {
         peer.connection >= ConnectionState::Connected
             && peer.volumes.iter().all(|volume| volume.peer_disk >= DiskState::UpToDate)
@@ -547,7 +563,7 @@ fn role(status: &ResourceStatus) -> Option<Explanation> {
         explanation(
             "no node in sight is Primary: an application that opens the volume for writing is refused",
             "exactly one node writes, and it is promoted by an operator or a manager",
-            format!("shimai primary {}", status.name),
+            noted(format!("primary {}", status.name), risk.as_deref().as_slice()),
         )
     })
 }

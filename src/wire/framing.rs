@@ -57,6 +57,9 @@ impl Features {
     pub const GRANTS: Self = Self(1 << 29);
     /// Ours alone, and offered with `resync-compression` only: `PackedResyncDataReply` may be sent.
     pub const LZ4: Self = Self(1 << 28);
+    /// Between two shimai nodes only: a node without a disk sends `Uuids` with the record of its last disk before each `State`,
+    /// a node confirms the shrink that it has requested with `Sizes`, and a full resync may be deferred to the next connection.
+    pub const LAST_DISK: Self = Self(1 << 27);
     /// What we offer.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

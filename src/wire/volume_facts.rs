@@ -149,6 +149,11 @@ impl UuidFlags {
     pub const INCONSISTENT: Self = Self(4);
     /// Both disks count as equal although nothing was copied (from version 90).
     pub const SKIP_INITIAL_SYNC: Self = Self(8);
+    /// The sender has no disk, and the generations are those of its last one; all zero if it has none to report. Only with
+    /// [`Features::LAST_DISK`](super::framing::Features::LAST_DISK).
+    pub const DETACHED: Self = Self(1 << 32);
+    /// With [`Self::DETACHED`]: the sender's disk holds nothing newer than these generations.
+    pub const EXACT: Self = Self(1 << 33);
 
     /// Whether all of `other` are set.
     #[must_use]
