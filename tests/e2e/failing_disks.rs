@@ -104,10 +104,10 @@ fn a_failing_disk_that_is_kept_is_inconsistent_and_is_mended_by_a_resync() {
 }
 
 /// A sparse disk on a small file system; unmounted when dropped, which is after the cluster that uses it.
-struct FullDisk(tempfile::TempDir);
+pub(super) struct FullDisk(tempfile::TempDir);
 
 impl FullDisk {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let folder = tempfile::TempDir::new().expect("there is room for a folder");
         run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "tmpfs"]).arg(folder.path()));
         let disk = Self(folder);
@@ -115,12 +115,12 @@ impl FullDisk {
         disk
     }
 
-    fn file(&self) -> PathBuf {
+    pub(super) fn file(&self) -> PathBuf {
         self.0.path().join("disk.img")
     }
 
     /// Makes room.
-    fn grow(&self) {
+    pub(super) fn grow(&self) {
         run(tool("mount").args(["-o", "remount,size=128M"]).arg(self.0.path()));
     }
 }

@@ -36,6 +36,7 @@ mod replacement;
 mod resize;
 mod resync_order;
 mod split_brain;
+mod stale_disks;
 mod stores;
 mod tls;
 mod undo;

@@ -60,11 +60,16 @@ impl World {
         }
     }
 
+    /// Whether faults make this node's disks fail.
+    pub(crate) fn has_weak_disk(&self, node: usize) -> bool {
+        self.operator.weak.is_some_and(|weak| weak == node || self.profile.both_disks_fail)
+    }
+
     fn inflict(&mut self, fault: Fault) {
         self.count(&fault.name());
         self.note(|| format!("FAULT {fault:?}"));
         let node = self.rng.fault.below(2) as usize;
-        let weak = self.operator.weak.unwrap_or(0);
+        let weak = if self.profile.both_disks_fail { node } else { self.operator.weak.unwrap_or(0) };
         match fault {
             Fault::PowerLoss => self.lose_power(node, None),
             Fault::SitePowerLoss => (0..2).for_each(|node| self.lose_power(node, None)),
@@ -167,6 +172,7 @@ impl World {
     }
 
     fn end_process(&mut self, node: usize, power: bool) {
+        self.store_known_generations(node);
         if let Some(process) = self.nodes[node].process.take() {
             self.leave_timer(node, process.timer);
             self.drop_sockets(node, power);

@@ -5,7 +5,7 @@
 //! D9 a good copy hides a bad disk · G6 no resync of more than was written · G1 new generation before lonely writes · G2 split brain told if and only if there is one ·
 //! G4 nothing acknowledged is dropped unasked · C1 never two Primaries connected, unless both may be · R1, R2 the machine's manners.
 //!
-//! Not here: laws about the whole state of two disks (`states`).
+//! Not here: laws about the whole state of two disks (`states`) or a stale copy (`stale`), and what they all waive (`excuses`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,8 +16,7 @@ use shimai::metadata::superblock::{DeviceFlags, PeerFlags, Superblock};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
-use shimai::replica::settings::{OnCongestion, OnIoError};
-use shimai::wire::framing::Features;
+use shimai::replica::settings::OnCongestion;
 
 use crate::client::{Asked, Outstanding};
 use crate::contents::SECTOR;
@@ -25,7 +24,7 @@ use crate::disk::span_of;
 use crate::fork;
 use crate::machine::{Facts, words};
 use crate::oracle::{Seen, look};
-use crate::profile::{Fault, name};
+use crate::profile::name;
 use crate::world::World;
 
 /// What the checkers remember from event to event.
@@ -150,7 +149,7 @@ impl World {
     }
 
     fn check_write(&mut self, outstanding: &Outstanding, facts: Facts, id: u64, fua: bool) {
-        let (node, volume, losses) = (outstanding.node, outstanding.volume, outstanding.losses);
+        let (node, volume) = (outstanding.node, outstanding.volume);
         // What a Primary on the other side of a split brain has there is no sign of this write.
         let is_split = self.profile.promotes_both
             && self.watch.last[volume][node].is_some_and(|last| !last.is_connected())
@@ -165,11 +164,11 @@ impl World {
             && self.oracle.record(id).is_some_and(|record| self.is_marked(node, volume, record.span));
         let sender = (self.profile.is_asynchronous() && facts.is_connected() && !is_kept).then_some(node);
         // The other one said that it has the write, and lost power while we were reading that: as it would have unflushed.
-        let lapsed = !facts.is_lonely() && self.watch.losses > losses;
+        let lapsed = !facts.is_lonely() && self.excuse_lost_cache(outstanding);
         let everywhere = match self.oracle.acknowledge(id, views, sender, lapsed) {
             Ok(everywhere) => everywhere,
             // Power loss of the only copy between its completion and the answer cannot be told from a lie.
-            Err(_) if self.watch.losses > losses || self.watch.void => return,
+            Err(_) if self.excuse_lost_cache(outstanding) || self.excuse_forced_inconsistent() => return,
             Err(sector) => return self.fail("D1", format!("w{id} is acknowledged and sector {sector} is on no disk")),
         };
         let Some(span) = self.oracle.record(id).map(|record| record.span) else { return };
@@ -177,29 +176,29 @@ impl World {
             self.watch.unflushed[volume][node].insert(sector, id);
         }
         let other = 1 - node;
-        let promised = !self.profile.is_asynchronous();
+        let promised = !self.excuse_asynchronous();
         if promised && facts.is_connected() && facts.peer_disk == DiskState::UpToDate && !everywhere[other] {
-            let undisturbed = self.watch.losses == losses;
+            let undisturbed = !self.excuse_lost_cache(outstanding);
             if undisturbed && !self.is_marked(node, volume, span) {
                 self.fail("D1", format!("w{id} is acknowledged, connected to a good peer that does not hold it"));
             }
         }
         // A disk that failed the write and is kept has it marked; the other copy answers for it.
         let counts = facts.disk >= DiskState::Inconsistent && !self.is_marked(node, volume, span);
-        if fua && self.profile.flushes() && counts && everywhere[node] {
+        if fua && !self.excuse_no_flushes() && counts && everywhere[node] {
             self.check_stable(node, volume, id, "FUA");
         }
         let peer_counts = promised
             && facts.is_in_sync()
             && outstanding.session == Some(self.watch.sessions)
-            && self.watch.losses == outstanding.losses
+            && !self.excuse_lost_cache(outstanding)
             && !self.is_marked(node, volume, span);
-        if fua && self.profile.flushes() && peer_counts && everywhere[other] {
+        if fua && !self.excuse_no_flushes() && peer_counts && everywhere[other] {
             self.count("checks: stable on the peer");
             self.check_stable(other, volume, id, "FUA");
         }
         let alone = !facts.is_connected() && facts.disk == DiskState::UpToDate;
-        if alone && everywhere[node] && !everywhere[other] && !self.watch.void {
+        if alone && everywhere[node] && !everywhere[other] && !self.excuse_forced_inconsistent() {
             self.check_new_generation(node, volume, id);
         }
         if facts.is_lonely() && !went_ahead {
@@ -241,7 +240,7 @@ impl World {
     }
 
     fn check_flush(&mut self, outstanding: &Outstanding, facts: Facts) {
-        if !self.profile.flushes() || self.watch.void {
+        if self.excuse_no_flushes() || self.excuse_forced_inconsistent() {
             return;
         }
         let (node, volume) = (outstanding.node, outstanding.volume);
@@ -267,14 +266,12 @@ impl World {
         let then = self.watch.last[volume][node].filter(has_let_go).unwrap_or(facts);
         let was_good = then.is_connected() && then.peer_disk == DiskState::UpToDate;
         self.check_somewhere([(node, then.disk == DiskState::UpToDate), (1 - node, was_good)], volume, &due);
-        if self.watch.losses > outstanding.losses {
+        if self.excuse_lost_cache(outstanding) {
             return;
         }
         let is_kept = !self.oracle.copies[volume][1 - node].is_new;
-        let peer_counts = !self.profile.is_asynchronous()
-            && peer_is_good
-            && is_kept
-            && outstanding.session == Some(self.watch.sessions);
+        let peer_counts =
+            !self.excuse_asynchronous() && peer_is_good && is_kept && outstanding.session == Some(self.watch.sessions);
         // Its refusal of a write may be here long before the word that its disk has gone.
         let has_gone = self.facts(1 - node, volume).is_some_and(|peer| peer.disk != DiskState::UpToDate);
         for (on, counts) in [(node, facts.disk == DiskState::UpToDate), (1 - node, peer_counts)] {
@@ -325,7 +322,7 @@ impl World {
             let text = format!("read {request} returns {} bytes for {} sectors", data.len(), span.1 - span.0);
             return self.fail("R1", text);
         }
-        if self.watch.void {
+        if self.excuse_forced_inconsistent() {
             return;
         }
         let (node, volume) = (outstanding.node, outstanding.volume);
@@ -384,9 +381,7 @@ impl World {
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
         let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate)
             && outstanding.attaches == self.watch.attaches[1 - node];
-        // A disk may have lost a write while it was the only one; its log says so at once, and the next flush however late.
-        let is_late_news = self.watch.has_warned[node] && matches!(outstanding.asked, Asked::Flush);
-        if disk_fault && !is_late_news && good_peer && still_good && self.operator.weak != Some(1 - node) {
+        if disk_fault && good_peer && still_good && !self.excuse_error_reply(outstanding) {
             self.fail("D9", format!("{} answers {error:?} although its peer is good ({})", name(node), facts.short()));
         }
     }
@@ -461,7 +456,7 @@ impl World {
             && self.oracle.copies[volume][1 - node].left_behind == self.stable_generation(node, volume)
     }
 
-    fn is_stably_consistent(&self, node: usize, volume: usize) -> bool {
+    pub(crate) fn is_stably_consistent(&self, node: usize, volume: usize) -> bool {
         self.stable_superblock(node, volume).is_ok_and(|superblock| superblock.flags.contains(DeviceFlags::CONSISTENT))
     }
 
@@ -497,6 +492,7 @@ impl World {
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
         let was_connected = old.is_some_and(|old| old.is_connected());
+        self.check_stale(node, volume, old, new);
         self.lapse_if_split(volume);
         if self.profile.is_asynchronous() && new.is_lonely() && !old.is_some_and(|old| old.is_lonely()) {
             self.lapse(volume);
@@ -602,7 +598,7 @@ impl World {
         self.count("promotions");
         self.watch.forget_unflushed();
         let served_by_peer = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
-        if facts.disk != DiskState::UpToDate && !served_by_peer && !self.watch.forced {
+        if facts.disk != DiskState::UpToDate && !served_by_peer && !self.excuse_forcing() {
             self.fail("D8", format!("{} is Primary without good data: {}", name(node), facts.short()));
         }
         let both = self.facts(1 - node, volume).is_some_and(|peer| peer.role == Role::Primary && peer.is_connected());
@@ -627,13 +623,12 @@ impl World {
             self.oracle.copies[volume][node].allow(source);
         }
         self.allow_verdict(node, volume);
-        let given_up = self.oracle.copies[volume][node].given_up;
         let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let lost = self.oracle.exclusive(volume, node, views);
         if let Some((sector, id)) = lost.first()
-            && !given_up
-            && !self.watch.void
-            && self.is_stably_consistent(node, volume)
+            && !self.excuse_discarded(volume, node)
+            && !self.excuse_forced_inconsistent()
+            && !self.excuse_inconsistent(volume, node)
         {
             let text = format!("{} becomes target although it alone holds w{id} in sector {sector}", name(node));
             self.fail("G4", text);
@@ -663,14 +658,8 @@ impl World {
 
     /// A resync is about what was written, and after a crash about the extents of that; never about more.
     fn check_no_excess(&mut self, node: usize, volume: usize) {
-        // A write that fails half way may leave an activity log that tells nothing: then everything counts.
-        let log_may_be_torn = self.profile.has_disk_errors();
         self.watch.full_sync_was_due[volume] |= self.operator.gave_up_data;
-        let excused = self.watch.full_sync_was_due[volume] || self.watch.void;
-        // A disk that is kept has what it failed to read marked, and so has any in a verify.
-        let marks_reads = self.profile.has(Fault::DiskDeath)
-            && (self.profile.volume.on_io_error == OnIoError::PassOn || !self.profile.peer.verify_alg.is_empty());
-        if excused || log_may_be_torn || marks_reads {
+        if self.excuse_large_resync(volume) || self.excuse_forced_inconsistent() {
             return;
         }
         self.count("checks: no excess");
@@ -697,7 +686,7 @@ impl World {
         update_words(&mut known, words(&process.resource, volume), &mut cleared);
         // A bitmap that is being loaded says nothing yet.
         let loaded = facts.disk >= DiskState::Negotiating;
-        let judged = whole && loaded && was_known == known.len() && !self.watch.void;
+        let judged = whole && loaded && was_known == known.len() && !self.excuse_forced_inconsistent();
         let [a, b] = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let is_idle = &mut |block| !self.is_busy(volume, block) && !self.peer_left(node, volume, block);
         let broken = cleared.iter().filter(|_| judged).find_map(|blocks| a.differs(b, blocks.clone(), is_idle));
@@ -765,15 +754,10 @@ impl World {
             process.refused = true;
         }
         self.count("connections refused");
-        // A forced promotion that power loss interrupted leaves two disks of which neither can be the source.
-        let lacks_data = |volume| self.facts(node, volume).is_some_and(|it| it.disk <= DiskState::Inconsistent);
-        let disturbed = self.watch.disturbed || self.operator.gave_up_data || (0..self.volumes()).any(lacks_data);
+        self.check_refusal(node);
         let real = (0..self.volumes()).any(|volume| self.oracle.copies[volume].iter().all(|copy| copy.alone));
-        // Promoted as a target, and left before the resync: it has begun no generation, and only rule 41 could tell the two apart.
-        let is_stranded = |it: Facts| (it.role, it.disk) == (Role::Primary, DiskState::Outdated);
-        let lacks_rule = self.profile.features & Features::WSAME.0 == 0
-            && (0..self.volumes()).any(|volume| (0..2).any(|on| self.facts(on, volume).is_some_and(is_stranded)));
-        if !real && !disturbed && !lacks_rule && !self.watch.void {
+        let is_excused = self.excuse_refusal_after_disk_loss(node) || self.excuse_peer_without_rule_41();
+        if !real && !is_excused && !self.excuse_forced_inconsistent() {
             self.fail("G2", format!("{} stops connecting although no split brain has happened", name(node)));
         }
     }

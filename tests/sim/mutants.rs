@@ -50,12 +50,15 @@ const PLANTED: &[Planted<Profile>] = &[
     (35, "overwritten before the snapshot is durable", 500, split_brains),
     (36, "a checkpoint is fetched without the writes that are under way", 5000, with_checkpoints),
     (37, "checkpoints outlive a failed flush", 5000, checkpoints_on_bad_disks),
+    (38, "a disk is trusted without asking about the detached one", 100, both_disks_full),
+    (39, "a Primary without a disk refuses the generation that was begun for it", 2000, disk_and_link_lost),
 ];
 
 /// The same for the manager, and for what the replica does under it.
 const MANAGED: &[Planted<Cluster>] = &[
     (21, "a Primary goes on alone without asking anybody", 200, Cluster::draw),
     (22, "promotion before the predecessor's lease has ended", 200, takeovers),
+    (40, "an invalidated copy is Inconsistent while it is in the in-sync set", 2000, Cluster::invalidating),
     (101, "replies without the record going on", 200, Cluster::draw),
     (102, "replies before the record goes on", 200, Cluster::draw),
     (103, "new generation before the record goes on", 200, Cluster::draw),
@@ -124,6 +127,23 @@ pub(crate) fn crash_after_loss(seed: u64) -> Profile {
     profile.load.gap = 3 * MILLISECOND;
     profile.load.read = 0;
     profile.down_max = 100 * MILLISECOND;
+    profile
+}
+
+/// Both disks run full now and then, and the operator follows `why`.
+fn both_disks_full(seed: u64) -> Profile {
+    let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.features == u32::MAX);
+    profile.faults = [(Fault::DiskFull, SECOND)].into();
+    (profile.follows_advice, profile.both_disks_fail) = (true, true);
+    (profile.horizon, profile.load.gap) = (10 * SECOND, 30 * MILLISECOND);
+    profile
+}
+
+/// Connections are cut right after a disk is detached.
+fn disk_and_link_lost(seed: u64) -> Profile {
+    let mut profile = both_disks_full(seed);
+    profile.faults = [(Fault::Detach, SECOND), (Fault::Cut, 2 * SECOND)].into();
+    (profile.ambush, profile.ambushes_max) = (300, 32);
     profile
 }
 

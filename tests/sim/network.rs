@@ -152,6 +152,14 @@ impl Network {
         Some((*number, link.ends.iter().position(|end| end.node == node)?))
     }
 
+    /// Whether the node's process has read all that the other node has sent on the links that exist.
+    pub(crate) fn has_delivered_all_to(&self, node: usize) -> bool {
+        let is_idle = |end: &End| {
+            end.state == EndState::Open && (end.node == node || end.queue.is_empty() && end.wire.is_empty())
+        };
+        self.links.values().all(|link| !link.cut && link.ends.iter().all(is_idle))
+    }
+
     pub(crate) fn send(&mut self, link: u64, side: usize, parts: [Option<Bytes>; 2]) {
         let Some(link) = self.links.get_mut(&link) else { return };
         if link.is_meta.is_none() {

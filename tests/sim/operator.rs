@@ -11,6 +11,7 @@ use shimai::replica::event::{Command, DeviceFacts};
 use shimai::replica::mutant;
 use shimai::replica::settings::Settings;
 
+use crate::advised::Steps;
 use crate::contents::BLOCK;
 use crate::host::Node;
 use crate::machine::Facts;
@@ -71,6 +72,10 @@ pub(crate) struct Operator {
     to_resume: [bool; 2],
     /// The side whose data goes, while a split brain is being cleaned up.
     loser: Option<usize>,
+    /// `why` has advised discarding one side's data. Otherwise the loser is only demoted and connected.
+    is_told_to_discard: bool,
+    /// See `advised`.
+    pub(crate) steps: Steps,
     /// By node: its last `connect` was one with `--discard-my-data` that nothing had called for.
     pub(crate) yields: [bool; 2],
     /// Attaches since the node was last in sync: many mean that the peer's data contradicts.
@@ -104,6 +109,8 @@ impl Operator {
             going_down: [false; 2],
             to_resume: [false; 2],
             loser: None,
+            is_told_to_discard: false,
+            steps: Steps::new(),
             attaches: [0; 2],
             yields: [false; 2],
             waiting: BTreeMap::new(),
@@ -145,6 +152,11 @@ impl Operator {
         !self.forcing[node].is_empty()
     }
 
+    /// False while the node goes down, or waits to be invalidated after a restore.
+    pub(crate) fn may_touch(&self, node: usize) -> bool {
+        !self.going_down[node] && self.restored != Some(node)
+    }
+
     pub(crate) fn waits_for(&self, node: usize) -> bool {
         self.waiting.values().any(|(on, _)| *on == node)
     }
@@ -180,17 +192,11 @@ impl Operator {
     }
 }
 
+/// Only two Inconsistent disks need `--force`. Any other disk must come back by itself once both are attached and connected.
 fn has_no_good_copy(pair: &[Facts; 2]) -> bool {
-    // Its answer may be on a link that has stalled.
-    if pair.iter().any(|it| it.disk == DiskState::Negotiating) {
-        return false;
-    }
-    let together =
-        pair.iter().all(|it| it.disk < DiskState::UpToDate && it.peer_disk < DiskState::UpToDate && it.is_connected());
-    // A forced promotion that did not get further than its generation: neither disk can be the source of the other.
-    // The one that would be target may not have heard that the other one has refused.
-    let apart = pair.iter().all(|it| it.disk == DiskState::Inconsistent) && pair.iter().any(|it| !it.is_connected());
-    together || apart
+    // A node may not have heard yet that its peer has refused it.
+    let is_apart = pair.iter().any(|it| !it.is_connected());
+    pair.iter().all(|it| it.disk == DiskState::Inconsistent && (is_apart || it.peer_disk < DiskState::UpToDate))
 }
 
 impl World {
@@ -200,10 +206,12 @@ impl World {
         }
         let next = self.rng.operator.spread(10 * MILLISECOND, 300 * MILLISECOND);
         self.after(next, Happening::Manage);
+        let is_advised = self.profile.follows_advice && !self.healing;
         for node in 0..2 {
+            self.inform_if_idle(node);
             if self.operator.going_down[node] {
                 self.see_down(node);
-            } else if !self.invalidate_restored(node) {
+            } else if !self.invalidate_restored(node) && !is_advised {
                 self.bring_up(node);
             }
         }
@@ -211,7 +219,12 @@ impl World {
         self.operator.forcing.iter_mut().for_each(|ids| ids.retain(|id| waiting.contains_key(id)));
         self.clean_up();
         self.follow_plan();
-        self.keep_a_primary();
+        if is_advised {
+            self.follow_advice();
+        }
+        if !is_advised || self.operator.first_promotion && !self.profile.born_in_sync {
+            self.keep_a_primary();
+        }
         self.promote_the_second();
         self.verify_now_and_then();
         self.grow_now_and_then();
@@ -425,6 +438,7 @@ impl World {
                 remembered,
             };
             self.find_checkpoints(node, volume);
+            self.inform_if_idle(node);
             self.command(node, Command::Attach { volume, facts });
         }
     }
@@ -459,6 +473,8 @@ impl World {
                 if (0..2).any(is_unrelated) && self.may_be_unrelated() {
                     return self.start_over(loser);
                 }
+                let discards = |node| self.advice(node).iter().any(|it| it.contains("--discard-my-data"));
+                self.operator.is_told_to_discard = (0..2).any(discards);
                 self.operator.loser = Some(loser);
             }
         }
@@ -507,15 +523,16 @@ impl World {
             self.operator.disconnected[loser] = true;
             self.command(loser, Command::Disconnect { force: false });
         } else {
+            let discard_my_data = self.operator.is_told_to_discard;
             for volume in 0..self.volumes() {
-                self.oracle.copies[volume][loser].given_up = true;
+                self.oracle.copies[volume][loser].given_up |= discard_my_data;
             }
-            self.operator.gave_up_data = true;
+            self.operator.gave_up_data |= discard_my_data;
             self.operator.loser = None;
             self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).for_each(|process| process.refused = false);
             // Where there is no room to keep what it loses, it is given up after a while.
             let without_undo = self.nodes[loser].stores.room.is_some() && self.rng.operator.chance(300);
-            self.command(loser, Command::Connect { discard_my_data: true, without_undo });
+            self.command(loser, Command::Connect { discard_my_data, without_undo });
             self.connect(1 - loser);
         }
     }

@@ -23,7 +23,7 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 /// Larger volumes are not given up as a whole.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
 /// All seeds from this one to the next kind are storms: see [`Profile::make_storm`].
-const FIRST_STORM: u64 = 1_000_000_000_000_000;
+pub(crate) const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// In all from this one to the next kind both nodes may be Primary at once: see [`Profile::allow_two_primaries`].
 pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
 /// In all from this one to the next kind split brains are frequent, and need no refusal to end: see [`Profile::invite_split_brains`].
@@ -214,6 +214,10 @@ pub(crate) struct Profile {
     /// See [`Self::make_restless`].
     pub(crate) is_restless: bool,
     pub(crate) makes_checkpoints: bool,
+    /// While faults happen, the operator repairs only by following `why`.
+    pub(crate) follows_advice: bool,
+    /// Disk faults hit either node, not always the same one.
+    pub(crate) both_disks_fail: bool,
     /// A cluster manager starts and promotes the machines.
     pub(crate) is_managed: bool,
     pub(crate) peer: PeerSettings,
@@ -232,6 +236,8 @@ impl Profile {
             FIRST_WITH_TWO_PRIMARIES.. => profile.allow_two_primaries(),
             _ => {}
         }
+        let rng = &mut Rng::new(mix(seed ^ 0x57a1_e000));
+        (profile.follows_advice, profile.both_disks_fail) = (rng.chance(300), rng.chance(400));
         profile
     }
 
@@ -363,6 +369,8 @@ impl Profile {
             discards_blindly: false,
             is_restless: false,
             makes_checkpoints: false,
+            follows_advice: false,
+            both_disks_fail: false,
             is_managed: false,
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),

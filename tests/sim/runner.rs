@@ -15,8 +15,8 @@ use shimai::io::clock;
 
 use crate::open::{OPEN, is_open};
 use crate::profile::{
-    FIRST_AMONG_OURS, FIRST_RESTLESS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND, Profile, SECOND,
-    name,
+    FIRST_AMONG_OURS, FIRST_RESTLESS, FIRST_STORM, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND,
+    Profile, SECOND, name,
 };
 use crate::rng::mix;
 use crate::world::{Failure, Happening, KINDS, World};
@@ -359,6 +359,11 @@ fn worlds_with_two_primaries_hold_every_law() {
 #[test]
 fn worlds_with_policies_for_split_brains_hold_every_law() {
     try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
+}
+
+#[test]
+fn runs_in_which_the_operator_follows_why_hold_every_invariant() {
+    try_kind(FIRST_STORM, "advice followed", 100);
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl World {
 
     /// Laws D4 and D5 of nodes that are connected.
     pub(crate) fn check_copies(&mut self, volume: usize) {
-        if !self.profile.is_managed && self.operator.weak.is_some_and(|node| self.is_paused(node)) {
+        if !self.profile.is_managed && (0..2).any(|node| self.has_weak_disk(node) && self.is_paused(node)) {
             // It has not heard yet what its disk has done.
             return;
         }
@@ -105,7 +105,7 @@ impl World {
     pub(crate) fn check_same(&mut self, volume: usize, when: &str) {
         self.count("checks: identical");
         if let Some(&block) = self.differing(volume).first()
-            && !self.watch.void
+            && !self.excuse_forced_inconsistent()
         {
             let text = self.describe_block(volume, block);
             self.fail("D5", format!("both copies claim to be good {when}, and block {block} differs: {text}"));
@@ -131,7 +131,7 @@ impl World {
             };
             let is_attached = |node| self.facts(node, volume).is_some_and(is_known);
             let has_disks = (0..2).all(is_attached);
-            if has_disks && !self.watch.void {
+            if has_disks && !self.excuse_forced_inconsistent() {
                 let text = self.describe_block(volume, block);
                 self.fail("D4", format!("connected, block {block} differs and is dirty in neither bitmap: {text}"));
             }
@@ -153,10 +153,7 @@ impl World {
     }
 
     pub(crate) fn on_fork(&mut self) {
-        if self.watch.void
-            || self.operator.restored.is_some()
-            || self.nodes.iter().any(|node| node.disks.iter().any(|disk| disk.dead))
-        {
+        if self.excuse_forced_inconsistent() || self.excuse_from_forks() {
             return;
         }
         for volume in 0..self.volumes() {
@@ -237,7 +234,7 @@ impl World {
         views: [&Contents; 2],
         when: &str,
     ) -> Result<(), Failure> {
-        if !forks[target].is_consistent() || self.oracle.copies[volume][target].given_up {
+        if !forks[target].is_consistent() || self.excuse_discarded(volume, target) {
             return Ok(());
         }
         if let Some((sector, id)) = self.oracle.exclusive(volume, target, views).first() {
@@ -300,7 +297,7 @@ impl World {
 
     /// Every sector of both copies holds what applications were promised.
     fn check_nothing_lost(&mut self, volume: usize) {
-        if self.watch.void {
+        if self.excuse_forced_inconsistent() {
             return;
         }
         self.count("checks: nothing lost");

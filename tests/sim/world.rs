@@ -27,6 +27,7 @@ use crate::operator::Operator;
 use crate::oracle::Oracle;
 use crate::profile::{Fault, MICROSECOND, Profile, SECOND, name};
 use crate::rng::{Rng, mix};
+use crate::stale::Knowledge;
 use crate::tap::Tap;
 
 /// Lines of the timeline that are kept.
@@ -225,6 +226,7 @@ pub(crate) struct World {
     /// By volume.
     pub(crate) histories: Vec<History>,
     pub(crate) watch: Watch,
+    pub(crate) knowledge: Knowledge,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) healing: bool,
     pub(crate) ambushes: u64,
@@ -265,6 +267,7 @@ impl World {
             histories: vec![History::default(); volumes],
             checkpoints: Checkpoints::default(),
             watch: Watch::new(volumes, profile.born_in_sync),
+            knowledge: Knowledge::new(volumes),
             layouts,
             now: 0,
             queue: BinaryHeap::new(),
@@ -447,6 +450,7 @@ impl World {
             paused: None,
             connections: BTreeMap::new(),
         });
+        self.restore_known_generations(node);
         self.watch.forget(node);
         self.operator.started(node);
         self.find_snapshots(node);

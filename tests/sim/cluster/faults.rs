@@ -38,6 +38,8 @@ pub(crate) enum Fault {
     Standby,
     /// An operator gives data up, be the holder dead or not.
     Force,
+    /// An operator invalidates the Secondary's copy, from either node.
+    Invalidate,
     /// The store of a member's log is taken from a copy.
     RollBack,
 }
@@ -66,8 +68,9 @@ const ORDINARY: [Fault; 20] = [
 ];
 
 /// Only where they are asked for.
-const OTHERS: [Fault; 4] = [
+const OTHERS: [Fault; 5] = [
     Fault::Force,
+    Fault::Invalidate,
     Fault::Pair(profile::Fault::DiskFull),
     Fault::Pair(profile::Fault::Stall),
     Fault::Pair(profile::Fault::PauseSync),
@@ -170,10 +173,15 @@ impl Profile {
         let (mut profile, mut rng) = (Self::draw(seed), Rng::new(seed).fork(2));
         profile.faults.retain(|(fault, _)| *fault != Fault::Move);
         profile.faults.push((Fault::Move, 3 * SECOND));
-        for fault in OTHERS.into_iter().filter(|fault| *fault != Fault::Force) {
+        for fault in OTHERS.into_iter().filter(|fault| ![Fault::Force, Fault::Invalidate].contains(fault)) {
             profile.faults.extend(rng.chance(300).then(|| (fault, rng.spread(SECOND, 12 * SECOND))));
         }
         Self { ambushes: 8, grows: rng.chance(300).then(|| rng.spread(SECOND, 5 * SECOND)), ..profile }
+    }
+
+    /// Copies are invalidated while disks fail.
+    pub(crate) fn invalidating(seed: u64) -> Self {
+        Self { ambushes: 16, ..Self::draw(seed).with_faults("Invalidate:1500,Pair(Detach):3000") }
     }
 
     /// An operator forces a resource to wherever it is not.
@@ -280,6 +288,7 @@ pub(crate) fn inflict(world: &mut World, fault: Fault) {
             operator::type_wishes(world);
         }
         Fault::Force => operator::give_up_data(world, with_data),
+        Fault::Invalidate => operator::invalidate_secondary(world, with_data),
         Fault::Standby => {
             world.wishes.standby = Some(with_data);
             operator::type_wishes(world);

@@ -101,6 +101,18 @@ pub(crate) fn give_up_data(world: &mut World, host: HostId) {
     }
 }
 
+/// Types `invalidate` or `invalidate-remote` on `host`, if a Primary serves and both copies are in sync.
+pub(crate) fn invalidate_secondary(world: &mut World, host: HostId) {
+    let is_in_sync =
+        |host| world.pair.facts(host, 0).is_some_and(|facts| facts.is_in_sync()) && world.laws.counts(host);
+    let Some(primary) = world.pair.primary().filter(|_| (0..DATA).all(is_in_sync)) else { return };
+    world.pair.count("copies invalidated");
+    world.pair.watch.full_sync_was_due[0] = true;
+    let command =
+        if host == primary { Command::InvalidateRemote { volume: 0 } } else { Command::Invalidate { volume: 0 } };
+    world.pair.command(host, command);
+}
+
 /// After that, the copy that does not count is discarded.
 fn resolve(world: &mut World, host: HostId) {
     let stands_alone = world.pair.facts(host, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone);

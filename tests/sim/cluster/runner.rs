@@ -132,6 +132,11 @@ fn no_law_is_broken_when_an_operator_gives_data_up() {
 }
 
 #[test]
+fn invariants_hold_when_copies_are_invalidated_while_disks_fail() {
+    try_many("are_invalidated", Profile::invalidating, "copies invalidated");
+}
+
+#[test]
 fn a_cluster_runs_the_same_twice() {
     for seed in 1..=SEEDS / 10 {
         let [first, second] = [0, 1].map(|_| run(Profile::draw(seed), false));

@@ -13,6 +13,7 @@ mod patience;
 mod resize;
 mod resync;
 mod split_brain;
+mod stale;
 mod two_primaries;
 mod verify;
 mod writes;
