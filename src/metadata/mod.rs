@@ -13,6 +13,7 @@
 pub mod activity_record;
 pub mod apply;
 pub mod bitmap_page;
+pub(crate) mod disk_record;
 pub mod dump;
 pub mod flags;
 pub mod layout;

@@ -168,6 +168,7 @@ impl Resource {
     ) {
         let placement = self.volumes[volume].settings.placement;
         let size = sizes.remove(0);
+        self.volumes[volume].record.add_candidate(size, bytes);
         let judged = UnverifiedSuperblock::decode(bytes)
             .and_then(|unverified| unverified.judge(placement, size))
             .and_then(|(mut superblock, layout)| {
@@ -185,6 +186,7 @@ impl Resource {
             Ok(chosen) => chosen,
             Err(refusal) => return self.fail_attach(volume, command, refusal),
         };
+        self.load_disk_record(volume, size);
         // The rest of the device is as if it were not there, until the metadata has moved.
         let facts = match placement {
             Placement::Internal => DeviceFacts { data_bytes: size, metadata_bytes: size, ..facts },

@@ -215,6 +215,7 @@ impl Resource {
 
     /// What this volume loses is kept, or need not be.
     pub(super) fn has_kept(&mut self, volume: usize, peer: usize) {
+        self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
         at.keeps_first = false;
         at.exchange.iter_mut().for_each(|exchange| exchange.may_answer = true);

@@ -187,6 +187,7 @@ impl Resource {
     pub(super) fn ask_disk(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         if let Some(bytes) = operation.changed_data() {
             self.volumes[volume].checkpoints.mark(&bytes);
+            self.volumes[volume].record.note_write();
         }
         self.actions.push(Action::Disk { volume, ticket, operation });
     }

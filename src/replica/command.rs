@@ -452,6 +452,7 @@ impl Resource {
             }
             if clear_bitmap {
                 (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.clear_all(slot));
+                self.forget_peer_disk(volume);
                 // Whoever copies the disk after the answer may copy these blocks before they are written.
                 let running = self
                     .writes

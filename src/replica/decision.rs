@@ -298,6 +298,7 @@ impl Resource {
         };
         let verdict = generation::compare(&own, &other, &context);
         let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
+        let verdict = self.check_disk_records(volume, peer, verdict, (own, other), (theirs.role, theirs.disk));
         let own_disk = self.volumes[volume].disk_state;
         let policies = self.policies(peer, own_disk, theirs);
         let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
@@ -363,6 +364,8 @@ impl Resource {
         let discards = matches!(decision.outcome, Outcome::Target { .. }) && discards(verdict.strategy, &own);
         self.peers[peer].volumes[volume].keeps_first =
             discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].without_undo;
+        self.plan_snapshot_of_differences(volume, peer, decision.outcome);
+        self.accept_peer_disk(volume, peer, decision.outcome);
         // Solved.
         self.peers[peer].volumes[volume].split_brain = None;
         if let Some(repair) = verdict.repair {

@@ -71,6 +71,7 @@ impl Resource {
             Pending::TargetChecksum(volume, number, first) => self.on_target_checksum(volume, number, first, result),
             Pending::TargetFlush(volume, peer, number) => self.on_target_flushed(volume, peer, number, done),
             Pending::Comparison(key) => self.on_comparison_read(key, result),
+            Pending::Repair(key) => self.on_repair_io(key, result),
             Pending::SnapshotRead { volume, number, first, end } => {
                 self.on_snapshot_read(volume, number, (first, end), result);
             }
@@ -103,6 +104,7 @@ impl Resource {
             Pending::SourceRead(read) => self.source_read_volume(*read),
             Pending::TargetWrite(write) => self.target_write_volume(*write),
             Pending::Comparison(key) => self.comparison_volume(*key),
+            Pending::Repair(key) => self.run_volume(*key),
         }
     }
 

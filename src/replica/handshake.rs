@@ -40,7 +40,7 @@ impl Resource {
         let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
         ConnectionFeatures {
             protocol_min: PROTOCOL_MIN,
-            features: Features::OURS.with(Features::LAST_DISK).with(managed).with(packed),
+            features: Features::OURS.with(Features::LAST_DISK).with(Features::REPAIR).with(managed).with(packed),
             protocol_max,
         }
     }
@@ -157,6 +157,8 @@ impl Resource {
         let protocol = Packet::Protocol(self.own_protocol(peer));
         self.send_connection(peer, Stream::Data, &protocol);
         self.introduce(peer);
+        // For all volumes first: the comparison of one may end the connection before the next is read.
+        (1..self.volumes.len()).for_each(|volume| self.send_disk_record(volume, peer));
         for volume in 0..self.volumes.len() {
             let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
             self.send(peer, Stream::Data, volume, &parameters);

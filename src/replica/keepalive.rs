@@ -109,6 +109,7 @@ impl Resource {
             Owner::ResyncRead(read) => self.served_since(read, peer),
             Owner::ResyncPending(first) => self.asked_since(volume, peer, first),
             Owner::Comparison(key) => self.compared_since(key, peer),
+            Owner::Repair(key) => self.run_awaited_since(key, peer),
             Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
         };
         let awaited = self.volumes[volume].conflicts.awaited();

@@ -6,6 +6,7 @@ use super::bitmap_exchange::Exchange;
 use super::congestion::CatchUp;
 use super::decided::{Audience, Decided};
 use super::digests::Digests;
+use super::disk_record::RecordExchange;
 use super::divergence::SplitBrain;
 use super::establish::{Establish, Times};
 use super::handler::Handler;
@@ -134,6 +135,7 @@ pub(super) struct PeerVolume {
     /// What it did alone under these, if it told that.
     pub(super) divergence: Option<Divergence>,
     pub(super) sizes: Option<Sizes>,
+    pub(super) records: RecordExchange,
     /// The parameters of the resync controller, as the peer told them last.
     pub(super) told_resync: Option<ResyncSettings>,
     /// How many of our blocks differ, as the peer was told last.
@@ -150,6 +152,8 @@ pub(super) struct PeerVolume {
     pub(super) exchange: Option<Exchange>,
     /// The resync that has been decided on discards writes of ours: they are kept before our bitmap is sent.
     pub(super) keeps_first: bool,
+    /// The only reason for that is that a verify found differences.
+    pub(super) keeps_only_differences: bool,
     /// What the peer said of itself when a split brain was found that nothing has solved since; it outlives connections.
     pub(super) split_brain: Option<SplitBrain>,
     pub(super) resync: Option<Resync>,
@@ -229,6 +233,7 @@ impl PeerVolume {
             detached_disk: LastDisk::Unknown,
             divergence: None,
             sizes: None,
+            records: RecordExchange::default(),
             told_resync: None,
             told_blocks: None,
             told_room: 0,
@@ -237,6 +242,7 @@ impl PeerVolume {
             start_after_ping: None,
             exchange: None,
             keeps_first: false,
+            keeps_only_differences: false,
             split_brain: None,
             resync: None,
             before_resync: BeforeResync::Unasked,
@@ -293,6 +299,7 @@ impl PeerVolume {
         self.detached_disk = LastDisk::Unknown;
         self.divergence = None;
         self.sizes = None;
+        self.records = RecordExchange::default();
         (self.told_blocks, self.told_room) = (None, 0);
         self.gave_up_resync = false;
         self.start_after_ping = None;

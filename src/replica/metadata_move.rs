@@ -309,6 +309,7 @@ impl Resource {
 
     fn write_unnamed_superblock(&mut self, volume: usize) {
         let is_announced = self.snapshot_knows_superblock(volume);
+        let record = self.volumes[volume].record.record();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let version = disk.writer.version();
         let Some(moving) = disk.writer.moving.as_mut() else { return };
@@ -323,7 +324,8 @@ impl Resource {
             return;
         }
         disk.superblock.move_to(&moving.layout);
-        let block = disk.superblock.encode();
+        let mut block = disk.superblock.encode();
+        record.stamp(&mut block);
         let mut unnamed = block;
         unnamed[MAGIC].fill(0);
         moving.step = Step::Unnamed(Box::new(block), version);

@@ -99,6 +99,8 @@ pub(super) struct MetadataWriter {
     /// Version of the superblock in memory that must reach the disk.
     wanted: u64,
     writing: Option<u64>,
+    /// The last version that changed more than the disk record.
+    last_change: u64,
     durable: u64,
     /// The version that has last set PRIMARY_IND. The activity log counts only with that flag: no write begins before.
     log_counts_from: u64,
@@ -143,6 +145,13 @@ impl MetadataWriter {
     /// The superblock in memory has changed. Returns the version that will be durable when it has been written.
     pub(super) fn superblock_changed(&mut self) -> u64 {
         self.wanted += 1;
+        self.last_change = self.wanted;
+        self.wanted
+    }
+
+    /// As `superblock_changed`, for a change of the disk record alone. No handshake and no report to the manager waits for that.
+    pub(super) fn record_changed(&mut self) -> u64 {
+        self.wanted += 1;
         self.wanted
     }
 
@@ -169,7 +178,7 @@ impl MetadataWriter {
 
     /// Whether the superblock in memory is the one on the disk.
     pub(super) fn superblock_is_durable(&self) -> bool {
-        self.durable == self.wanted
+        self.durable >= self.last_change
     }
 
     /// A resync with this peer is given up: what it waited for must not begin the next one, whose bitmaps are still to be
@@ -346,9 +355,12 @@ impl Resource {
         if waits_for_bits || !self.snapshot_knows_superblock(volume) {
             return;
         }
+        let record = self.volumes[volume].record.record();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.writing = Some(disk.writer.wanted);
-        let bytes = Bytes::copy_from_slice(&disk.superblock.encode());
+        let mut block = disk.superblock.encode();
+        record.stamp(&mut block);
+        let bytes = Bytes::copy_from_slice(&block);
         let offset = disk.layout.superblock;
         self.metadata_write(volume, offset, bytes, flushes, Pending::Superblock(volume));
     }

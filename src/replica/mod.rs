@@ -46,10 +46,13 @@ mod congestion;
 mod connection;
 mod decided;
 mod decision;
+mod differences;
 mod disk_error;
+mod disk_record;
 mod disk_timeout;
 mod effects;
 mod establish;
+mod extension;
 mod fencing;
 mod findings;
 mod flush;
@@ -75,6 +78,8 @@ mod random;
 mod rate;
 mod read;
 mod receive_epochs;
+mod repair;
+mod repair_run;
 mod request;
 mod resend;
 mod resize;
@@ -85,6 +90,7 @@ mod send_write;
 mod snapshot_copy;
 mod snapshot_read;
 mod stale;
+mod stale_disk;
 mod state;
 mod state_request;
 mod status;
@@ -108,6 +114,7 @@ use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
 pub use crate::model::mutants::mutant;
+pub use differences::{DifferenceRequest, DifferenceSample, Differences};
 pub use introduction::{Expectation, Precedence};
 pub use known_generations::KnownGenerations;
 pub use permission::Grant;
@@ -158,6 +165,8 @@ pub struct Resource {
     handlers_run: u64,
     /// Blocks on their way through a verify.
     comparisons: Slab<comparison::Comparison>,
+    /// Blocks on their way through an online repair.
+    repair_runs: Slab<repair_run::Run>,
     /// Resyncs begun so far.
     resyncs: u64,
     /// What to do when a ticket comes back.
@@ -218,6 +227,7 @@ impl Resource {
             resync_writes: Slab::new(),
             handlers_run: 0,
             comparisons: Slab::new(),
+            repair_runs: Slab::new(),
             resyncs: 0,
             pending: Slab::new(),
             stores: Slab::new(),
@@ -291,6 +301,11 @@ impl Resource {
             }
             (0..self.peers.len()).for_each(|peer| self.settle_kept(peer));
             for volume in 0..self.volumes.len() {
+                self.settle_repair(volume);
+                for peer in 0..self.peers.len() {
+                    self.settle_disk_record(volume, peer);
+                    self.settle_differences(volume, peer);
+                }
                 self.settle_snapshot(volume);
                 self.settle_disk(volume);
                 self.settle_attach(volume);
@@ -345,6 +360,7 @@ impl Resource {
             Owner::ResyncRead(read) => self.start_source_read(read),
             Owner::ResyncPending(first) => self.send_resync_request(volume, first),
             Owner::Comparison(key) => self.continue_comparison(key),
+            Owner::Repair(key) => self.continue_run(key),
         }
     }
 

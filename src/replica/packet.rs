@@ -7,6 +7,7 @@ use super::request::Net;
 use super::wishes::Wish;
 use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
+use crate::wire::extension::EXTENSION;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet, UuidFlags};
 
@@ -31,6 +32,7 @@ impl Resource {
     fn on_data_packet(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
         match packet {
             Packet::Barrier(barrier) => return self.on_barrier(peer, barrier),
+            Packet::Ignored(EXTENSION) => return self.on_extension(peer, number),
             Packet::UnplugRemote | Packet::DelayProbe | Packet::Ignored(_) => return,
             Packet::ProtocolUpdate(theirs) => return self.on_protocol_update(peer, theirs),
             Packet::Introduction(theirs) => {

@@ -76,6 +76,9 @@ impl Resource {
         if !matches!(view.conn, ConnectionState::WfSyncUuid | ConnectionState::Behind) {
             return;
         }
+        if self.awaits_snapshot_of_differences(volume, peer) {
+            return;
+        }
         if !self.may_begin_resync(volume, peer, Handler::BeforeResyncTarget) {
             return;
         }

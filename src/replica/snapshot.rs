@@ -12,6 +12,9 @@
 //! Until our bitmap is sent the source only marks what it writes, and nothing here is overwritten. So whatever ends the
 //! connection, the disk or the process before that leaves the disk as it was, and the unfinished snapshot is thrown away.
 //!
+//! Blocks that a verify found to differ are kept in the same way. An online repair and a resync without a bitmap exchange make their
+//! snapshots while the peer's writes arrive ([`Online`]); a repair does not hold those up, and skips `Draining`.
+//!
 //! A snapshot is worth something as long as every write to its disk passes here. Which generation the disk names is known to
 //! the store *before* it is in the superblock; a disk that names another one when it is attached has been written elsewhere,
 //! and its snapshot is given up.
@@ -24,9 +27,11 @@ use super::Resource;
 use super::action::{Action, Area, DiskOperation, LogLevel};
 use super::disk_error::Attempt;
 use super::event::DiskError;
+use super::metadata_writer::Then;
 use super::snapshot_copy::{Copies, Held};
 use super::volume::Pending;
 use crate::generation::{Strategy, Tuple};
+use crate::metadata::disk_record::DifferenceState;
 use crate::metadata::superblock::Superblock;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::Ticket;
@@ -164,6 +169,15 @@ enum Stage {
     Sealing,
 }
 
+/// What waits for a snapshot that is made while writes go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Online {
+    /// An online repair. The marked blocks are copied beforehand, and the repair fails if they cannot be.
+    Repair,
+    /// A resync without a bitmap exchange. Applications wait for it, so blocks are copied only as they are overwritten.
+    Resync,
+}
+
 /// A snapshot that is being made.
 #[derive(Debug)]
 struct Making {
@@ -175,6 +189,7 @@ struct Making {
     copies: Copies,
     /// The disk was declared worthless before: every bit is set, and none says what differs.
     is_invalidated: bool,
+    online: Option<Online>,
 }
 
 /// A whole snapshot.
@@ -225,7 +240,12 @@ impl Snapshots {
 
     /// Whether a resync does not begin without that one.
     pub(super) fn holds_up_resync(&self, number: u64) -> bool {
-        self.making.as_ref().is_some_and(|making| making.number == number && !making.is_invalidated)
+        let is_required = |making: &Making| !making.is_invalidated && making.online.is_none();
+        self.making.as_ref().is_some_and(|making| making.number == number && is_required(making))
+    }
+
+    pub(super) fn is_making(&self, online: Online) -> bool {
+        self.making.as_ref().is_some_and(|making| making.online == Some(online))
     }
 
     pub(super) fn making_number(&self) -> Option<u64> {
@@ -266,9 +286,18 @@ impl Resource {
 
     /// The source's bitmap is here, and writes of ours are to be discarded.
     pub(super) fn begin_snapshot(&mut self, volume: usize, peer: usize) {
+        self.open_snapshot(volume, peer, None);
+    }
+
+    /// Blocks that a verify found to differ are about to be overwritten while the peer's writes go on.
+    pub(super) fn begin_online_snapshot(&mut self, volume: usize, peer: usize, online: Online) {
+        self.open_snapshot(volume, peer, Some(online));
+    }
+
+    fn open_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>) {
         let sectors = self.volumes[volume].device_sectors;
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
-        let changed_blocks = self.peers[peer].volumes[volume].told_blocks;
+        let changed_blocks = self.peers[peer].volumes[volume].told_blocks.filter(|_| online.is_none());
         let name = self.peers[peer].settings.name.clone();
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let mark = DiskMark::of(&disk.superblock);
@@ -292,7 +321,8 @@ impl Resource {
         snapshots.last += 1;
         let number = snapshots.last;
         let copies = Copies::new(sectors);
-        snapshots.making = Some(Making { number, peer, sectors, stage: Stage::Opening, mark, copies, is_invalidated });
+        snapshots.making =
+            Some(Making { number, peer, sectors, stage: Stage::Opening, mark, copies, is_invalidated, online });
         let volume_number = self.volumes[volume].settings.number;
         self.log(
             LogLevel::Info,
@@ -368,15 +398,20 @@ impl Resource {
             }
             return;
         };
-        let (peer, stage) = (making.peer, making.stage);
-        if !self.volumes[volume].has_disk() || self.view(volume, peer).conn != ConnectionState::WfBitMapT {
+        let (stage, online, conn) = (making.stage, making.online, self.view(volume, making.peer).conn);
+        let is_awaited = match online {
+            None => conn == ConnectionState::WfBitMapT,
+            Some(Online::Repair) => self.volumes[volume].repair.is_saving(),
+            Some(Online::Resync) => matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind),
+        };
+        if !self.volumes[volume].has_disk() || !is_awaited {
             let number = self.volumes[volume].settings.number;
             self.log(LogLevel::Info, format!("volume {number}: nothing was discarded, nothing has to be kept"));
             self.drop_unfinished_snapshot(volume);
             return self.pump_copies(volume);
         }
         match stage {
-            Stage::Draining if !self.writes_data(volume) => self.copy_on(volume, 0),
+            Stage::Draining if online == Some(Online::Repair) || !self.writes_data(volume) => self.copy_on(volume, 0),
             Stage::Copying(cursor) => self.copy_on(volume, cursor),
             Stage::Opening | Stage::Draining | Stage::Flushing | Stage::Sealing => {}
         }
@@ -389,6 +424,7 @@ impl Resource {
             Pending::LocalWrite(write) => self.writes[*write].volume == volume,
             Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
             Pending::TargetWrite(write) => self.target_write_volume(*write) == volume,
+            Pending::Repair(run) => self.run_volume(*run) == volume,
             _ => false,
         })
     }
@@ -401,6 +437,7 @@ impl Resource {
         let slot = disk.slot(source.settings.node_id.index());
         let theirs = source.volumes[volume].their_bits.as_deref().map(|bits| (bits, 0));
         let differing = match making.is_invalidated {
+            _ if making.online == Some(Online::Resync) => [None, None],
             true => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
             false => [Some((&disk.bitmap, slot)), theirs],
         };
@@ -482,11 +519,16 @@ impl Resource {
     fn on_sealed(&mut self, volume: usize, number: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(making) = snapshots.making.take_if(|making| making.number == number) else { return };
-        let Making { peer, sectors, mark, copies, .. } = making;
+        let Making { peer, sectors, mark, copies, online, .. } = making;
         let kib = copies.saved_blocks() * 4;
         let live = Live::new(number, sectors, (vec![mark], mark), copies);
         if let Some(old) = snapshots.live.replace(live) {
-            debug_assert!(old.held.is_empty(), "no write is under way while a snapshot is made");
+            debug_assert!(old.held.is_empty() || online.is_some(), "no write is under way while a snapshot is made");
+            for Held { ticket, operation, .. } in old.held {
+                if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
+                    self.begin_held(volume, ticket, operation);
+                }
+            }
             let sentence = format!("snapshot {} is over: a younger one takes its place", old.number);
             self.log(LogLevel::Warn, sentence);
             // Should it be found again, the younger one is, too.
@@ -494,18 +536,31 @@ impl Resource {
         }
         let volume_number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} is whole, {kib} KiB were copied"));
-        if self.view(volume, peer).conn == ConnectionState::WfBitMapT {
-            self.has_kept(volume, peer);
+        self.continue_after_snapshot(volume, peer, online);
+    }
+
+    fn continue_after_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>) {
+        match online {
+            None if self.view(volume, peer).conn == ConnectionState::WfBitMapT => self.has_kept(volume, peer),
+            None => {}
+            Some(Online::Repair) => self.on_repair_snapshot(volume, Ok(())),
+            Some(Online::Resync) => {
+                self.note_differences_kept(volume);
+                self.volumes[volume].after_pages(Then::TargetPages(peer));
+            }
         }
     }
 
     /// What is to be discarded cannot be kept: so nothing is discarded.
     pub(super) fn fail_snapshot(&mut self, volume: usize, reason: &str) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else { return };
-        let (peer, is_invalidated) = (making.peer, making.is_invalidated);
+        let (peer, is_invalidated, online) = (making.peer, making.is_invalidated, making.online);
         self.drop_unfinished_snapshot(volume);
-        if is_invalidated {
-            return self.go_on_without_snapshot(volume, peer, reason);
+        if online == Some(Online::Repair) {
+            return self.on_repair_snapshot(volume, Err(reason));
+        }
+        if is_invalidated || online.is_some() {
+            return self.go_on_without_snapshot(volume, peer, online, reason);
         }
         let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
         let sentence = format!(
@@ -518,15 +573,31 @@ impl Resource {
     }
 
     /// Who has invalidated the disk wants the peer's data, whatever was here.
-    fn go_on_without_snapshot(&mut self, volume: usize, peer: usize, reason: &str) {
+    fn go_on_without_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>, reason: &str) {
         let number = self.volumes[volume].settings.number;
-        let sentence = format!(
-            "volume {number}: what the resync of the invalidated disk discards is not kept, and cannot be had back: {reason}"
-        );
+        let sentence = if self.difference_state(volume) == DifferenceState::Found {
+            format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
+        } else {
+            format!(
+                "volume {number}: what the resync of the invalidated disk discards is not kept, and cannot be had back: {reason}"
+            )
+        };
         self.log(LogLevel::Warn, sentence);
-        if self.view(volume, peer).conn == ConnectionState::WfBitMapT {
-            self.has_kept(volume, peer);
-        }
+        self.continue_after_snapshot(volume, peer, online);
+    }
+
+    /// Whether that snapshot holds up a resync only for the sake of blocks that a verify found to differ.
+    pub(super) fn saves_only_differences(&self, volume: usize, number: u64) -> bool {
+        let snapshots = &self.volumes[volume].snapshots;
+        let making = snapshots.making.as_ref().filter(|_| snapshots.holds_up_resync(number));
+        making.is_some_and(|making| self.peers[making.peer].volumes[volume].keeps_only_differences)
+    }
+
+    /// A block may differ because it is unreadable, and then only the resync can heal it.
+    pub(super) fn skip_unreadable_snapshot(&mut self, volume: usize, error: &DiskError) {
+        let Some(peer) = self.volumes[volume].snapshots.making.as_ref().map(|making| making.peer) else { return };
+        self.drop_unfinished_snapshot(volume);
+        self.go_on_without_snapshot(volume, peer, None, &error.to_string());
     }
 
     fn drop_unfinished_snapshot(&mut self, volume: usize) {

@@ -243,6 +243,7 @@ impl Resource {
                 }
                 self.fail_held(volume, first, end, &error);
             }
+            Err(error) if self.saves_only_differences(volume, number) => self.skip_unreadable_snapshot(volume, &error),
             // Nobody is there to connect again; the manager tries a disk that has gone from time to time.
             Err(error) if self.door.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
                 let volume_number = self.volumes[volume].settings.number;

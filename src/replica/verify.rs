@@ -117,9 +117,11 @@ pub(super) fn is_verify(conn: ConnectionState) -> bool {
 }
 
 impl Resource {
-    /// The digest that both nodes have agreed on; `None` without one, or if it is none that we know.
+    /// The digest that both nodes have agreed on; `None` without one, or if it is none that we know. Two shimai nodes use
+    /// SHA-256 if none is configured.
     pub(super) fn verify_algorithm(&self, peer: usize) -> Option<Hash> {
-        Hash::from_name(&self.peers[peer].settings.verify_alg)
+        let name = self.peers[peer].settings.verify_alg.as_str();
+        Hash::from_name(if name.is_empty() && self.has_extension(peer) { "sha256" } else { name })
     }
 
     /// Why no verify can begin. (The rules alone would take an old disk for a current one, or quietly stay Connected.)
@@ -153,6 +155,7 @@ impl Resource {
         if verdict == Verdict::Differs {
             self.set_bits(volume, peer, range);
             self.doubt_backups(volume, Some(range));
+            self.note_difference(volume);
         }
         let now = self.now;
         let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
@@ -216,6 +219,7 @@ impl Resource {
         let runs = verify.findings.close();
         self.report(volume, runs);
         let next = verify.findings.next();
+        self.note_end_of_verify(volume, &verify);
         let is_whole = next >= self.blocks_of_volume(volume);
         self.peers[peer].volumes[volume].verify_from = if is_whole { 0 } else { next };
         Some(verify)

@@ -75,6 +75,7 @@ impl Resource {
             if verdict == Verdict::Differs {
                 self.set_bits(volume, peer, range);
                 self.doubt_backups(volume, Some(range));
+                self.note_difference(volume);
             }
             return;
         }

@@ -6,8 +6,11 @@ use std::time::Duration;
 use super::attach::Attach;
 use super::checkpoints::Checkpoints;
 use super::conflicts::Conflicts;
+use super::differences::VerifyWaiters;
+use super::disk_record::RecordState;
 use super::event::{DeviceFacts, Request};
 use super::metadata_writer::{MetadataWriter, Then};
+use super::repair::RepairState;
 use super::resize::{Resize, SizeChange};
 use super::settings::VolumeSettings;
 use super::snapshot::Snapshots;
@@ -36,6 +39,8 @@ pub(super) enum Owner {
     ResyncPending(u64),
     /// A block that a verify compares.
     Comparison(usize),
+    /// A run of an online repair.
+    Repair(usize),
 }
 
 /// What a ticket was for.
@@ -66,6 +71,8 @@ pub(super) enum Pending {
     TargetFlush(usize, usize, u64),
     /// A block of a verify.
     Comparison(usize),
+    /// A run of an online repair.
+    Repair(usize),
     /// Old contents for a snapshot: blocks from the first to before the end.
     SnapshotRead {
         volume: usize,
@@ -183,6 +190,9 @@ pub(super) struct Volume {
     /// What the metadata said at attach, while the handshake decides (Negotiating).
     pub(super) remembered: DiskState,
     pub(super) conflicts: Conflicts<Owner>,
+    pub(super) record: RecordState,
+    pub(super) repair: RepairState,
+    pub(super) verify_waiters: VerifyWaiters,
     /// Requests that may not begin now, oldest first.
     pub(super) blocked: VecDeque<Request>,
     /// Writes that began before a handshake or a resync forbade it, and have not been submitted.
@@ -260,6 +270,9 @@ impl Volume {
             measured: None,
             remembered: DiskState::Diskless,
             conflicts: Conflicts::new(),
+            record: RecordState::default(),
+            repair: RepairState::default(),
+            verify_waiters: VerifyWaiters::default(),
             blocked: VecDeque::new(),
             postponed: Vec::new(),
             frozen: Vec::new(),

@@ -60,6 +60,8 @@ impl Features {
     /// Between two shimai nodes only: a node without a disk sends `Uuids` with the record of its last disk before each `State`,
     /// a node confirms the shrink that it has requested with `Sizes`, and a full resync may be deferred to the next connection.
     pub const LAST_DISK: Self = Self(1 << 27);
+    /// shimai only, from version 100 on: disk records are exchanged, and differences can be repaired online.
+    pub const REPAIR: Self = Self(1 << 26);
     /// What we offer.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

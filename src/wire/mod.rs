@@ -18,6 +18,7 @@ mod checkpoint;
 pub mod command;
 mod data;
 mod error;
+pub(crate) mod extension;
 mod fields;
 pub mod framing;
 mod handshake;

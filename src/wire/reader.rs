@@ -23,6 +23,7 @@ use crate::model::ids::VolumeNumber;
 
 use super::command::{Body, Command, CommandNumber, SKIPPED_BYTES_MAX, Streams};
 use super::error::WireError;
+use super::extension::EXTENSION;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, Stream, header_bytes, is_any_magic};
 use super::packet::{Dialect, Packet};
 
@@ -72,6 +73,8 @@ pub struct PacketReader {
     buffered: usize,
     announced: Option<Announced>,
     failed: Option<WireError>,
+    /// The body of the extension packet that was returned last.
+    extension: Option<Bytes>,
 }
 
 impl PacketReader {
@@ -89,6 +92,7 @@ impl PacketReader {
             buffered: 0,
             announced: None,
             failed: None,
+            extension: None,
         }
     }
 
@@ -134,6 +138,11 @@ impl PacketReader {
         self.advance().inspect_err(|error| self.failed = Some(error.clone()))
     }
 
+    /// The body of the extension packet that `next` has just returned as [`Packet::Ignored`], if the feature is agreed.
+    pub(crate) fn take_extension(&mut self) -> Option<Bytes> {
+        self.extension.take()
+    }
+
     /// What to receive next. Ask after `next` returned `None`.
     #[must_use]
     pub fn wants(&self) -> Wants {
@@ -170,6 +179,10 @@ impl PacketReader {
                 let payload = self.take(announced.payload_bytes);
                 self.note_phase(command);
                 Packet::decode(command, self.dialect, head, payload)?
+            }
+            None if announced.number == EXTENSION && self.dialect.features.contains(Features::REPAIR) => {
+                self.extension = Some(self.take(announced.payload_bytes));
+                Packet::Ignored(EXTENSION)
             }
             None => {
                 self.skip(announced.payload_bytes);

@@ -10,6 +10,7 @@ mod lessons;
 mod meeting;
 mod operator;
 mod patience;
+mod repair;
 mod resize;
 mod resync;
 mod split_brain;

@@ -1,0 +1,130 @@
+//! The disk record: shimai's own 64 bytes in the unused tail of the superblock.
+//!
+//! Generation identifiers do not change while two nodes replicate, so they cannot tell a disk from an older image of itself or
+//! from the disk that replaced it. The record can. DRBD ignores these bytes and writes them as zeros, which reads as "no record".
+//!
+//! ```text
+//! 0xE00  magic "SHDR"     0xE08  this disk's id     0xE18  the peer's disk id (0: none)
+//! 0xE04  node id (u16)    0xE10  its write counter  0xE20  its last known write counter
+//! 0xE06  differences      0xE28  reserved, zero     0xE3C  CRC-32C of all before
+//! 0xE07  flags
+//! ```
+//!
+//! All numbers are big-endian. The record lies within one sector, so a torn superblock write cannot split it.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut};
+
+use super::METADATA_BLOCK_BYTES;
+
+const PLACE: Range<usize> = 0xE00..0xE40;
+const MAGIC: u32 = u32::from_be_bytes(*b"SHDR");
+const CHECKSUM_AT: usize = 0x3C;
+const PEER_WAS_PRIMARY: u8 = 1;
+
+/// Identifies one disk at one point in time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiskVersion {
+    /// Random, chosen when the disk gets its record. Never 0.
+    pub(crate) id: u64,
+    /// Grows every few seconds while replicated data is written.
+    pub(crate) counter: u64,
+}
+
+/// Whether the bitmap marks blocks that an online verify found to differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum DifferenceState {
+    #[default]
+    None,
+    /// It does, and this disk holds the only copy of its version of those blocks.
+    Found,
+    /// It does, and a snapshot has this disk's version, or none was wanted.
+    Kept,
+}
+
+/// The contents of the record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiskRecord {
+    /// The node that wrote the record. A clone of the disk on another node is another disk.
+    pub(crate) node: u16,
+    pub(crate) own: DiskVersion,
+    /// The disk that this one last replicated with.
+    pub(crate) peer: Option<DiskVersion>,
+    pub(crate) differences: DifferenceState,
+    /// The peer was the last Primary while differences were known, so applications have seen the peer's version.
+    pub(crate) peer_was_primary: bool,
+}
+
+impl DiskRecord {
+    /// Reads the record from a superblock's bytes. `None` if there is none or it is damaged.
+    pub(crate) fn decode(superblock: &[u8]) -> Option<Self> {
+        let (mut fields, mut checksum) = superblock.get(PLACE)?.split_at(CHECKSUM_AT);
+        if crc32c::crc32c(fields) != checksum.get_u32() || fields.get_u32() != MAGIC {
+            return None;
+        }
+        let node = fields.get_u16();
+        let differences = match fields.get_u8() {
+            0 => DifferenceState::None,
+            2 => DifferenceState::Kept,
+            _ => DifferenceState::Found,
+        };
+        let peer_was_primary = fields.get_u8() & PEER_WAS_PRIMARY != 0;
+        let mut version =
+            || Some(DiskVersion { id: fields.get_u64(), counter: fields.get_u64() }).filter(|it| it.id != 0);
+        Some(Self { node, own: version()?, peer: version(), differences, peer_was_primary })
+    }
+
+    /// Writes the record into an encoded superblock.
+    pub(crate) fn stamp(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
+        let (fields, mut checksum) = superblock[PLACE].split_at_mut(CHECKSUM_AT);
+        fields.fill(0);
+        let mut out = &mut *fields;
+        out.put_u32(MAGIC);
+        out.put_u16(self.node);
+        out.put_u8(match self.differences {
+            DifferenceState::None => 0,
+            DifferenceState::Found => 1,
+            DifferenceState::Kept => 2,
+        });
+        out.put_u8(if self.peer_was_primary { PEER_WAS_PRIMARY } else { 0 });
+        for version in [self.own, self.peer.unwrap_or_default()] {
+            out.put_u64(version.id);
+            out.put_u64(version.counter);
+        }
+        checksum.put_u32(crc32c::crc32c(fields));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_and_short_input_are_no_record() {
+        assert_eq!(DiskRecord::decode(&[0; METADATA_BLOCK_BYTES]), None);
+        assert_eq!(DiskRecord::decode(&[0; 512]), None);
+    }
+
+    #[test]
+    fn random_records_round_trip_and_any_flipped_bit_is_detected() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..2000 {
+            let mut version = || DiskVersion { id: random.u64(1..), counter: random.u64(..) };
+            let (own, peer) = (version(), version());
+            let record = DiskRecord {
+                node: random.u16(..),
+                own,
+                peer: random.bool().then_some(peer),
+                differences: [DifferenceState::None, DifferenceState::Found, DifferenceState::Kept][random.usize(..3)],
+                peer_was_primary: random.bool(),
+            };
+            let mut block = [0xaa; METADATA_BLOCK_BYTES];
+            record.stamp(&mut block);
+            assert_eq!(DiskRecord::decode(&block), Some(record));
+            assert!(block[..PLACE.start].iter().chain(&block[PLACE.end..]).all(|byte| *byte == 0xaa));
+            block[random.usize(PLACE)] ^= 1 << random.u8(..8);
+            assert_eq!(DiskRecord::decode(&block), None);
+        }
+    }
+}
