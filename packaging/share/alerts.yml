@@ -19,6 +19,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Both nodes have written to {{ $labels.name }}: shimai split-brain show {{ $labels.name }}"
+      - alert: ShimaiCopiesDiffer
+        expr: shimai_verify_differences_bytes > 0
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "A verify found that the copies of {{ $labels.name }} differ: shimai differences {{ $labels.name }}"
       - alert: ShimaiNoQuorum
         expr: shimai_cluster_quorum == 0
         for: 15s

@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use super::arguments::{Arguments, Command, Events, Status};
 use super::client::{ClientError, ask};
 use super::configuration::path_for_daemon;
+use super::differences;
 use super::language::translated;
 use super::poll::polled;
 use super::progress::{Progress, ProgressLine};
@@ -29,7 +30,8 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     }
     let only_looks = request.verb.only_looks();
     let is_prose = is_prose(&request);
-    let deadline = arguments.common.deadline(request.verb.waits() && !request.options.now);
+    let deadline =
+        arguments.common.deadline(request.verb.waits() && !request.options.now || differences::waits(&request));
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
     let deadline = deadline.map(|limit| limit.saturating_add(trial));
     let everything = if request.verb == Verb::Cluster { "shimai" } else { "all" };

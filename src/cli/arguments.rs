@@ -615,6 +615,9 @@ impl Command {
         if let Self::Backups(Backups::Checkpoint(command)) = self {
             return Some(command.request());
         }
+        if let Self::Watching(Watching::Differences(command)) = self {
+            return Some(command.request());
+        }
         let (verb, target) = self.simple_request()?;
         let mut options = Options::default();
         match self {
@@ -687,6 +690,7 @@ impl Command {
             | Self::SetGi(SetGi { target, .. }) => target,
             Self::Detach(forced) | Self::Disconnect(forced) | Self::WipeMd(forced) => &mut forced.target,
             Self::SplitBrain(command) => command.target_mut(),
+            Self::Watching(Watching::Differences(command)) => command.target_mut(),
             Self::Why(on) | Self::Dump(on) | Self::DumpXml(on) => &mut on.target,
             Self::Up(on)
             | Self::Down(on)

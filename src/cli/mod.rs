@@ -40,6 +40,7 @@ mod configuration;
 mod consent;
 mod demo;
 mod device;
+mod differences;
 mod dispatch;
 mod drill;
 mod examples;

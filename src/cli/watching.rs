@@ -10,6 +10,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::arguments::Common;
 use super::client::answered;
+use super::differences::DifferenceCommand;
 use super::language::translated;
 use super::progress::fitted;
 use crate::control::{Request, Response, Verb};
@@ -27,6 +28,9 @@ const TRACK: Duration = Duration::from_millis(250);
 /// For those who watch.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Watching {
+    /// What a verify has found
+    #[command(flatten)]
+    Differences(DifferenceCommand),
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
         /// The check to run
@@ -73,6 +77,7 @@ pub(super) fn perform(common: &Common, command: &Watching) -> anyhow::Result<u8>
         Watching::Top { once } => top(common, *once),
         Watching::Runbook => Ok(io::stdout().write_all(runbook::render(&report(common)?).as_bytes()).map(|()| 0)?),
         Watching::Snmp => serve_snmpd(common),
+        Watching::Differences(_) => unreachable!("the daemon carries it out"),
     }
 }
 

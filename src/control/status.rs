@@ -277,6 +277,16 @@ pub struct SyncStatus {
     pub same_kib: u64,
 }
 
+impl ResourceStatus {
+    /// How much of a volume differs from the peer's copy although both are connected and UpToDate: what a verify has found.
+    pub(crate) fn differing_kib(&self, link: &PeerVolumeStatus) -> u64 {
+        use ConnectionState as C;
+        let is_current = self.volumes.iter().any(|it| it.number == link.number && it.disk == DiskState::UpToDate);
+        let is_replicating = matches!(link.replication, C::Connected | C::VerifyS | C::VerifyT);
+        if is_current && is_replicating && link.peer_disk == DiskState::UpToDate { link.out_of_sync_kib } else { 0 }
+    }
+}
+
 impl PeerStatus {
     /// Whether the peer answers: the handshake has at least begun.
     #[must_use]

@@ -22,6 +22,7 @@ mod callers;
 mod certificates;
 mod checkpoints;
 mod cluster;
+mod differences;
 mod events;
 mod files;
 mod http;

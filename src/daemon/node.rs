@@ -52,7 +52,7 @@ pub(super) struct Node {
     /// The resources that the cluster manager has in its hands, and where it hears of them.
     managed: Mutex<BTreeMap<String, Charge>>,
     /// The cluster manager, while this node belongs to a cluster.
-    pub(super) manager: tokio::sync::RwLock<Option<Arc<Manager>>>,
+    pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
     /// Whose turn it is to bring which resource up or down.
     pub(super) lives: Lives,
     pub(super) lookout: Lookout,
@@ -94,7 +94,7 @@ impl Node {
             resync_order: ResyncOrder::default(),
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
-            manager: tokio::sync::RwLock::default(),
+            manager: Arc::default(),
             lives: Lives::default(),
             lookout: Lookout::default(),
             nbd_ports: NbdPorts::default(),
@@ -344,6 +344,8 @@ impl Node {
             shared_port: self.shared_port,
         };
         let running = Arc::new(Running::start(spec, extensions, resource).await?);
+        let sizes = running.watch_differences();
+        tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
     }

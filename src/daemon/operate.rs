@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
+use super::differences;
 use super::node::{Ending, Node};
 use super::problem::Problem;
 use super::running::{Running, volumes};
@@ -133,6 +134,9 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
     tenure::refuse_by_hand(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
     let is_managed = node.has_grants(name) == Some(true);
+    if request.verb == Verb::Primary && !request.options.force {
+        differences::refuse_promotion(&running).await?;
+    }
     let alone = |status: &ResourceStatus| alone(status).filter(|_| !request.options.wait_after_sb);
     match request.verb {
         Verb::Attach => {

@@ -1,6 +1,7 @@
 //! Verbs that only look.
 
 use super::cluster;
+use super::differences;
 use super::node::Node;
 use super::problem::Problem;
 use super::running::volumes;
@@ -47,9 +48,13 @@ pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<
             Err(problem) => problems.extend(node.find(&name).map(|_| (name, problem))),
         }
     }
+    let warnings = if request.options.with_cluster { differences::status_lines(&statuses) } else { Vec::new() };
     // That nothing is there is said where nothing is there; an arbiter never has anything.
     if !statuses.is_empty() || (problems.is_empty() && !has_picture) {
         out.say(Response::Status(statuses)).await;
+    }
+    for warning in warnings {
+        out.say(Response::Text(warning)).await;
     }
     Problem::of_several(problems)
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::config::{Resource, Typed};
 use crate::control::checkpoint::CheckpointStatus;
@@ -20,6 +20,7 @@ use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
+use crate::replica::{DifferenceRequest, Differences};
 
 use super::problem::Problem;
 use super::{attach, node_ids};
@@ -254,6 +255,28 @@ impl Running {
         let asked = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
         asked.map_err(|error| self.unreachable(error))?;
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Waits for a volume's verify, or inspects or repairs what it found.
+    pub(super) async fn request_difference(&self, volume: usize, request: DifferenceRequest) -> Result<(), Problem> {
+        let (answer, outcome) = channel();
+        let id = self.handle.request_difference(volume, request, answer).map_err(|error| self.unreachable(error))?;
+        self.outcome(id, outcome).await
+    }
+
+    /// The differences of each volume, with at most so many ranges.
+    pub(super) async fn differences(&self, ranges_max: usize) -> Result<Vec<Option<Differences>>, Problem> {
+        let (sender, receiver) = oneshot::channel();
+        let asked = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
+        asked.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// Follows the size of the differences in bytes. The channel closes when the resource's thread ends.
+    pub(super) fn watch_differences(&self) -> watch::Receiver<u64> {
+        let (sender, receiver) = watch::channel(0);
+        let _ = self.handle.watch_differences(Box::new(move |bytes| _ = sender.send(bytes)));
+        receiver
     }
 
     /// Exports the image that a volume's snapshot keeps, or ends that.

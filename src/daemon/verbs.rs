@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::differences::{self, Subcommand};
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
@@ -29,11 +30,15 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
 }
 
 async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<Response, Problem> {
-    if let Some(option) = foreign_option(request) {
+    let subcommand = Subcommand::of(request);
+    if let Some(option) = foreign_option(subcommand.as_ref().map_or(request, |(_, rest)| rest)) {
         return Err(Problem::Unknown { sentence: format!("{} has no option {option}", request.verb) });
     }
     if let (None, Some(volume)) = (&request.resource, request.volume) {
         return Err(Problem::Unknown { sentence: format!("volume {volume} of which resource? Name it too") });
+    }
+    if let Some((subcommand, _)) = subcommand {
+        return differences::perform(node, subcommand, request, out).await.map(|()| Response::done());
     }
     match request.verb {
         Verb::Status => query::status(node, request, out).await?,

@@ -27,6 +27,7 @@ use crate::model::ids::{CheckpointId, CommandId, HandlerId, Ticket};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
+use crate::replica::{DifferenceRequest, Differences};
 
 /// Messages that wait for a resource's thread: far more than operators type, few enough to notice a thread that hangs.
 const MESSAGES_MAX: usize = 1024;
@@ -45,6 +46,12 @@ pub type SplitBrainAnswer = Box<dyn FnOnce(SplitBrainReport) + Send>;
 
 /// Called once, on the resource's thread, with its checkpoints.
 pub type CheckpointsAnswer = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
+
+/// Called once, on the resource's thread, with the differences of each volume.
+pub(crate) type DifferencesAnswer = Box<dyn FnOnce(Vec<Option<Differences>>) + Send>;
+
+/// Called on the resource's thread with the size of all differences in bytes, whenever that changes.
+pub(crate) type DifferenceWatcher = Box<dyn Fn(u64) + Send>;
 
 /// How long a helper waits before it tries again to leave a message.
 const MAILBOX_PAUSE: Duration = Duration::from_millis(2);
@@ -116,6 +123,12 @@ pub(super) enum Control {
     Stored(Stored),
     /// What is there of a split brain?
     SplitBrain { ranges_max: usize, answer: SplitBrainAnswer },
+    /// Wait for a verify, or inspect or repair what it found.
+    Difference { id: CommandId, volume: usize, request: DifferenceRequest, answer: Answer },
+    /// List what a verify found.
+    Differences { ranges_max: usize, answer: DifferencesAnswer },
+    /// Report changes of its size from now on.
+    WatchDifferences(DifferenceWatcher),
     /// Show, or do not show any more, the image that a volume's snapshot keeps.
     Undo { volume: usize, show: bool, answer: Answer },
     /// Make a checkpoint, and export its images.
@@ -317,6 +330,28 @@ impl ResourceHandle {
     /// As for `command`.
     pub fn split_brain(&self, ranges_max: usize, answer: SplitBrainAnswer) -> Result<(), EngineError> {
         self.post.post(Control::SplitBrain { ranges_max, answer })
+    }
+
+    /// Gives the machine a request about a volume's differences. The id is for [`give_up`](Self::give_up).
+    pub(crate) fn request_difference(
+        &self,
+        volume: usize,
+        request: DifferenceRequest,
+        answer: Answer,
+    ) -> Result<CommandId, EngineError> {
+        let id = self.next_id();
+        self.post.post(Control::Difference { id, volume, request, answer })?;
+        Ok(id)
+    }
+
+    /// Asks for the differences of each volume, with at most so many ranges.
+    pub(crate) fn differences(&self, ranges_max: usize, answer: DifferencesAnswer) -> Result<(), EngineError> {
+        self.post.post(Control::Differences { ranges_max, answer })
+    }
+
+    /// Has `notify` called whenever the size of the differences changes.
+    pub(crate) fn watch_differences(&self, notify: DifferenceWatcher) -> Result<(), EngineError> {
+        self.post.post(Control::WatchDifferences(notify))
     }
 
     /// Exports the image that a volume's snapshot keeps, read-only, or ends that.

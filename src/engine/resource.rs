@@ -14,6 +14,7 @@
 //! quiet one.
 
 mod checkpoints;
+mod differences;
 mod shared_port;
 mod undo;
 
@@ -125,6 +126,7 @@ pub(super) struct ResourceLoop {
     snapshot_expires_at: Option<Instant>,
     /// Volumes of which the image that a snapshot keeps is exported.
     undo_shown: BTreeSet<usize>,
+    difference_watcher: Option<differences::Watcher>,
     // Dropped last: it waits for what is in flight.
     ring: Ring,
 }
@@ -174,6 +176,7 @@ impl ResourceLoop {
             snapshots,
             snapshot_expires_at: Some(clock::now()),
             undo_shown: BTreeSet::new(),
+            difference_watcher: None,
             ring,
             post,
             spec,
@@ -204,6 +207,7 @@ impl ResourceLoop {
             self.answer_block_status();
             self.tend_images();
             self.tell_resync_order();
+            self.tell_differences();
             self.tell_manager();
             self.generations.update(&self.resource);
             if self.trim_at <= self.now {
@@ -525,6 +529,11 @@ impl ResourceLoop {
                 self.handle_events();
                 answer(self.split_brain(ranges_max));
             }
+            Control::Difference { id, volume, request, answer } => {
+                self.on_difference_request(id, volume, request, answer)
+            }
+            Control::Differences { ranges_max, answer } => answer(self.differences(ranges_max)),
+            Control::WatchDifferences(notify) => self.difference_watcher = Some(differences::Watcher::new(notify)),
             Control::Undo { volume, show, answer } => {
                 self.handle_events();
                 self.show_undo(volume, show, answer);

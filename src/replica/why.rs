@@ -494,6 +494,12 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
                 format!("shimai disconnect {name} && shimai connect {name}"),
             ));
         }
+        _ if status.differing_kib(volume) > 0 => found.push(explanation(
+            format!("{} KiB of volume {number} are marked as different from {other}, and no resync runs", volume.out_of_sync_kib),
+            "a verify marks the blocks that differ, but cannot tell which copy is right; a reconnect would copy the Primary's, \
+             right or wrong",
+            noted(format!("differences {name}"), &[&format!("then: shimai repair {name} --from NODE")]),
+        )),
         // What misses a disk is marked for a resync, which begins when the disk is back.
         _ if volume.out_of_sync_kib > 0 && volume.peer_disk > DiskState::Failed && own > DiskState::Failed => found
             .push(explanation(
@@ -688,9 +694,9 @@ mod tests {
     #[test]
     fn marks_for_a_disk_that_is_gone_are_not_taken_for_those_of_a_verify() {
         let marked = ("/peers/0/volumes/0/out_of_sync_kib", json!(8));
-        case(std::slice::from_ref(&marked), "marked as different", Some("disconnect data"));
+        case(std::slice::from_ref(&marked), "marked as different", Some("differences data"));
         let idle = (ROLE, json!("Secondary"));
-        case(&[marked.clone(), idle], "marked as different", Some("primary data && shimai disconnect data"));
+        case(&[marked.clone(), idle], "marked as different", Some("shimai repair data --from NODE"));
         for lost in [(PEER_DISK, json!("Diskless")), (DISK, json!("Diskless"))] {
             let found = explain(&status(&[marked.clone(), lost]));
             assert!(found.iter().all(|one| !one.rule.contains("verify")), "{found:#?}");

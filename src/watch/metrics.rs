@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::check::{Check, Scope, objection};
 use super::{Report, ResourceReport};
 use crate::cluster::overview::Overview;
-use crate::control::status::PeerStatus;
 use crate::control::status::events::Promotion;
+use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::SECTOR_BYTES;
 
@@ -54,6 +54,7 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_resync_left_bytes", "Bytes left in the running resync or verify; absent if none is running."),
     ("shimai_resync_done_ratio", "Progress of the resync or verify, from 0 to 1."),
     ("shimai_resync_paused", "Whether the resync is paused."),
+    ("shimai_verify_differences_bytes", "Bytes that a verify found to differ and that are not repaired."),
     ("shimai_verify_last_timestamp_seconds", "Time of the last complete verify; 0 if there was none."),
     (
         "shimai_drill_last_timestamp_seconds",
@@ -159,7 +160,7 @@ fn of_node(samples: &mut Samples<'_>, report: &Report) {
         let labels = [("name", resource.status.name.as_str())];
         of_resource(samples, &labels, report, resource);
         of_volumes(samples, &labels, report, resource);
-        resource.status.peers.iter().for_each(|peer| of_peer(samples, &labels, peer));
+        resource.status.peers.iter().for_each(|peer| of_peer(samples, &labels, &resource.status, peer));
     }
     report.cluster.iter().for_each(|cluster| of_cluster(samples, report, cluster));
 }
@@ -210,7 +211,7 @@ fn of_volumes(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, re
     }
 }
 
-fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, peer: &PeerStatus) {
+fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, status: &ResourceStatus, peer: &PeerStatus) {
     let id = peer.node_id.to_string();
     let labels = [labels, &[("conn_name", &peer.name), ("peer_node_id", &id)]].concat();
     let apart = ConnectionState::ALL.iter().filter(|it| **it < ConnectionState::WfConnection).map(|it| it.name());
@@ -224,6 +225,7 @@ fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, peer: &PeerStatus) {
         samples.put("drbd_peerdevice_outofsync_bytes", &labels, volume.out_of_sync_kib << 10);
         samples.put("drbd_peerdevice_sent_bytes", &labels, volume.sent_kib << 10);
         samples.put("drbd_peerdevice_received_bytes", &labels, volume.received_kib << 10);
+        samples.put("shimai_verify_differences_bytes", &labels, status.differing_kib(volume) << 10);
         let Some(sync) = volume.sync else { continue };
         samples.put("shimai_resync_left_bytes", &labels, sync.left_kib << 10);
         samples.fraction("shimai_resync_done_ratio", &labels, sync.done_percent / 100.0);

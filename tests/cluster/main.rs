@@ -13,6 +13,7 @@ mod alerts;
 mod by_hand;
 mod crashes;
 mod cuts;
+mod differences;
 mod drills;
 mod ecosystem;
 mod failover;

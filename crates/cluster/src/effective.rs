@@ -45,7 +45,13 @@ pub fn diskless(resource: &str) -> String {
 /// The configuration that plans are made from.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {
-    let mut configuration = domain::compile(&written(state));
+    compiled(&written(state))
+}
+
+/// The same for a configuration as people know it, which need not be in force yet.
+#[must_use]
+pub fn compiled(written: &Configuration) -> Configuration {
+    let mut configuration = domain::compile(written);
     configuration.services.iter_mut().for_each(keep_copies);
     // A device that does not work keeps nobody else's from its work.
     configuration.options.fences_at_once = true;

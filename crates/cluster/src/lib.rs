@@ -13,6 +13,7 @@ pub mod cib;
 pub mod configuration;
 pub mod controller;
 pub mod date;
+pub mod differences;
 pub mod digest;
 pub mod domain;
 pub mod doubt;

@@ -135,6 +135,11 @@ impl Manager {
                         Outcome::Change(change) => *change,
                     },
                 };
+                if words::is_unforced_move(words)
+                    && let Some(objection) = self.objection_to_move(&state, &change.configuration)
+                {
+                    return Err(DeskError::Unfit(objection));
+                }
                 match self.write(state.revision(), &change, words, by).await {
                     Err(DeskError::Refused(Refusal::Revision { .. })) => {}
                     written => return written.map(|()| said(&change)),

@@ -16,7 +16,7 @@ use shimai_cluster::plan::Plan;
 use shimai_cluster::quorum::Electorate;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Moment, Status};
-use shimai_cluster::{doubt, effective, picture, schedule, why};
+use shimai_cluster::{differences, doubt, effective, picture, schedule, why};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -34,6 +34,13 @@ impl Manager {
         let configuration = effective::configuration(&state);
         let plan = schedule(&configuration, &self.known(&state, &configuration), now());
         (state, configuration, plan)
+    }
+
+    /// Why a configuration should not come into force: it would move a volume to a copy that differs.
+    pub(super) fn objection_to_move(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
+        let configuration = effective::compiled(written);
+        let status = self.known(state, &configuration);
+        differences::objection_to_move(&configuration, &status, &schedule(&configuration, &status, now()))
     }
 
     /// The status that plans are made from, as it looks from here.

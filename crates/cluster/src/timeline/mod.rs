@@ -18,6 +18,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::agent::answer;
+use super::differences::{self, Notice};
 use super::history::{self, Report};
 use super::state::Revision;
 use super::status::{Moment, Record, Status, code};
@@ -161,10 +162,21 @@ impl Timeline {
             Report::Left { node, at } if is_member(status, node) => self.add(*at, Kind::NodeLeft, node, [], ""),
             // A node may be cut off before anybody misses it.
             Report::Fenced { node, at, .. } => self.lose(status, node, Some(*at)),
+            Report::Attribute { node, name, value: Some(value) } => self.on_differences(status, node, name, value),
             Report::Operation { node, service, record, reason, .. } if record.operation != "notify" => {
                 self.on_result(status, node, service, record, reason);
             }
             _ => {}
+        }
+    }
+
+    /// Adds what a verify has found, if the attribute is about that. Both nodes report the same finding.
+    fn on_differences(&mut self, status: &Status, node: &str, attribute: &str, value: &str) {
+        let Some((resource, notice)) = differences::resource_of(attribute).zip(Notice::parse(value)) else { return };
+        let kib = notice.kib();
+        if differences::notices(status, resource).all(|known| known.kib() != kib) {
+            let detail = format!("{kib} KiB differ between the copies");
+            self.add(Some(notice.at()), Kind::Failed, node, [&format!("verify of {resource}")], &detail);
         }
     }
 

@@ -127,6 +127,16 @@ fn what_only_looks_is_not_told_and_what_fails_is() {
 }
 
 #[test]
+fn differences_reported_by_both_nodes_appear_once() {
+    let mut story = Story::of(&["a", "b"]);
+    for (node, value) in [("a", Some("12@5")), ("b", Some("12@6")), ("a", None), ("b", None)] {
+        let (name, value) = (differences::attribute("data"), value.map(str::to_owned));
+        story.report(Report::Attribute { node: node.into(), name, value });
+    }
+    assert_eq!(story.told(), ["verify of data failed on a: 12 KiB differ between the copies"]);
+}
+
+#[test]
 fn a_node_without_services_is_only_lost() {
     let mut story = Story::of(&["a", "b"]);
     for call in ["start clone on a", "start clone on b", "start web on a", "stop web on a"] {

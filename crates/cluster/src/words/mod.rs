@@ -44,7 +44,7 @@ pub use import::{ImportError, TEXT, import};
 pub use member::Membership;
 pub use options::{META, OptionRow, PROPERTIES};
 pub use render::{render, without_secret_words, without_secrets};
-pub use table::{VERBS, Verb, explain, help, manual};
+pub use table::{VERBS, Verb, explain, help, is_unforced_move, manual};
 pub use text::{LineError, LineFault};
 pub use wish::{Since, Telling, Wish};
 

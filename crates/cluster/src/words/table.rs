@@ -123,9 +123,9 @@ pub const VERBS: &[Verb] = verbs! {
         "Allows the manager to start and stop resources." "web";
     "resource unmanage" "ID..." resource::unmanage,
         "Prevents the manager from starting and stopping resources; it still monitors them." "web";
-    "resource move" "ID [NODE] [--promoted]" constraint::relocate,
-        "Moves a resource to NODE, or away from its current node. The move leaves no constraint behind." "web b";
-    "resource ban" "ID [NODE] [--promoted]" constraint::ban,
+    "resource move" "ID [NODE] [--promoted] [--force]" constraint::relocate,
+        "Moves a resource to NODE, or away from its current node. The move leaves no constraint behind. A move to a copy that a verify found to differ needs --force." "web b";
+    "resource ban" "ID [NODE] [--promoted] [--force]" constraint::ban,
         "Bans a resource from a node until `resource clear`." "web a";
     "resource clear" "ID [NODE]" constraint::clear,
         "Removes the constraints that `move` and `ban` created." "web";
@@ -169,7 +169,7 @@ pub const VERBS: &[Verb] = verbs! {
     "constraint ref" "ID" constraint::references,
         "Shows the constraints that refer to a resource." "web";
 
-    "node standby" "NODE...|--all" node::standby,
+    "node standby" "NODE...|--all [--force]" node::standby,
         "Moves all resources off a node. The node keeps its vote." "a";
     "node unstandby" "NODE...|--all" node::unstandby,
         "Allows resources to run on a node again." "a";
@@ -262,7 +262,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Stops a service until it is enabled. This is the only way to leave the `failed` state." "web";
     "service stop" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Stop),
         "Stops a service until a node joins or leaves." "web";
-    "service relocate" "ID [NODE]" |draft, phrase| service::operate(draft, phrase, Operation::Relocate),
+    "service relocate" "ID [NODE] [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Relocate),
         "Moves a service to another node. If no other node can start it, it restarts on its current node." "web b";
     "service freeze" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Freeze),
         "Stops managing a service, even if the service or its node fails." "web";
@@ -446,9 +446,22 @@ fn no_command(words: &[String]) -> WordError {
 pub(super) fn follow(draft: &mut Draft, words: &[String]) -> Result<Outcome, WordError> {
     let (verb, count) = recognise(words)?;
     let mut phrase = Phrase::new(words, count, format!("{} {}", verb.path, verb.grammar));
+    if MOVES.contains(&verb.path) {
+        // The manager acts on it; see `is_unforced_move`.
+        phrase.flag("--force");
+    }
     let outcome = (verb.act)(draft, &mut phrase)?;
     phrase.end()?;
     Ok(outcome)
+}
+
+/// Commands that ask for a planned move.
+const MOVES: [&str; 4] = ["resource move", "resource ban", "node standby", "service relocate"];
+
+/// Whether the words ask for a planned move, without `--force`.
+#[must_use]
+pub fn is_unforced_move(words: &[String]) -> bool {
+    recognise(words).is_ok_and(|(verb, _)| MOVES.contains(&verb.path)) && !words.iter().any(|word| word == "--force")
 }
 
 /// What can be typed after these words, for people.
