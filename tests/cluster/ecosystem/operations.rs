@@ -80,15 +80,15 @@ fn replaced_disk_and_replaced_node_receive_the_data() {
 }
 
 #[test]
-fn verify_finds_a_corrupt_block_on_the_secondary_and_repair_restores_it() {
+fn verify_finds_a_corrupt_block_and_repair_restores_it() {
     let room = filled_cluster();
     room.both(r#"sed -i 's/shared-secret "/verify-alg sha256; &new/' /etc/drbd.d/data.res"#);
     room.follow(OPERATIONS, "Change replication settings");
-    let disk = File::options().write(true).open(room.disk(1 - room.serving())).unwrap();
+    let disk = File::options().write(true).open(room.disk(BRAVO)).unwrap();
     disk.write_all_at(&[9; 4096], 1 << 20).and_then(|()| disk.sync_all()).unwrap();
 
-    let status = room.follow(OPERATIONS, "Verify and repair");
-    assert!(status.contains("out-of-sync:4 "), "{status}");
+    let listing = room.follow(OPERATIONS, "Verify and repair");
+    assert!(listing.contains("4 KiB differ") && listing.contains("09 09"), "{listing}");
     room.follow(second_block("Verify and repair"), "");
     room.wait(ALPHA, "shimai status data --statistics | grep 'out-of-sync:0 '");
     assert_both_copies_intact(&room);
