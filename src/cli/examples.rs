@@ -26,6 +26,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai adjust --all-nodes data", "Apply it on both nodes of a cluster"),
     ("shimai resize data", "Grow the volume after enlarging the backing disks on both nodes"),
     ("shimai verify data", "Start comparing the two copies"),
+    ("shimai differences data", "See where the copies differ, and what each node has there"),
+    ("shimai repair data --from bravo", "Overwrite the differing blocks with those of the node bravo"),
     ("shimai split-brain show data", "See what each node wrote while they were disconnected"),
     ("shimai split-brain resolve data --keep alpha", "Keep the writes of the node alpha"),
     ("shimai connect data", "Reconnect a resource that is StandAlone"),

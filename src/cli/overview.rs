@@ -20,6 +20,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "adjust",
             "resize",
             "verify",
+            "differences",
+            "repair",
             "split-brain",
             "connect",
             "disconnect",
