@@ -13,7 +13,7 @@ services:
     volumes: ["/etc/drbd.d:/etc/drbd.d:ro", "/run/shimai:/run/shimai", "state:/var/lib/shimai"]
     cap_drop: [ALL]
     cap_add: [NET_ADMIN, NET_RAW]
-    # The usual profile forbids io_uring.
+    # The default profile forbids io_uring. With that profile shimai uses threads, which need more CPU time.
     security_opt: [seccomp=unconfined, "no-new-privileges:true"]
     ulimits: { memlock: -1 }
     # Podman starts no others at boot.

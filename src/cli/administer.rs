@@ -2,16 +2,17 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
 
 use super::arguments::{Arguments, Command, Events, Status};
-use super::client::{ClientError, ask};
+use super::client::{ClientError, ask, daemon_info};
 use super::configuration::path_for_daemon;
 use super::differences;
 use super::language::translated;
 use super::poll::polled;
 use super::progress::{Progress, ProgressLine};
 use crate::control::refusal::ConfigurationRefusal;
-use crate::control::status::{RenderOptions, ResourceStatus, json, proc_drbd, shell, text};
+use crate::control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
 use crate::control::{Request, Response, Verb};
 use crate::io::terminal::columns;
 
@@ -52,6 +53,7 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
         only_looks,
         is_prose,
         rendering: Rendering::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal()),
+        socket: arguments.common.socket(),
         out: io::stdout().lock(),
         err: io::stderr().lock(),
         progress: ProgressLine::on_stderr(width(io::stderr())),
@@ -103,10 +105,11 @@ impl Rendering {
         }
     }
 
-    pub(super) fn render(self, resources: &[ResourceStatus]) -> String {
+    /// For JSON it asks the daemon at `socket` for the facts that a status does not carry.
+    pub(super) fn render(self, resources: &[ResourceStatus], socket: &Path) -> String {
         match self {
             Self::Text(options) => text(resources, options),
-            Self::Json => json(resources),
+            Self::Json => json_with(resources, &daemon_info(socket)),
             Self::Shell => shell(resources),
             Self::ProcDrbd => proc_drbd(resources),
         }
@@ -121,6 +124,7 @@ struct Page<O, E, P> {
     only_looks: bool,
     is_prose: bool,
     rendering: Rendering,
+    socket: PathBuf,
     out: O,
     err: E,
     progress: ProgressLine<P>,
@@ -149,7 +153,7 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
                 let _ = self.progress.show(&Progress { sentence: &sentence, percent, rate_bytes_per_s, seconds_left });
                 return Ok(None);
             }
-            Response::Status(resources) => (self.rendering.render(&resources), None),
+            Response::Status(resources) => (self.rendering.render(&resources, &self.socket), None),
             Response::Text(lines) if self.is_prose => (translated(&lines) + "\n", None),
             Response::Text(lines) => (lines + "\n", None),
             Response::Done { sentence } => (sentence.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0)),
@@ -185,8 +189,6 @@ pub(super) fn width(terminal: impl AsFd) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::control::StateRefusal;
 
@@ -197,6 +199,7 @@ mod tests {
             only_looks: true,
             is_prose: true,
             rendering: Rendering::Text(RenderOptions::default()),
+            socket: PathBuf::new(),
             out: Vec::new(),
             err: Vec::new(),
             progress: ProgressLine::new(Vec::new(), false, 80),
@@ -265,6 +268,7 @@ mod tests {
                 only_looks: verb.only_looks(),
                 is_prose: true,
                 rendering: Rendering::Text(RenderOptions::default()),
+                socket: PathBuf::new(),
                 out: Closed,
                 err: Closed,
                 progress: ProgressLine::new(Closed, true, 80),

@@ -48,6 +48,8 @@ pub struct Common {
     /// Time limit for the command; by default 60 seconds, or none for commands that wait
     #[arg(long, global = true, value_name = "SECONDS")]
     pub timeout: Option<u64>,
+    #[command(flatten)]
+    pub(super) io: super::io_backend::IoOptions,
     /// A configuration that came from there.
     #[arg(skip)]
     pub(super) standard_input: StandardInput,

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::control::status::DaemonInfo;
 use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
 use crate::io::clock;
 
@@ -101,6 +102,16 @@ pub(super) fn answered(socket: &Path, request: Request, timeout: Duration) -> an
         }
     }
     Ok(lines)
+}
+
+/// Facts about the daemon's process. Empty if the daemon does not know the request or does not reply.
+pub(super) fn daemon_info(socket: &Path) -> DaemonInfo {
+    let mut request = Request::new(Verb::Version, None);
+    request.options.json = true;
+    match answered(socket, request, CHANGE_OF_STATE).as_deref() {
+        Ok([Response::Text(json), ..]) => serde_json::from_str(json).unwrap_or_default(),
+        _ => DaemonInfo::default(),
+    }
 }
 
 /// Words for the cluster manager.

@@ -78,6 +78,7 @@ fn sentence(error: &anyhow::Error) -> String {
 }
 
 fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
+    arguments.common.io.apply();
     match &arguments.command {
         Command::Help(typed) => return Ok(help::help(&typed.words)),
         Command::Manager(group) => {

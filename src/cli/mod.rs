@@ -48,6 +48,7 @@ pub mod groups;
 mod help;
 mod histogram;
 mod import;
+mod io_backend;
 pub mod language;
 mod manual;
 mod map;

@@ -42,7 +42,7 @@ fn look(arguments: &Arguments, request: &Request) -> anyhow::Result<String> {
     let rendering = Rendering::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal());
     let patience = arguments.common.timeout.map_or(PATIENCE, Duration::from_secs);
     let text = |response| match response {
-        Response::Status(resources) => rendering.render(&resources),
+        Response::Status(resources) => rendering.render(&resources, &arguments.common.socket()),
         Response::Text(lines) | Response::Done { sentence: Some(lines) } => translated(&lines) + "\n",
         _ => String::new(),
     };

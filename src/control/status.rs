@@ -5,6 +5,7 @@
 //!
 //! Sizes are in KiB except `size_sectors`, counters count since the resource came up.
 
+mod daemon_info;
 pub mod events;
 mod json;
 mod proc_drbd;
@@ -13,7 +14,9 @@ pub(crate) mod samples;
 mod shell;
 mod text;
 
+pub(crate) use daemon_info::DaemonInfo;
 pub use json::json;
+pub(crate) use json::json_with;
 pub use proc_drbd::proc_drbd;
 pub use shell::shell;
 pub use text::{RenderOptions, text};

@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum, value_parser};
 
 use super::telemetry::Collector;
 use crate::engine::{AllowedClient, NbdLimits};
+use crate::io::backend::{self, Preference};
 
 /// Runs replicated volumes and serves them over NBD.
 #[derive(Clone, Debug, Parser)]
@@ -115,11 +117,15 @@ pub struct Invocation {
     /// Serve all resources over NBD on this one TCP port, each by its export name (recommended over --nbd-listen)
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_SHARED_LISTEN", conflicts_with = "arbiter")]
     pub nbd_shared_listen: Option<SocketAddr>,
+    /// How to perform I/O; auto, the default, uses io_uring where the kernel allows it, and otherwise epoll and disk threads
+    #[arg(long, value_name = "BACKEND", env = backend::VARIABLE)]
+    #[arg(value_parser = PossibleValuesParser::new(Preference::NAMES).try_map(|name| name.parse::<Preference>()))]
+    pub io_backend: Option<Preference>,
 }
 
 impl From<Arguments> for Invocation {
     fn from(arguments: Arguments) -> Self {
-        Self { arguments, nbd_shared_listen: None }
+        Self { arguments, nbd_shared_listen: None, io_backend: None }
     }
 }
 
@@ -152,6 +158,6 @@ mod tests {
 
     #[test]
     fn the_definitions_are_consistent() {
-        Arguments::command().debug_assert();
+        Invocation::command().debug_assert();
     }
 }

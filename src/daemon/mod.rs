@@ -27,6 +27,7 @@ mod events;
 mod files;
 mod http;
 mod identifiers;
+mod io_backend;
 mod journal;
 mod life;
 mod log_filter;

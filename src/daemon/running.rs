@@ -116,6 +116,10 @@ impl Running {
         self.handle.name()
     }
 
+    pub(super) fn io_backend(&self) -> crate::io::backend::Backend {
+        self.handle.io_backend()
+    }
+
     /// What it runs with.
     pub(super) fn resource(&self) -> Resource {
         self.configured().used.clone()

@@ -29,7 +29,7 @@ use super::operate;
 use super::server;
 use super::telemetry;
 use crate::engine::shared_port::SharedPort;
-use crate::io::{descriptor_limit, listeners, unix};
+use crate::io::{backend, descriptor_limit, listeners, unix};
 
 /// Time for the answer to `shutdown` to reach its asker.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
@@ -116,12 +116,17 @@ fn end_with(parent: i32) -> anyhow::Result<()> {
 }
 
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
-    let Invocation { arguments, nbd_shared_listen } = invocation;
+    let Invocation { arguments, nbd_shared_listen, io_backend } = invocation;
+    io_backend.into_iter().for_each(backend::prefer);
     let passed = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
     arguments.parent.map_or(Ok(()), end_with)?;
     // The usual limit is for programs that use `select`, and less than the clients of ten resources need.
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("the limit of open files stays as it is: {error}");
+    }
+    // An arbiter has no data path.
+    if !arguments.arbiter {
+        backend::select().context("io_uring cannot be set up")?;
     }
     let name = match &arguments.node {
         Some(name) => name.clone(),

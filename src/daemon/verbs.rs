@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::differences::{self, Subcommand};
+use super::io_backend;
 use super::node::Node;
 use super::problem::Problem;
 use super::server::Out;
@@ -66,6 +67,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
             out.say(Response::Text(serde_json::to_string(&*report).expect("a report has text for keys"))).await;
         }
         Verb::DrillPassed => lookout::note_drill(node).await,
+        Verb::Version if request.options.json => out.say(io_backend::describe(node)).await,
         Verb::Version => out.say(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
         Verb::Shutdown => operate::shut_down(node, out).await,
         Verb::Events => events::watch(node, request, out).await?,
@@ -112,7 +114,7 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
         (*wait_after_sb, "wait_after_sb", is_one_of(&[V::WaitConnect, V::WaitSync])),
         (*no_undo, "no_undo", is_one_of(&[V::Connect, V::SplitBrainResolve])),
         (*all, "all", is_one_of(&[V::SplitBrainShow])),
-        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList, V::Events])),
+        (*json, "json", is_one_of(&[V::SplitBrainShow, V::CheckpointCreate, V::CheckpointList, V::Events, V::Version])),
         (
             checkpoint.is_some(),
             "checkpoint",

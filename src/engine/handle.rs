@@ -19,6 +19,7 @@ use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
+use crate::io::backend::Backend;
 use crate::io::clock;
 use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
@@ -196,6 +197,7 @@ pub struct ResourceHandle {
     name: String,
     post: Post,
     next_command: AtomicU64,
+    io_backend: Backend,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -234,8 +236,14 @@ impl ResourceHandle {
             .spawn(move || run(spec, extensions, theirs, &ready))
             .map_err(system("start a thread"))?;
         // An error of `recv` means that the thread died before it said anything.
-        started.recv().map_err(|_| EngineError::NotRunning)??;
-        Ok(Self { name, post, next_command: AtomicU64::new(1), thread: Some(thread) })
+        let io_backend = started.recv().map_err(|_| EngineError::NotRunning)??;
+        Ok(Self { name, post, next_command: AtomicU64::new(1), io_backend, thread: Some(thread) })
+    }
+
+    /// The back end that performs the resource's I/O.
+    #[must_use]
+    pub fn io_backend(&self) -> Backend {
+        self.io_backend
     }
 
     /// The resource's name.
@@ -442,7 +450,7 @@ impl Drop for ResourceHandle {
 }
 
 /// The life of the thread. `Post::close` also runs when it panics, so that nobody waits for ever.
-fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sender<Result<(), EngineError>>) {
+fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sender<Result<Backend, EngineError>>) {
     struct CloseAtEnd(Post);
     impl Drop for CloseAtEnd {
         fn drop(&mut self) {
@@ -461,7 +469,7 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
         Ok(resource) => resource,
         Err(error) => return drop(ready.send(Err(error))),
     };
-    let _ = ready.send(Ok(()));
+    let _ = ready.send(Ok(resource.io_backend()));
     if let Err(error) = resource.run() {
         tracing::error!(%error, "the resource's thread ends");
     }

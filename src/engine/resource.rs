@@ -45,6 +45,7 @@ use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
+use crate::io::backend::Backend;
 use crate::io::block_file::Punted;
 use crate::io::buffer::BufferPool;
 use crate::io::clock;
@@ -181,6 +182,10 @@ impl ResourceLoop {
             post,
             spec,
         })
+    }
+
+    pub(super) fn io_backend(&self) -> Backend {
+        self.ring.backend()
     }
 
     /// Runs until somebody stops it.

@@ -23,6 +23,7 @@ mod fencing;
 mod harness;
 mod hostile;
 mod huge;
+mod io_backend;
 mod lifecycle;
 mod link;
 mod names;

@@ -134,7 +134,9 @@ impl Manager {
         let mut command = tool("nsenter");
         command.args(["--target", self.process.trim(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
         let path = format!("PATH={}:/usr/sbin:/usr/bin:/sbin:/bin", self.folder.join("bin").display());
-        command.args(["env", "-i", "HOME=/", "LC_ALL=C.UTF-8", &path]).args(words);
+        command.args(["env", "-i", "HOME=/", "LC_ALL=C.UTF-8", &path]);
+        command.args(std::env::var("SHIMAI_IO_BACKEND").map(|backend| format!("SHIMAI_IO_BACKEND={backend}")));
+        command.args(words);
         command
     }
 

@@ -78,6 +78,7 @@ const GROUPS: &[Group] = &[
             ("corosync", &["/usr/sbin/corosync"]),
             ("pcs", &["/usr/sbin/pcs"]),
             ("util-linux-extra", &["/usr/bin/fincore"]),
+            ("strace", &["/usr/bin/strace"]),
             ("systemd", &["/usr/bin/systemd-socket-activate"]),
             ("dbus", &["/lib/systemd/system/dbus.service"]),
             ("curl", &["/usr/bin/curl"]),

@@ -1,12 +1,15 @@
 //! Large, offline work on files: reading, writing and zeroing ranges. For making and restoring metadata and for blank
 //! tests; never for a store that a ring serves at the same time.
 //!
-//! Runs on tokio-uring, whose operations cannot be cancelled: a dropped future leaves its transfer running. So every
+//! Runs on tokio-uring, or on tokio's blocking threads where [`backend`] selects threads. Operations cannot be
+//! cancelled on either: a dropped future leaves its transfer running. So every
 //! piece of a range is a task of its own, at most `DEPTH` are in flight, and after an error the rest is still waited
 //! for. Do not put these futures into a `select!` or a time limit; call them from [`run`], to their end.
 //!
 //! With a store opened for O_DIRECT, offsets and lengths must be multiples of its alignment; the buffers here always are
 //! aligned. Writing is not durable before [`sync`].
+
+mod file;
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,9 +18,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio_uring::buf::{IoBuf, IoBufMut};
-use tokio_uring::fs::File;
 
+use self::file::File;
+use super::backend;
 use super::block_file::BlockFile;
 use super::buffer::{AlignedBuffer, BufferPool};
 
@@ -62,10 +65,22 @@ pub enum BulkError {
 /// Runs bulk work on this thread until it is done. Must not be called from within an async runtime.
 ///
 /// # Errors
-/// The kernel has no io_uring or forbids it.
+/// io_uring is forced and unavailable, or the process has no descriptors left.
 pub fn run<F: Future>(work: F) -> Result<F::Output, BulkError> {
-    let runtime = tokio_uring::Runtime::new(&tokio_uring::builder()).map_err(BulkError::Setup)?;
-    Ok(runtime.block_on(work))
+    match backend::try_uring(|_| tokio_uring::Runtime::new(&tokio_uring::builder())).map_err(BulkError::Setup)? {
+        Some(runtime) => Ok(runtime.block_on(work)),
+        None => run_on_threads(work),
+    }
+}
+
+fn run_on_threads<F: Future>(work: F) -> Result<F::Output, BulkError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(DEPTH).thread_name("bulk").build();
+    Ok(tokio::task::LocalSet::new().block_on(&runtime.map_err(BulkError::Setup)?, ON_THREADS.scope((), work)))
+}
+
+tokio::task_local! {
+    /// Set for work that `run_on_threads` runs.
+    static ON_THREADS: ();
 }
 
 /// Reads a whole range into one buffer.
@@ -132,8 +147,7 @@ pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkE
     if range.is_empty() {
         return Ok(());
     }
-    let flags = libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
-    match opened.file.fallocate(range.start, range.end - range.start, flags).await {
+    match opened.file.zero(range.start, range.end - range.start).await {
         Ok(()) => return Ok(()),
         Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENODEV | libc::ENOSYS)) => (),
         Err(source) => return Err(opened.fail("zero", range.start, source)),
@@ -174,7 +188,7 @@ where
         while goes_on && next < range.end && in_flight.len() < DEPTH {
             let piece = next..range.end.min(next.saturating_add(PIECE_BYTES));
             next = piece.end;
-            in_flight.push_back((piece.start, tokio_uring::spawn(begin(piece))));
+            in_flight.push_back((piece.start, tokio::task::spawn_local(begin(piece))));
         }
         let Some((offset, task)) = in_flight.pop_front() else { return result };
         match task.await {
@@ -205,21 +219,20 @@ impl Opened {
             return Err(BulkError::Unaligned { path, start: range.start, end: range.end, alignment });
         }
         let duplicate: io::Result<OwnedFd> = file.descriptor().as_fd().try_clone_to_owned();
+        let wrap = if ON_THREADS.try_with(|()| ()).is_ok() { File::on_threads } else { File::on_uring };
         match duplicate {
-            Ok(fd) => Ok(Self { file: Rc::new(File::from_std(fd.into())), path: path.into() }),
+            Ok(fd) => Ok(Self { file: Rc::new(wrap(fd)), path: path.into() }),
             Err(source) => Err(BulkError::Transfer { path, action: "share", offset: range.start, source }),
         }
     }
 
     async fn read(&self, pool: &BufferPool, piece: Range<u64>) -> Result<AlignedBuffer, BulkError> {
         let buffer = pool.take(position(piece.end - piece.start));
-        let (result, buffer) = self.file.read_exact_at(buffer, piece.start).await;
-        result.map(|()| buffer).map_err(|source| self.fail("read", piece.start, source))
+        self.file.read_exact_at(buffer, piece.start).await.map_err(|source| self.fail("read", piece.start, source))
     }
 
     async fn write(&self, offset: u64, bytes: Bytes) -> Result<(), BulkError> {
-        let (result, _) = self.file.write_all_at(Lent(bytes), offset).await;
-        result.map_err(|source| self.fail("write", offset, source))
+        self.file.write_all_at(bytes, offset).await.map_err(|source| self.fail("write", offset, source))
     }
 
     fn fail(&self, action: &'static str, offset: u64, source: io::Error) -> BulkError {
@@ -230,50 +243,6 @@ impl Opened {
 /// A length within one piece or one buffer in memory.
 fn position(bytes: u64) -> usize {
     usize::try_from(bytes).expect("what is in memory has a length in memory")
-}
-
-// SAFETY: the address stays the same while the buffer is moved, and the `len` bytes from it are initialised and owned.
-unsafe impl IoBuf for AlignedBuffer {
-    fn stable_ptr(&self) -> *const u8 {
-        self.start()
-    }
-
-    fn bytes_init(&self) -> usize {
-        self.len()
-    }
-
-    fn bytes_total(&self) -> usize {
-        self.len()
-    }
-}
-
-// SAFETY: as above, and the buffer has one owner.
-unsafe impl IoBufMut for AlignedBuffer {
-    fn stable_mut_ptr(&mut self) -> *mut u8 {
-        self.start()
-    }
-
-    unsafe fn set_init(&mut self, _position: usize) {
-        // All bytes are initialised from the beginning.
-    }
-}
-
-/// Bytes lent to the kernel for a write.
-struct Lent(Bytes);
-
-// SAFETY: `Bytes` points to memory that neither moves nor changes while a clone of it exists.
-unsafe impl IoBuf for Lent {
-    fn stable_ptr(&self) -> *const u8 {
-        self.0.as_ptr()
-    }
-
-    fn bytes_init(&self) -> usize {
-        self.0.len()
-    }
-
-    fn bytes_total(&self) -> usize {
-        self.0.len()
-    }
 }
 
 #[cfg(test)]
@@ -292,6 +261,12 @@ mod tests {
         BlockFile::open(directory.path().join(name), mode).unwrap()
     }
 
+    /// Runs the work on the selected back end, and then on threads.
+    fn on_each_backend(work: impl AsyncFn()) {
+        run(work()).unwrap();
+        run_on_threads(work()).unwrap();
+    }
+
     #[test]
     fn what_is_written_is_read_and_the_rest_stays_zero() {
         for direct in [false, true] {
@@ -299,7 +274,7 @@ mod tests {
             let file = store(&directory, "a", direct);
             let bytes: Vec<u8> = (0..3 << 20).map(|index: u32| (index / 7) as u8).collect();
             let bytes = Bytes::from(bytes);
-            run(async {
+            on_each_backend(async || {
                 write_range(&file, 4096, bytes.clone()).await.unwrap();
                 sync(&file).await.unwrap();
                 assert_eq!(read_range(&file, 4096..4096 + (3 << 20)).await.unwrap()[..], bytes[..]);
@@ -307,8 +282,7 @@ mod tests {
                 assert!(!is_zero(&read_range(&file, 0..SIZE).await.unwrap()));
                 zero_range(&file, 4096..SIZE).await.unwrap();
                 assert!(is_zero(&read_range(&file, 0..SIZE).await.unwrap()));
-            })
-            .unwrap();
+            });
         }
     }
 
@@ -316,12 +290,11 @@ mod tests {
     fn the_end_of_the_file_and_unaligned_ranges_are_errors() {
         let directory = tempfile::tempdir().unwrap();
         let (buffered, direct) = (store(&directory, "a", false), store(&directory, "b", true));
-        run(async {
+        on_each_backend(async || {
             assert!(matches!(read_range(&buffered, 0..SIZE + 1).await, Err(BulkError::Transfer { .. })));
             if direct.is_direct() {
                 assert!(matches!(read_range(&direct, 1..513).await, Err(BulkError::Unaligned { .. })));
             }
-        })
-        .unwrap();
+        });
     }
 }

@@ -12,7 +12,7 @@ const NANOSECONDS_PER_SECOND: u64 = 1_000_000_000;
 /// The instant of this call.
 #[must_use]
 pub fn now() -> Instant {
-    let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every kernel that has io_uring has CLOCK_BOOTTIME");
+    let time = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("every supported kernel has CLOCK_BOOTTIME");
     let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);
     let nanoseconds = u64::try_from(time.tv_nsec()).unwrap_or(0);
     Instant::from_nanos(seconds.saturating_mul(NANOSECONDS_PER_SECOND).saturating_add(nanoseconds))

@@ -3,7 +3,7 @@
 //! An operation in flight holds a clone, so the number cannot be closed and reused for something else under it.
 
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// What a descriptor names, as far as operations differ by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +95,23 @@ impl Descriptor {
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        Identity(Arc::downgrade(&self.0))
+    }
+}
+
+/// Recognizes a [`Descriptor`] without keeping it open. Its number is not enough, because the kernel reuses numbers.
+pub(crate) struct Identity(Weak<Inner>);
+
+impl Identity {
+    pub(crate) fn is(&self, descriptor: &Descriptor) -> bool {
+        std::ptr::eq(self.0.as_ptr(), Arc::as_ptr(&descriptor.0))
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.strong_count() == 0
     }
 }
 

@@ -1,8 +1,8 @@
 //! Buffers and descriptors: everything that asks the kernel for something, and all the unsafe code there is.
 //!
 //! The data path is one [`ring::Ring`] per thread, which owns every buffer and descriptor of an operation until the
-//! kernel has given it back; aligned memory comes from a [`buffer::BufferPool`]. Offline and bulk work runs on
-//! tokio-uring in [`bulk`], which owns no sockets. What moves between threads goes through a [`wake::Mailbox`].
+//! kernel has given it back; aligned memory comes from a [`buffer::BufferPool`]. Offline and bulk work runs in
+//! [`bulk`], which owns no sockets. Both use io_uring or threads, as [`backend`] selects. What moves between threads goes through a [`wake::Mailbox`].
 //!
 //! Invariants: memory given to the kernel is neither freed nor touched before its completion; no error of the kernel
 //! panics; durability is always an explicit fsync, never a flag on a write (some file systems ignore the flag).
@@ -13,6 +13,7 @@
 #![allow(unsafe_code, reason = "the one crate that passes buffers and descriptors to the kernel")]
 
 pub mod alarm;
+pub mod backend;
 pub mod block_file;
 pub mod buffer;
 pub mod bulk;

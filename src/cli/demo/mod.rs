@@ -17,7 +17,7 @@ mod timeline;
 
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 
 use self::load::{BLOCK_BYTES, Load, Verdict};
 use self::pair::{ALICE, BOB, NodeName, Pair};
@@ -35,6 +35,10 @@ const EXIT_LOST: u8 = 42;
 
 /// Runs the demonstration.
 pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
+    // The daemons log this too, but their logs are removed with the demo's files.
+    if let Some(reason) = crate::io::backend::select().context("io_uring cannot be set up")?.fallback_reason {
+        remark!("io_uring is unavailable, using epoll and disk threads instead: {reason}");
+    }
     if options.cluster {
         return cluster::demo(&options.manner, options.flaw);
     }

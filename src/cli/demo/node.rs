@@ -13,6 +13,7 @@ use super::pause;
 use crate::cli::client::answered;
 use crate::control::{Request, Response, Verb};
 use crate::engine::offline::{MetadataPlace, NewMetadata, create_md};
+use crate::io::backend;
 use crate::io::block_file::{BlockFile, Create, Mode};
 use crate::metadata::layout::{Format, Placement};
 
@@ -86,6 +87,7 @@ impl Node<'_> {
             .arg("--state-dir")
             .arg(self.run_dir().join("state"))
             .args(["--nbd-listen", nbd_listen])
+            .env(backend::VARIABLE, backend::preference()?.name())
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

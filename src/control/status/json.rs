@@ -1,9 +1,9 @@
-//! `status --json`: DRBD 9's keys in DRBD 9's order, and `nbd` besides.
+//! `status --json`: DRBD 9's keys in DRBD 9's order, and `io-backend` and `nbd` besides.
 //!
 //! An array with one object a resource; the brackets and the commas between objects stand on lines of their own, which
 //! line-oriented readers rely on.
 
-use super::{PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
+use super::{DaemonInfo, PathStatus, PeerStatus, PeerVolumeStatus, ResourceStatus, SyncStatus, VolumeStatus};
 use crate::model::state::ConnectionState;
 use core::net::SocketAddr;
 use serde::Serialize;
@@ -11,11 +11,18 @@ use serde::Serialize;
 /// The array, with a line feed at the end.
 #[must_use]
 pub fn json(resources: &[ResourceStatus]) -> String {
+    json_with(resources, &DaemonInfo::default())
+}
+
+/// As [`json`], with what is known about the daemon.
+pub(crate) fn json_with(resources: &[ResourceStatus], daemon: &DaemonInfo) -> String {
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
     let objects: Vec<String> = sorted
         .into_iter()
-        .map(|resource| serde_json::to_string_pretty(&Resource::of(resource)).expect("string keys and plain values"))
+        .map(|resource| {
+            serde_json::to_string_pretty(&Resource::of(resource, daemon)).expect("string keys and plain values")
+        })
         .collect();
     if objects.is_empty() { "[\n]\n".into() } else { format!("[\n{}\n]\n", objects.join("\n,\n")) }
 }
@@ -33,12 +40,14 @@ struct Resource<'a> {
     suspended_quorum: bool,
     force_io_failures: bool,
     write_ordering: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    io_backend: Option<&'a str>,
     devices: Vec<Device<'a>>,
     connections: Vec<Connection<'a>>,
 }
 
 impl<'a> Resource<'a> {
-    fn of(status: &'a ResourceStatus) -> Self {
+    fn of(status: &'a ResourceStatus, daemon: &'a DaemonInfo) -> Self {
         Self {
             name: &status.name,
             node_id: status.node_id,
@@ -50,6 +59,7 @@ impl<'a> Resource<'a> {
             suspended_quorum: false,
             force_io_failures: false,
             write_ordering: &status.write_ordering,
+            io_backend: daemon.io_backends.get(&status.name).map(String::as_str),
             devices: status.volumes.iter().map(Device::of).collect(),
             connections: status.peers.iter().map(|peer| Connection::of(peer, status)).collect(),
         }

@@ -16,9 +16,7 @@
 
 use std::io;
 
-use io_uring::squeue::{Entry, Flags};
-
-use super::files::FileTable;
+use super::calls::{Call, DiskCall, Submission};
 use super::helper::Job;
 use super::operation::{Operation, Outcome, RingError};
 use super::pinned::{FreeList, Pinned};
@@ -56,23 +54,6 @@ pub(super) enum Step {
     Help(Job),
     /// It has ended.
     Finished(Result<Outcome, RingError>),
-}
-
-/// What goes into the queue for one stage.
-pub(super) struct Entries {
-    pub(super) first: Entry,
-    /// Begins when the first has succeeded (or, a timeout, limits it).
-    pub(super) linked: Option<Entry>,
-}
-
-impl Entries {
-    pub(super) fn one(first: Entry) -> Self {
-        Self { first, linked: None }
-    }
-
-    pub(super) fn pair(first: Entry, linked: Entry) -> Self {
-        Self { first: first.flags(Flags::IO_LINK), linked: Some(linked) }
-    }
 }
 
 pub(super) struct Flight {
@@ -128,25 +109,21 @@ impl Flight {
         self.operation
     }
 
-    /// Makes the entries for the next stage. The caller puts both into the queue, together.
-    pub(super) fn prepare(&mut self, user_data: u64, files: &FileTable, free: &mut FreeList) -> Entries {
-        assert_eq!(self.pending, 0, "entries are made only when the kernel owes none");
+    /// Makes the calls for the next stage. The caller must give them to the driver.
+    pub(super) fn prepare(&mut self, user_data: u64, free: &mut FreeList) -> Submission<'_> {
+        assert_eq!(self.pending, 0, "calls are made only when no result is outstanding");
         self.main = None;
         self.linked = None;
         self.linked_in_order = false;
-        let mut entries = match self.stage {
-            Stage::Main => self.main_entries(files, free),
-            Stage::Sync => Entries::one(self.sync_entry(files)),
-            Stage::Ready => Entries::one(self.ready_entry(files)),
+        let (call, linked) = match self.stage {
+            Stage::Main => self.main_calls(free),
+            Stage::Sync => (Call::Disk(DiskCall::Sync { data_only: true }), None),
+            Stage::Ready => (self.ready_call(), None),
         };
-        entries.first = entries.first.user_data(user_data);
-        entries.linked = entries.linked.map(|entry| entry.user_data(user_data | LINKED));
-        if self.retries > 0 && self.is_disk() {
-            // The file system would not do it without blocking: let a worker thread block.
-            entries.first = entries.first.flags(Flags::ASYNC);
-        }
-        self.pending = if entries.linked.is_some() { 2 } else { 1 };
-        entries
+        self.is_quiet = false;
+        self.pending = if linked.is_some() { 2 } else { 1 };
+        let needs_worker = self.retries > 0 && self.is_disk();
+        Submission { user_data, descriptor: self.descriptor(), call, linked, needs_worker }
     }
 
     /// Takes in one completion.
@@ -170,9 +147,9 @@ impl Flight {
         }
     }
 
-    /// The shared descriptor it works on.
-    pub(super) fn file(&self) -> &Descriptor {
-        match &self.operation {
+    /// The shared descriptor it works on, if it has one.
+    fn descriptor(&self) -> Option<&Descriptor> {
+        Some(match &self.operation {
             Operation::ReadAt { file, .. }
             | Operation::WriteAt { file, .. }
             | Operation::Fsync { file, .. }
@@ -189,10 +166,8 @@ impl Flight {
             | Operation::Shutdown { socket, .. } => socket,
             Operation::Accept { listener } => listener,
             Operation::PollAdd { descriptor, .. } => descriptor,
-            Operation::Timeout { .. } | Operation::Cancel { .. } | Operation::Close { .. } => {
-                unreachable!("only operations on a shared descriptor ask for it")
-            }
-        }
+            Operation::Timeout { .. } | Operation::Cancel { .. } | Operation::Close { .. } => return None,
+        })
     }
 
     /// The means for the next part of a `WriteZeroes`, and its length.

@@ -9,12 +9,13 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 
 use super::operation::{OpKey, Outcome};
+use super::worker;
 use crate::descriptor::{Descriptor, checked};
 use crate::holes;
 use crate::wake::{Mailbox, Waker};
 
 /// `_IO(0x12, 119)` of linux/fs.h.
-const BLKDISCARD: libc::Ioctl = 0x1277;
+pub(super) const BLKDISCARD: libc::Ioctl = 0x1277;
 
 /// What the thread can do.
 pub(super) enum Job {
@@ -33,7 +34,7 @@ impl Helper {
     pub(super) fn start(capacity: usize) -> io::Result<Self> {
         let answers = Mailbox::new(capacity)?;
         let (jobs, queue) = mpsc::channel();
-        let thread = std::thread::Builder::new().name("ring-helper".into()).spawn({
+        let thread = worker::spawn("ring-helper", {
             let answers = answers.clone();
             move || serve(&queue, &answers)
         })?;

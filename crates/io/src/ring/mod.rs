@@ -1,4 +1,7 @@
-//! One io_uring of one thread: operations go in as values that own their buffers, and come out whole.
+//! The I/O queue of one thread: operations go in as values that own their buffers, and come out whole.
+//!
+//! A ring runs on one of two back ends (see [`backend`]): io_uring, or epoll with a pool of disk threads. A back end only
+//! performs single system calls. Short transfers, durability and fallbacks are decided here, in the same way for both.
 //!
 //! ```text
 //!  push ──> [queue, or backlog while it is full] ── submit_and_wait: one system call ──> kernel
@@ -21,8 +24,8 @@
 //!
 //! Not here: what the operations are for, and in which order they must be begun.
 
-mod entries;
-mod files;
+mod calls;
+mod driver;
 mod flight;
 mod helper;
 mod judge;
@@ -31,24 +34,27 @@ mod operation;
 mod pinned;
 #[cfg(test)]
 mod tests;
+mod threads;
+pub(super) mod uring;
 mod validate;
+mod worker;
 
 use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use io_uring::types::{CancelBuilder, SubmitArgs, Timespec};
-use io_uring::{EnterFlags, IoUring, opcode};
 use slab::Slab;
 
-use self::files::FileTable;
+use self::calls::{Call, SocketCall, Submission};
+use self::driver::Driver;
 use self::flight::{Flight, LINKED, Step};
 use self::helper::{Helper, Job};
 pub use self::now::receive_now;
 pub use self::operation::{Completion, FallocateMode, OpKey, Operation, Outcome, Pieces, Refused, RingError, Span};
 use self::pinned::FreeList;
 use self::validate::why_invalid;
+use crate::backend::{self, Backend};
 use crate::descriptor::Descriptor;
 
 /// How many operations a ring holds at once, queued or in flight. More than a disk or a socket gains from, so callers have
@@ -64,9 +70,9 @@ const IGNORED: u64 = u64::MAX;
 /// User data of the poll on the helper's answers.
 const HELPER: u64 = u64::MAX - 1;
 
-/// An io_uring and the operations in it. Belongs to the thread that made it.
+/// A back end and the operations in it. Belongs to the thread that made it.
 pub struct Ring {
-    ring: IoUring,
+    driver: Driver,
     flights: Slab<Flight>,
     next_generation: u32,
     /// Flights that wait for room in the queue, in order.
@@ -76,7 +82,6 @@ pub struct Ring {
     quiet: u32,
     /// Completions of the kernel being handled; kept to be used again.
     reaped: Vec<(u64, i32)>,
-    files: FileTable,
     free: FreeList,
     helper: Option<Helper>,
     /// Nothing new is begun.
@@ -88,6 +93,7 @@ pub struct Ring {
 impl std::fmt::Debug for Ring {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Ring")
+            .field("backend", &self.backend())
             .field("operations", &self.len())
             .field("backlog", &self.backlog.len())
             .finish_non_exhaustive()
@@ -98,22 +104,27 @@ impl Ring {
     /// A ring whose queue has `entries` places (a power of two is best; more operations than that wait in a backlog).
     ///
     /// # Errors
-    /// The kernel has no io_uring or forbids it.
+    /// io_uring is forced and unavailable, or the process has no descriptors or memory left.
     pub fn new(entries: u32) -> Result<Self, RingError> {
-        set_up(entries.max(2)).map(Self::over).map_err(RingError::Setup)
+        let uring = backend::try_uring(|features| Driver::uring(entries, features)).map_err(RingError::Setup)?;
+        uring.map_or_else(Driver::threads, Ok).map(Self::over)
     }
 
-    fn over(ring: IoUring) -> Self {
-        let files = FileTable::new(&ring);
+    /// The back end that performs this ring's operations.
+    #[must_use]
+    pub fn backend(&self) -> Backend {
+        self.driver.backend()
+    }
+
+    fn over(driver: Driver) -> Self {
         Self {
-            ring,
+            driver,
             flights: Slab::new(),
             next_generation: 0,
             backlog: VecDeque::new(),
             finished: Vec::new(),
             quiet: 0,
             reaped: Vec::new(),
-            files,
             free: FreeList::default(),
             helper: None,
             closing: false,
@@ -127,7 +138,7 @@ impl Ring {
     /// # Errors
     /// The kernel refused.
     pub fn register(&mut self, descriptor: &Descriptor) -> io::Result<bool> {
-        self.files.register(&self.ring, descriptor)
+        self.driver.register(descriptor)
     }
 
     /// Undoes [`register`](Self::register). Operations in flight go on.
@@ -137,10 +148,10 @@ impl Ring {
     pub fn unregister(&mut self, descriptor: &Descriptor) -> io::Result<()> {
         // Entries in the queue name the slot, so they have to be with the kernel before it is emptied.
         self.flush_queue().map_err(io::Error::other)?;
-        if !self.ring.submission().is_empty() {
+        if self.driver.has_queued() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        self.files.unregister(&self.ring, descriptor)
+        self.driver.unregister(descriptor)
     }
 
     /// How many operations have not completed yet.
@@ -184,7 +195,7 @@ impl Ring {
     /// As for `push`.
     pub fn send_quietly(&mut self, socket: Descriptor, pieces: Pieces, tag: u64) -> Result<OpKey, Refused> {
         // One that has to wait for a place would be counted behind the caller's back.
-        let is_quiet = self.backlog.is_empty() && self.has_room();
+        let is_quiet = self.backlog.is_empty() && self.driver.has_room();
         self.insert(Operation::SendMsg { socket, pieces }, tag, is_quiet)
     }
 
@@ -218,15 +229,15 @@ impl Ring {
     /// The kernel refused; nothing has been lost, but the ring is of no more use.
     pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> Result<(), RingError> {
         self.drain_backlog()?;
-        let has_completions = !self.finished.is_empty() || self.ring.completion().len() > self.quiet as usize;
+        let has_completions = !self.finished.is_empty() || self.driver.completed() > self.quiet as usize;
         let nothing_to_wait_for = timeout.is_none() && self.flights.len() == self.quiet as usize;
-        if has_completions && self.ring.submission().is_empty() {
+        if has_completions && !self.driver.has_queued() {
             return Ok(());
         }
         if has_completions || nothing_to_wait_for || timeout == Some(Duration::ZERO) {
-            self.enter(0, None)
+            self.driver.enter(0, None)
         } else {
-            self.enter(self.quiet + 1, timeout)
+            self.driver.enter(self.quiet + 1, timeout)
         }
     }
 
@@ -259,17 +270,11 @@ impl Ring {
 
     /// Puts a flight's next entries into the queue, or the flight into the backlog.
     fn begin(&mut self, key: OpKey) {
-        if self.backlog.is_empty() && self.has_room() {
+        if self.backlog.is_empty() && self.driver.has_room() {
             self.queue(key);
         } else {
             self.backlog.push_back(key);
         }
-    }
-
-    /// Whether a pair of linked entries fits the queue: they must go to the kernel in one enter.
-    fn has_room(&mut self) -> bool {
-        let queue = self.ring.submission();
-        queue.capacity() - queue.len() >= 2
     }
 
     fn queue(&mut self, key: OpKey) {
@@ -279,22 +284,18 @@ impl Ring {
             let error = flight.cancellation();
             return self.finish(key, Err(error));
         }
-        let entries = flight.prepare(key.user_data(), &self.files, &mut self.free);
-        self.quiet += u32::from(std::mem::take(&mut flight.is_quiet));
-        let mut queue = self.ring.submission();
-        // SAFETY: what the entries point to is owned by the flight (see `entries`), which stays in the table until
-        // `pending` completions have been reaped; descriptors are held by the operation or the table of files.
-        let pushed = unsafe {
-            queue.push(&entries.first).is_ok() && entries.linked.is_none_or(|entry| queue.push(&entry).is_ok())
-        };
-        assert!(pushed, "room was checked before");
+        self.quiet += u32::from(flight.is_quiet);
+        let submission = flight.prepare(key.user_data(), &mut self.free);
+        // SAFETY: the memory and the descriptor that the calls name are owned by the flight (see `calls`), which stays in
+        // the table until `pending` results have been reaped.
+        unsafe { self.driver.push(&submission) };
     }
 
     fn drain_backlog(&mut self) -> Result<(), RingError> {
         while !self.backlog.is_empty() {
-            if !self.has_room() {
+            if !self.driver.has_room() {
                 self.flush_queue()?;
-                if !self.has_room() {
+                if !self.driver.has_room() {
                     // The kernel takes no more before completions are reaped.
                     return Ok(());
                 }
@@ -308,35 +309,13 @@ impl Ring {
 
     /// Gives the queue to the kernel without waiting.
     fn flush_queue(&mut self) -> Result<(), RingError> {
-        if self.ring.submission().is_empty() { Ok(()) } else { self.enter(0, None) }
-    }
-
-    fn enter(&mut self, want: u32, timeout: Option<Duration>) -> Result<(), RingError> {
-        let count = u32::try_from(self.ring.submission().len()).expect("a queue is shorter than that");
-        let time = timeout.map(Timespec::from);
-        let mut arguments = SubmitArgs::new();
-        if let Some(time) = &time {
-            arguments = arguments.timespec(time);
-        }
-        // Always with GETEVENTS: a ring with deferred task work completes nothing without it.
-        let flags = (EnterFlags::GETEVENTS | EnterFlags::EXT_ARG).bits();
-        // SAFETY: the arguments and the time they point to live until the call returns; the entries in the queue were
-        // justified when they were pushed.
-        let result = unsafe { self.ring.submitter().enter(count, want, flags, Some(&arguments)) };
-        match result {
-            Ok(_) => Ok(()),
-            Err(error) => match error.raw_os_error() {
-                // Time is over; a signal; completions must be reaped first; short of memory for the moment.
-                Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),
-                _ => Err(RingError::Enter(error)),
-            },
-        }
+        if self.driver.has_queued() { self.driver.enter(0, None) } else { Ok(()) }
     }
 
     fn reap(&mut self) {
         self.quiet = 0;
         let mut reaped = std::mem::take(&mut self.reaped);
-        reaped.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
+        self.driver.reap(&mut reaped);
         for (user_data, result) in reaped.drain(..) {
             self.on_completion(user_data, result);
         }
@@ -394,10 +373,9 @@ impl Ring {
 
     fn poll_helper(&mut self) {
         let Some(helper) = &self.helper else { return };
-        let target = self.files.target(helper.waker().descriptor());
-        let events = u32::from(libc::POLLIN.cast_unsigned());
-        let entry = opcode::PollAdd::new(io_uring::types::Fd(target.fd), events).build().user_data(HELPER);
-        self.push_internal(&entry);
+        let waker = helper.waker().descriptor().clone();
+        let poll = Call::Socket(SocketCall::Poll { events: u32::from(libc::POLLIN.cast_unsigned()) });
+        self.push_internal(&Submission { descriptor: Some(&waker), ..Submission::bare(HELPER, poll) });
     }
 
     fn on_helper_ready(&mut self) {
@@ -418,25 +396,39 @@ impl Ring {
         }
     }
 
-    /// An entry without a flight; it names no memory.
-    fn push_internal(&mut self, entry: &io_uring::squeue::Entry) {
-        if !self.has_room() && self.enter(0, None).is_err() {
-            return;
+    /// Queues a poll or a cancellation that belongs to no flight. False if the queue stays full.
+    fn push_internal(&mut self, submission: &Submission<'_>) -> bool {
+        let has_room = self.driver.has_room() || self.flush_queue().is_ok() && self.driver.has_room();
+        if has_room {
+            // SAFETY: these calls name no memory, and the helper's descriptor lives as long as the ring.
+            unsafe { self.driver.push(submission) };
         }
-        // SAFETY: the entry points to no memory, and its descriptor lives as long as the ring. If the queue is full all
-        // the same, the entry is not queued, which costs a late answer.
-        let _ = unsafe { self.ring.submission().push(entry) };
+        has_room
+    }
+
+    /// The calls that cancel everything in flight. Before Linux 5.19 io_uring needs one for each operation.
+    fn cancellations(&self) -> Vec<Call> {
+        if self.driver.can_cancel_all() {
+            return vec![Call::CancelAll];
+        }
+        let key = |(index, flight): (usize, &Flight)| OpKey {
+            index: u32::try_from(index).expect("the number of operations is limited"),
+            generation: flight.generation,
+        };
+        self.flights.iter().map(|flight| Call::Cancel(key(flight).user_data())).collect()
     }
 }
 
 impl Drop for Ring {
     fn drop(&mut self) {
         (self.closing, self.quiet) = (true, 0);
-        self.push_internal(&opcode::AsyncCancel2::new(CancelBuilder::any()).build().user_data(IGNORED));
+        let mut cancellations = self.cancellations().into_iter().peekable();
         let deadline = crate::clock::now() + DROP_PATIENCE;
         while !self.flights.is_empty() {
+            while cancellations.next_if(|call| self.push_internal(&Submission::bare(IGNORED, *call))).is_some() {}
             let left = deadline.since(crate::clock::now());
-            let entered = self.submit_and_wait(Some(left));
+            let entered =
+                self.submit_and_wait(Some(if cancellations.peek().is_some() { Duration::ZERO } else { left }));
             self.reap();
             self.finished.clear();
             if entered.is_err() || left.is_zero() {
@@ -447,24 +439,4 @@ impl Drop for Ring {
             }
         }
     }
-}
-
-/// A ring with the flags that make it cheap; plain on kernels or sandboxes that refuse them.
-fn set_up(entries: u32) -> io::Result<IoUring> {
-    let cheap = IoUring::builder()
-        .setup_clamp()
-        .setup_cqsize(entries.saturating_mul(4))
-        .setup_submit_all()
-        .setup_single_issuer()
-        .setup_coop_taskrun()
-        .setup_defer_taskrun()
-        .build(entries);
-    match cheap {
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => set_up_plainly(entries),
-        result => result,
-    }
-}
-
-fn set_up_plainly(entries: u32) -> io::Result<IoUring> {
-    IoUring::builder().setup_clamp().setup_cqsize(entries.saturating_mul(4)).setup_submit_all().build(entries)
 }

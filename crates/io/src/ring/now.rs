@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsRawFd;
 
-use super::entries::scatter;
+use super::calls::scatter;
 use super::judge::{distribute, is_passing};
 use super::operation::{Operation, RingError, Span};
 use super::validate::why_invalid;

@@ -1,7 +1,7 @@
 //! What is wrong with an operation, before it is taken. An operation that passes cannot make the ring or the kernel touch
 //! memory that is not its own; everything else is left to the kernel to refuse.
 
-use super::entries::CHUNKS_MAX;
+use super::calls::CHUNKS_MAX;
 use super::operation::{Operation, Span};
 use super::pinned::VECTORS_MAX;
 use crate::buffer::Chunk;

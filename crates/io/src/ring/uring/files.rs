@@ -28,9 +28,13 @@ pub(super) struct FileTable {
 }
 
 impl FileTable {
-    /// An empty table in the ring; without slots when the kernel refuses.
+    /// An empty table in the ring; without slots when the kernel refuses, as it does when `io_uring_register` is filtered.
     pub(super) fn new(ring: &IoUring) -> Self {
-        let slots = if ring.submitter().register_files_sparse(SLOTS).is_ok() { SLOTS as usize } else { 0 };
+        let submitter = ring.submitter();
+        // Before Linux 5.19 an empty slot can only be registered as descriptor -1.
+        let registered =
+            submitter.register_files_sparse(SLOTS).or_else(|_| submitter.register_files(&[-1; SLOTS as usize]));
+        let slots = if registered.is_ok() { SLOTS as usize } else { 0 };
         Self { slots: vec![None; slots], by_number: Vec::new() }
     }
 

@@ -1,0 +1,14 @@
+//! Facts about the daemon's process that `status --json` shows beside the state of the resources.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The reply to `version` with the option `json`. A daemon that lacks the option refuses it, and the facts stay unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct DaemonInfo {
+    pub(crate) version: String,
+    /// `uring` or `threads` for each resource that is up. They can differ, because the kernel may refuse a single ring.
+    pub(crate) io_backends: BTreeMap<String, String>,
+}
