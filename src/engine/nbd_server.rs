@@ -571,8 +571,9 @@ mod tests {
         let (mut server, now) =
             (NbdServer::new(&[], &[], NbdLimits::DEFAULT, None, BufferPool::new()).unwrap(), clock::now());
         let mut ring = Ring::new(64).unwrap();
-        for _ in 0..40 {
-            server.adopt(unix::pair().unwrap().0.into(), None, None, now);
+        for id in 1..=40 {
+            let socket = unix::pair().unwrap().0.into();
+            server.clients.insert(NbdClient::new(id, socket, None, None, &server.pool, &server.clients.limits, now));
         }
         let mut left = |percent_in_use| {
             let may_come = server.make_room(percent_in_use, now, &mut ring);
