@@ -121,7 +121,7 @@ impl Resource {
     }
 
     /// Sends the record for the peer to compare. Precedes every P_UUIDS.
-    pub(super) fn send_disk_record(&mut self, volume: usize, peer: usize) {
+    pub(super) fn send_record_for_comparison(&mut self, volume: usize, peer: usize) {
         self.send_record_message(volume, peer, false);
     }
 

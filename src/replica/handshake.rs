@@ -158,7 +158,7 @@ impl Resource {
         self.send_connection(peer, Stream::Data, &protocol);
         self.introduce(peer);
         // For all volumes first: the comparison of one may end the connection before the next is read.
-        (1..self.volumes.len()).for_each(|volume| self.send_disk_record(volume, peer));
+        (1..self.volumes.len()).for_each(|volume| self.send_record_for_comparison(volume, peer));
         for volume in 0..self.volumes.len() {
             let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
             self.send(peer, Stream::Data, volume, &parameters);
