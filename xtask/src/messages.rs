@@ -1,4 +1,4 @@
-//! Keeps the catalogue of messages true to the source, as `xgettext` and `msgmerge` do elsewhere (`docs/dev/testing.md`).
+//! Keeps the catalogue of messages true to the source, as `xgettext` and `msgmerge` do elsewhere (`CONTRIBUTING.md`).
 //!
 //! Nothing in the source is marked, so nothing can be forgotten: every string of several words is a message, unless it is for the
 //! log, a panic or a test, or stands in one of [`LEFT_OUT`].
