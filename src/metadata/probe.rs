@@ -61,8 +61,8 @@ const SIGNATURES: &[(usize, &[u8], &str, ExtentOf)] = &[
     (0x10034, b"ReIsEr", "a ReiserFS file system", extent::reiserfs),
     (0x400, b"\x10\x20\xF5\xF2", "an F2FS file system", extent::f2fs),
     (0x8000, b"JFS1", "a JFS file system", extent::jfs),
-    (0x8001, b"CD001", "an ISO 9660 file system", extent::unknown),
-    (0, b"hsqs", "a SquashFS file system", extent::unknown),
+    (0x8001, b"CD001", "an ISO 9660 file system", extent::iso9660),
+    (0, b"hsqs", "a SquashFS file system", extent::squashfs),
     (0x400, b"\xE2\xE1\xF5\xE0", "an EROFS file system", extent::unknown),
     (0x10000, b"\x01\x16\x19\x70", "a GFS2 file system", extent::unknown),
     (0x2000, b"OCFSV2", "an OCFS2 file system", extent::unknown),
@@ -79,8 +79,8 @@ const SIGNATURES: &[(usize, &[u8], &str, ExtentOf)] = &[
     (0x1000 - 10, b"SWAPSPACE2", "a swap area", extent::swap_4k),
     (0x1000 - 10, b"SWAP-SPACE", "a swap area", extent::whole),
     (0x10000 - 10, b"SWAPSPACE2", "a swap area", extent::swap_64k),
-    (0x200, b"EFI PART", "a GPT partition table", extent::unknown),
-    (0x1000, b"EFI PART", "a GPT partition table", extent::unknown),
+    (0x200, b"EFI PART", "a GPT partition table", extent::gpt_512),
+    (0x1000, b"EFI PART", "a GPT partition table", extent::gpt_4k),
 ];
 
 /// The name of what has no signature that is known here.
@@ -122,7 +122,9 @@ fn signature(head: &[u8]) -> Option<Finding> {
         .or_else(|| ext_name(head).map(|name| Finding { name, extent: extent::ext(head) }))
         .or_else(|| named(UnverifiedSuperblock::is_metadata(head), "DRBD metadata"))
         // Boot sectors of file systems end like a partition table, so this comes last.
-        .or_else(|| named(is_partition_table(head), "an MBR partition table"))
+        .or_else(|| {
+            is_partition_table(head).then(|| Finding { name: "an MBR partition table", extent: extent::mbr(head) })
+        })
 }
 
 /// What is found at the end of a device: GPT's copy in the last sector, and metadata like ours.

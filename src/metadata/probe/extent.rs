@@ -125,6 +125,37 @@ pub(super) fn fat(head: &[u8]) -> Extent {
     blocks(count, sector_bytes)
 }
 
+pub(super) fn iso9660(head: &[u8]) -> Extent {
+    blocks(le32(head, 0x8050), le16(head, 0x8080))
+}
+
+pub(super) fn squashfs(head: &[u8]) -> Extent {
+    blocks(le64(head, 0x28), Some(1))
+}
+
+pub(super) fn gpt_512(head: &[u8]) -> Extent {
+    gpt(head, 512)
+}
+
+pub(super) fn gpt_4k(head: &[u8]) -> Extent {
+    gpt(head, 4096)
+}
+
+/// The table ends with its backup header, which lies behind all partitions.
+fn gpt(head: &[u8], sector_bytes: usize) -> Extent {
+    let backup = le64(head, sector_bytes + 0x20).filter(|sector| *sector > 0);
+    blocks(backup.and_then(|sector| sector.checked_add(1)), Some(sector_bytes as u64))
+}
+
+/// The end of the last partition. Logical partitions lie within an extended one. The protective entry of a GPT may
+/// claim any size, so it is left out.
+pub(super) fn mbr(head: &[u8]) -> Extent {
+    const UNUSED: u8 = 0;
+    const PROTECTIVE: u8 = 0xEE;
+    let entries = (0x1BE..0x1FE).step_by(16).filter(|at| !matches!(head.get(at + 4), Some(&(UNUSED | PROTECTIVE))));
+    blocks(entries.filter_map(|at| Some(le32(head, at + 8)? + le32(head, at + 12)?)).max(), Some(512))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{Contents, HEAD_BYTES, probe};
@@ -170,6 +201,12 @@ mod tests {
             (&[(0x200, b"LABELONE"), (0x218, b"LVM2 001")], Extent::Whole),
             (&[(0, b"LUKS\xBA\xBE\x00\x02")], Extent::Unknown),
             (&[(0x1FE, &[0x55, 0xAA]), (0x1C2, &[0x83])], Extent::Unknown),
+            (&[(0x1FE, &[0x55, 0xAA]), (0x1D2, &[0x83]), (0x1D6, &[0, 8, 0, 0, 0, 0x80])], Extent::Bytes(17 << 20)),
+            (&[(0x1FE, &[0x55, 0xAA]), (0x1C2, &[0xEE]), (0x1CA, &[0xFF; 4])], Extent::Unknown),
+            (&[(0x200, b"EFI PART"), (0x220, &[0xFF, 0xFF, 1])], Extent::Bytes(64 << 20)),
+            (&[(0x1000, b"EFI PART"), (0x1020, &[0xFF, 0x3F])], Extent::Bytes(64 << 20)),
+            (&[(0x8001, b"CD001"), (0x8050, &[0, 0x80]), (0x8080, &[0, 8])], Extent::Bytes(64 << 20)),
+            (&[(0, b"hsqs"), (0x28, &[0, 0, 0, 4])], Extent::Bytes(64 << 20)),
             (&[(100, &[1])], Extent::Unknown),
         ];
         for (pieces, expected) in cases {
