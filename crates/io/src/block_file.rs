@@ -21,10 +21,13 @@ use nix::sys::statfs;
 use super::descriptor::{Descriptor, DescriptorKind, checked};
 use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
-use super::holes;
+use super::{holes, in_use};
 
 /// How often a lock is asked for while waiting. (`flock` can only block without a limit.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a store that is in use is tried again.
+const USER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What to do about a path that does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,6 +150,12 @@ impl BlockFileError {
     pub const fn is_locked(&self) -> bool {
         matches!(self, Self::Locked { .. } | Self::PartLocked { .. })
     }
+
+    /// Whether the store is locked, or has another user that [`BlockFile::open_unused`] found.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        self.is_locked() || matches!(self, Self::System { source, .. } if source.kind() == io::ErrorKind::ResourceBusy)
+    }
 }
 
 /// An open backing store. Clones share the descriptor, and with it the lock.
@@ -181,6 +190,31 @@ impl BlockFile {
         let fd = descriptor.try_into_owned().expect("nobody else has seen it");
         let descriptor = Descriptor::store(fd, geometry.alignment, geometry.space_unit);
         Ok(Self { path: path.to_owned(), descriptor, geometry, mode, is_direct, _exclusive: exclusive })
+    }
+
+    /// Opens and locks a store that nothing else uses, waiting at most `timeout` for other users to go. Unlike
+    /// [`BlockFile::open`] it also refuses a writer a regular file that is mounted through a loop device, used for swap, or
+    /// open for writing in another program.
+    ///
+    /// # Errors
+    /// It cannot be opened, is not a store, or is still [in use](BlockFileError::is_in_use).
+    pub fn open_unused(path: &Path, mode: Mode, timeout: Duration) -> Result<Self, BlockFileError> {
+        let deadline = super::clock::now() + timeout;
+        loop {
+            match Self::open_unused_now(path, mode) {
+                Err(error) if error.is_in_use() && super::clock::now() < deadline => super::clock::pause(USER_INTERVAL),
+                result => return result,
+            }
+        }
+    }
+
+    fn open_unused_now(path: &Path, mode: Mode) -> Result<Self, BlockFileError> {
+        let user = if mode.read_only { None } else { in_use::other_user(path, mode.claim != Claim::Whole) };
+        let file = Self::open(path, mode)?;
+        // First, because the lock names another daemon more exactly.
+        file.lock()?;
+        let Some(user) = user else { return Ok(file) };
+        Err(file.fail("open", io::Error::new(io::ErrorKind::ResourceBusy, format!("it is in use by {user}"))))
     }
 
     /// Locks what is [claimed](Mode::claim) for as long as the descriptor is open. A part is locked by itself, under a lock
@@ -271,6 +305,13 @@ impl BlockFile {
     /// It does not say.
     pub fn measure_size(&self) -> Result<u64, BlockFileError> {
         geometry::size_of(&self.descriptor).map_err(|error| self.fail("measure", error))
+    }
+
+    /// The size of a regular file as the kernel knows it, without asking a server or a FUSE daemon, so it does not block.
+    /// `None` for a block device.
+    #[must_use]
+    pub fn cached_file_size(&self) -> Option<u64> {
+        (!self.is_block_device()).then(|| geometry::cached_size(&self.descriptor))?
     }
 
     /// The smallest unit the store can write, in bytes.

@@ -65,6 +65,15 @@ pub(crate) fn size_of(descriptor: &Descriptor) -> io::Result<u64> {
     Ok(u64::try_from(status.st_size).unwrap_or(0))
 }
 
+pub(crate) fn cached_size(descriptor: &Descriptor) -> Option<u64> {
+    // SAFETY: all zeroes is a valid `statx`.
+    let mut status: libc::statx = unsafe { std::mem::zeroed() };
+    let flags = libc::AT_EMPTY_PATH | libc::AT_STATX_DONT_SYNC;
+    // SAFETY: an empty path with AT_EMPTY_PATH means the descriptor; the kernel fills `status` during the call.
+    let result = unsafe { libc::statx(descriptor.as_raw_fd(), c"".as_ptr(), flags, libc::STATX_SIZE, &raw mut status) };
+    (result == 0 && status.stx_mask & libc::STATX_SIZE != 0).then_some(status.stx_size)
+}
+
 fn logical_block(descriptor: &Descriptor) -> io::Result<u32> {
     if descriptor.kind() != DescriptorKind::BlockDevice {
         return Ok(SECTOR);

@@ -32,8 +32,6 @@ const SOCK_FD: u16 = 1;
 const SECTOR_BYTES: u64 = 512;
 /// Command, version, and two bytes that are not used.
 const HEADER_BYTES: usize = 4;
-/// Of `linux/prctl.h`.
-const PR_SET_IO_FLUSHER: libc::c_int = 57;
 
 /// A connection whose negotiation is over, with simple replies.
 #[derive(Debug)]
@@ -103,11 +101,8 @@ impl NbdDevice {
 
 /// From now on the calling thread does not wait for writeback when it needs memory: that may be waiting for it. Does nothing without
 /// `CAP_SYS_RESOURCE`.
-#[expect(unsafe_code, reason = "nix does not have this call")]
 pub fn become_io_flusher() {
-    let [on, unused]: [libc::c_ulong; 2] = [1, 0];
-    // SAFETY: it takes numbers and touches no memory.
-    unsafe { libc::prctl(PR_SET_IO_FLUSHER, on, unused, unused, unused) };
+    let _ = super::io_flusher::set_io_flusher(true);
 }
 
 /// The driver's number among the families. Asking for it loads the module.

@@ -22,6 +22,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use super::descriptor_limit;
+use super::io_flusher::without_io_flusher;
 use shimai_model::time::Instant;
 
 /// How much of each output stream is kept. Agents print a few lines, metadata some kilobytes.
@@ -39,6 +40,10 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
 /// Begins a program with a limit of descriptors, the first argument. Some programs close all that they could have open, and
 /// others cannot use high numbers.
 const WITH_LIMIT: &str = r#"ulimit -S -n "$0"; exec "$@""#;
+
+/// Begins a program with the default OOM score. The daemon's protection is inherited, and must not extend to a database
+/// that an agent starts.
+const WITH_DEFAULT_OOM_SCORE: &str = r#"{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec "$@""#;
 
 /// What is to be run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +158,8 @@ pub enum ProcessError {
 pub fn run(command: &Command) -> Result<Report, ProcessError> {
     let (mut prepared, program) = prepare(command)?;
     let deadline = super::clock::now() + command.deadline;
-    let begun = connect(&mut prepared, &command.input).and_then(|streams| Ok((prepared.spawn()?, streams)));
+    let begun = connect(&mut prepared, &command.input)
+        .and_then(|streams| Ok((without_io_flusher(|| prepared.spawn())?, streams)));
     // It has our ends of the pipes: output would never end.
     drop(prepared);
     let (child, [output, errors]) = match begun {
@@ -179,6 +185,7 @@ fn prepare(command: &Command) -> Result<(std::process::Command, String), Process
         Program::Shell(line) => shell(line),
     };
     let arguments = limited(arguments, descriptor_limit::former());
+    let arguments = if is_protected_from_oom_killer() { unprotected(arguments) } else { arguments };
     let (program, rest) = arguments.split_first().ok_or(ProcessError::Empty)?;
     let mut prepared = std::process::Command::new(program);
     prepared.args(rest).process_group(0);
@@ -202,6 +209,18 @@ fn limited(arguments: Vec<OsString>, descriptors: Option<u64>) -> Vec<OsString> 
         }
         _ => arguments,
     }
+}
+
+fn is_protected_from_oom_killer() -> bool {
+    std::fs::read_to_string("/proc/self/oom_score_adj").is_ok_and(|adjustment| adjustment.starts_with('-'))
+}
+
+/// The same program without our OOM score adjustment.
+fn unprotected(arguments: Vec<OsString>) -> Vec<OsString> {
+    if arguments.is_empty() {
+        return arguments;
+    }
+    ["/bin/sh", "-c", WITH_DEFAULT_OOM_SCORE, "sh"].map(OsString::from).into_iter().chain(arguments).collect()
 }
 
 /// Waits for the child; `None` if it had to be killed.
@@ -310,6 +329,15 @@ mod tests {
         let arguments = ["/bin/sh", "-c", "ulimit -S -n; echo \"$@\"", "sh", "a b", "$c"].map(OsString::from);
         let report = run(&Command::new(limited(arguments.into(), Some(77)), LONG)).unwrap();
         assert_eq!(String::from_utf8_lossy(&report.output), "77\na b $c\n");
+    }
+
+    #[test]
+    fn a_program_does_not_inherit_the_oom_score_adjustment() {
+        // Only a higher score can be set without privileges; it is inherited in the same way.
+        let parent = ["/bin/sh", "-c", r#"echo 500 >/proc/self/oom_score_adj; exec "$@""#, "sh"].map(OsString::from);
+        let child = unprotected(["cat", "/proc/self/oom_score_adj"].map(OsString::from).into());
+        let report = run(&Command::new(parent.into_iter().chain(child), LONG)).unwrap();
+        assert_eq!(String::from_utf8_lossy(&report.output), "0\n");
     }
 
     #[test]

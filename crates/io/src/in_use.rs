@@ -1,0 +1,148 @@
+//! Finds other users of a backing file. `O_EXCL` does this for a block device; a regular file has no such flag.
+//!
+//! A file is in use if a loop device or a swap area is on it, if a program such as QEMU has locked a part of it, or if
+//! any process has it open for writing. A loop device is in use if another one maps the same bytes of its file.
+
+use std::fs::{self, File};
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::descriptor::checked;
+use super::store_identity::{attribute, device_directory, is_on_local_file_system};
+
+/// `F_SETSIG` of fcntl(2).
+const F_SETSIG: libc::c_int = 10;
+
+/// Describes another user of the store at `path`. It must be called before the caller opens the store for writing. If
+/// the store `is_shared` between volumes, other writers and their locks are expected.
+pub(crate) fn other_user(path: &Path, is_shared: bool) -> Option<String> {
+    let path = fs::canonicalize(path).ok()?;
+    let status = fs::metadata(&path).ok()?;
+    if !status.is_file() {
+        let own = Loop::at(&device_directory(&status)?)?;
+        return loop_on(&own.file, &own.bytes, Some(&own.name));
+    }
+    loop_on(&path, &(0..u64::MAX), None).or_else(|| swap_on(&path)).or_else(|| {
+        let file = File::open(&path).ok().filter(|_| !is_shared)?;
+        (has_writer(&file) || has_locked_range(&file)).then(|| program_with(&path))
+    })
+}
+
+/// A loop device that is attached to a file.
+struct Loop {
+    name: String,
+    file: PathBuf,
+    bytes: Range<u64>,
+}
+
+impl Loop {
+    /// Reads the device's directory in sysfs.
+    fn at(directory: &Path) -> Option<Self> {
+        let file = attribute(directory, "loop/backing_file")?.into();
+        let number = |name| attribute(directory, name)?.parse::<u64>().ok();
+        let start = number("loop/offset")?;
+        let end = number("loop/sizelimit").filter(|limit| *limit > 0).map_or(u64::MAX, |it| start.saturating_add(it));
+        Some(Self { name: directory.file_name()?.to_str()?.to_owned(), file, bytes: start..end })
+    }
+}
+
+fn loop_on(file: &Path, bytes: &Range<u64>, except: Option<&str>) -> Option<String> {
+    let mut loops = fs::read_dir("/sys/block").ok()?.flatten().filter_map(|entry| Loop::at(&entry.path()));
+    let overlaps = |other: &Loop| other.bytes.start < bytes.end && bytes.start < other.bytes.end;
+    let Loop { name, .. } =
+        loops.find(|other| Some(other.name.as_str()) != except && overlaps(other) && is_same(file, &other.file))?;
+    Some(format!("the loop device /dev/{name} (unmount it, or run losetup --detach /dev/{name})"))
+}
+
+/// Whether two paths name one file. Unrelated paths are not looked up, because their file system may hang.
+fn is_same(ours: &Path, theirs: &Path) -> bool {
+    let Ok(own) = fs::metadata(ours) else { return false };
+    let may_be_alias = own.nlink() > 1 || ours.file_name() == theirs.file_name();
+    let is_alias = || fs::metadata(theirs).is_ok_and(|other| (other.dev(), other.ino()) == (own.dev(), own.ino()));
+    ours == theirs || (may_be_alias && own.dev() == parent_device(theirs).unwrap_or(own.dev()) && is_alias())
+}
+
+/// The device of the directory that holds a file. The file itself may be the mount point of a FUSE disk that hangs.
+fn parent_device(path: &Path) -> Option<u64> {
+    fs::metadata(path.parent()?).ok().map(|status| status.dev())
+}
+
+fn swap_on(path: &Path) -> Option<String> {
+    let table = fs::read_to_string("/proc/swaps").ok()?;
+    let mut areas = table.lines().filter_map(|line| line.split_whitespace().next());
+    areas.any(|area| Path::new(&area.replace("\\040", " ")) == path).then(|| "a swap area (run swapoff)".to_owned())
+}
+
+/// Whether the file is open for writing anywhere, in any namespace: the kernel then refuses a read lease. Network file
+/// systems refuse leases for other reasons too.
+fn has_writer(file: &File) -> bool {
+    if !is_on_local_file_system(file) {
+        return false;
+    }
+    // SAFETY: these commands take a number and touch no memory.
+    let control = |command, value: libc::c_int| checked(unsafe { libc::fcntl(file.as_raw_fd(), command, value) });
+    // A writer that comes while we hold the lease causes a signal. SIGURG is ignored; the default, SIGIO, is fatal.
+    match control(F_SETSIG, libc::SIGURG).and_then(|_| control(libc::F_SETLEASE, libc::F_RDLCK)) {
+        Ok(_) => {
+            // Closing the file ends the lease too.
+            let _ = control(libc::F_SETLEASE, libc::F_UNLCK);
+            false
+        }
+        Err(error) => error.raw_os_error() == Some(libc::EAGAIN),
+    }
+}
+
+fn has_locked_range(file: &File) -> bool {
+    let (l_type, l_whence) = (libc::F_WRLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
+    let mut lock = libc::flock { l_type, l_whence, l_start: 0, l_len: 0, l_pid: 0 };
+    nix::fcntl::fcntl(file, nix::fcntl::FcntlArg::F_OFD_GETLK(&mut lock)).is_ok()
+        && lock.l_type != libc::F_UNLCK as libc::c_short
+}
+
+/// Names another process that has the file open, if one is visible.
+fn program_with(path: &Path) -> String {
+    let has_it = |process: &u32| {
+        let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
+        *process != std::process::id()
+            && descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target| target == path)
+    };
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    match entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).find(has_it) {
+        Some(process) => {
+            let name = attribute(Path::new(&format!("/proc/{process}")), "comm").unwrap_or_default();
+            format!("process {process} ({name})")
+        }
+        None => "another program".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_locked_range_is_a_user_unless_the_store_is_shared() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("disk");
+        fs::write(&path, [0; 512]).unwrap();
+        let reader = File::open(&path).unwrap();
+        assert!(!has_locked_range(&File::open(&path).unwrap()), "to read a file is not to use it");
+        let (l_type, l_whence) = (libc::F_RDLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
+        let lock = libc::flock { l_type, l_whence, l_start: 201, l_len: 1, l_pid: 0 };
+        nix::fcntl::fcntl(&reader, nix::fcntl::FcntlArg::F_OFD_SETLK(&lock)).unwrap();
+        assert!(other_user(&path, false).is_some());
+        assert_eq!(other_user(&path, true), None);
+    }
+
+    #[test]
+    fn a_hard_link_is_the_same_file_and_a_copy_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, link, copy] = ["file", "link", "copy"].map(|name| directory.path().join(name));
+        fs::write(&file, [0; 512]).unwrap();
+        fs::hard_link(&file, &link).unwrap();
+        fs::copy(&file, &copy).unwrap();
+        assert!(is_same(&file, &link) && !is_same(&file, &copy));
+    }
+}
