@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::added_options::{self, AddedOptions};
 use super::backup::Backups;
 use super::changes::{self, Changes};
 use super::configuration::StandardInput;
@@ -53,6 +54,8 @@ pub struct Common {
     /// A configuration that came from there.
     #[arg(skip)]
     pub(super) standard_input: StandardInput,
+    #[command(flatten)]
+    pub(super) added: AddedOptions,
 }
 
 /// Seconds after which a command that does not wait by nature gives up.
@@ -103,6 +106,7 @@ pub enum Command {
     /// Stop a resource: disconnect from the peer and detach its disks
     Down(On),
     /// Attach the backing disk
+    #[command(arg = added_options::force_attach())]
     Attach(On),
     /// Detach the backing disk; a Primary continues on the peer's disk
     Detach(Forced),
@@ -136,6 +140,7 @@ pub enum Command {
     /// Compare all blocks with the peer and mark those that differ
     Verify(Verify),
     /// Resize a volume after its backing disks have changed size
+    #[command(arg = added_options::force_resize())]
     Resize(Resize),
     /// Wait until the peer is connected
     WaitConnect(Wait),
@@ -801,106 +806,4 @@ fn set<K>(options: &mut Options, changes: &Changes<K>) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::CommandFactory;
-
-    fn parse(line: &str) -> Arguments {
-        Arguments::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"))
-    }
-
-    fn request(line: &str) -> Request {
-        parse(line).command.request().expect("the command needs the daemon")
-    }
-
-    #[test]
-    fn the_definitions_are_consistent() {
-        Arguments::command().debug_assert();
-    }
-
-    #[test]
-    fn a_command_becomes_a_request() {
-        let forced = request("shimai primary --force data");
-        assert_eq!(
-            (forced.verb, forced.resource.as_deref(), forced.options.force),
-            (Verb::Primary, Some("data"), true)
-        );
-        let volume = request("shimai invalidate data/3");
-        assert_eq!((volume.resource.as_deref(), volume.volume), (Some("data"), Some(3)));
-        assert_eq!(request("shimai up all").resource, None);
-        assert_eq!(request("shimai adjust -d data").verb, Verb::AdjustPlan);
-        assert_eq!(request("shimai status").verb, Verb::Status);
-        assert!(request("shimai status").options.with_cluster);
-        assert!(!request("shimai status --json").options.with_cluster);
-        assert_eq!(request("shimai fence --off c").options.words, ["fence", "--off", "c"]);
-        assert_eq!(request("shimai resource --help").options.words, ["resource", "--help"]);
-        assert!(parse("shimai create-md data").command.request().is_none(), "metadata is written without the daemon");
-    }
-
-    #[test]
-    fn a_place_on_a_volume_is_given_in_sectors_or_bytes() {
-        let part = |line: &str| {
-            let request = request(line);
-            (request.options.start_sector, request.options.stop_sector)
-        };
-        assert_eq!(part("shimai verify data"), (None, None));
-        assert_eq!(part("shimai verify data/0 --start 4096 --stop 1M"), (Some(4096), Some(2048)));
-        assert_eq!(part("shimai verify -s 8s -S 4k all"), (Some(8), Some(8)));
-        assert!(Arguments::try_parse_from(["shimai", "verify", "data", "--start", "half"]).is_err());
-    }
-
-    #[test]
-    fn commands_are_spelt_like_the_verbs() {
-        for verb in Verb::ALL {
-            let command = Arguments::command();
-            let part =
-                verb.name().rsplit_once('-').and_then(|(group, name)| Some((name, command.find_subcommand(group)?)));
-            let is_part = part.is_some_and(|(name, command)| command.find_subcommand(name).is_some());
-            let is_command = is_part || command.find_subcommand(verb.name()).is_some();
-            let is_internal =
-                matches!(verb, Verb::AdjustPlan | Verb::AgentTool | Verb::Report | Verb::DrillPassed | Verb::Version);
-            assert!(is_command || is_internal, "{verb} cannot be typed");
-        }
-    }
-
-    #[test]
-    fn a_size_is_given_in_sectors_or_bytes() {
-        let options = |line: &str| request(line).options;
-        assert_eq!(options("shimai resize data"), Options::default());
-        assert_eq!(options("shimai resize data/0 --size 10G").size_sectors, Some(10 << 21));
-        let all = options("shimai resize all --size=4096 --assume-peer-has-space --assume-clean");
-        assert_eq!((all.size_sectors, all.assume_peer_has_space, all.assume_clean), (Some(4096), true, true));
-    }
-
-    #[test]
-    fn global_options_stand_anywhere() {
-        let arguments = parse("shimai status --run-dir /x --json --timeout 5");
-        assert_eq!(arguments.common.socket(), PathBuf::from("/x/control.sock"));
-        assert_eq!(arguments.common.deadline(true), Some(Duration::from_secs(5)));
-    }
-
-    #[test]
-    fn only_commands_that_wait_have_no_deadline() {
-        let common = parse("shimai role data").common;
-        assert_eq!(common.deadline(Verb::Role.waits()), Some(Duration::from_secs(60)));
-        assert_eq!(common.deadline(Verb::WaitSync.waits()), None);
-    }
-
-    #[test]
-    fn a_target_is_written_as_it_is_read() {
-        for text in ["all", "data", "data/1"] {
-            assert_eq!(text.parse::<Target>().map(|target| target.to_string()).as_deref(), Ok(text));
-        }
-    }
-
-    #[test]
-    fn a_target_that_cannot_be_is_refused_in_words() {
-        for (text, complaint) in [
-            ("", "the name of a resource is missing"),
-            ("data/x", "\"x\" is no volume number (0 to 65535)"),
-            ("all/0", "`all` has no volumes; name a resource"),
-        ] {
-            assert_eq!(text.parse::<Target>(), Err(complaint.to_owned()));
-        }
-    }
-}
+mod tests;

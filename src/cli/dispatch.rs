@@ -122,6 +122,7 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         return Ok(exit);
     }
     if let Some(mut request) = arguments.command.request() {
+        common.added.apply_to(&mut request);
         if matches!(&arguments.command, Command::Status(status) if status.watch) {
             return monitor::watch(arguments, &request);
         }

@@ -30,6 +30,7 @@ macro_rules! remark {
     }};
 }
 
+mod added_options;
 pub mod administer;
 pub mod arguments;
 pub mod backup;

@@ -217,7 +217,8 @@ impl Request {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
-    /// `primary`, `detach`, `disconnect`: although it may lose data, or without the peer's word.
+    /// `primary`, `detach`, `disconnect`: although it may lose data, or without the peer's word. `attach`: although the disk is
+    /// labelled for another volume. `resize`: although it cuts off the volume's contents.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
     /// `connect`: in a split brain, take the peer's data.

@@ -13,9 +13,11 @@ use super::server::Out;
 use super::tenure;
 use crate::config::{Config, Resource};
 use crate::control::refusal::StateRefusal;
+use crate::control::split_brain::size;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::{Options, Request, Response, Verb};
 use crate::model::state::{ConnectionState, DiskState};
+use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
 use crate::replica::refusal::{Code, Refusal};
 
@@ -141,7 +143,7 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
     match request.verb {
         Verb::Attach => {
             for volume in volumes {
-                attach(&running, volume, out).await?;
+                attach(&running, volume, request.options.force, out).await?;
             }
             Ok(())
         }
@@ -194,9 +196,17 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     };
     let configured = of_volume(&written.unwrap_or_else(|| running.resource()));
     let sectors = request.options.size_sectors.or(Some(configured).filter(|sectors| *sectors > 0));
-    let Options { assume_peer_has_space, assume_clean, .. } = request.options;
+    let Options { assume_peer_has_space, assume_clean, force, .. } = request.options;
     out.waits_for(format!("both nodes to take the new size of {name}/{number}"));
-    running.command(Command::Resize { volume, sectors, assume_peer_has_space, assume_clean }).await?;
+    let bytes = async || {
+        let status = running.status().await.ok()?;
+        status.volumes.iter().find(|volume| volume.number == number).map(|volume| volume.size_sectors * SECTOR_BYTES)
+    };
+    let before = bytes().await;
+    running.resize(Command::Resize { volume, sectors, assume_peer_has_space, assume_clean }, force).await?;
+    if let Some((old, new)) = before.zip(bytes().await).filter(|(old, new)| new < old) {
+        out.say(Response::Text(format!("{name}/{number} has shrunk from {} to {}", size(old), size(new)))).await;
+    }
     if request.options.size_sectors.is_none() {
         running.was_resized(volume, configured);
     }
@@ -283,7 +293,7 @@ async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16
     let meant = running.volumes(volume)?;
     let status = running.status().await?;
     for volume in to_attach(&running, &status).into_iter().filter(|volume| meant.contains(volume)) {
-        attach(&running, volume, out).await?;
+        attach(&running, volume, false, out).await?;
     }
     if status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
         running.command(Command::Connect { discard_my_data: false, without_undo: false }).await?;
@@ -307,10 +317,10 @@ fn number(running: &Running, volume: usize) -> u16 {
     running.resource().volumes.get(volume).map_or(0, |volume| volume.number.0)
 }
 
-async fn attach(running: &Running, volume: usize, out: &Out) -> Result<(), Problem> {
+async fn attach(running: &Running, volume: usize, force: bool, out: &Out) -> Result<(), Problem> {
     let name = running.name();
     out.waits_for(format!("the disk of {name}/{} to be attached", number(running, volume)));
-    running.attach(volume).await
+    running.attach_with(volume, force).await
 }
 
 /// Leaves the peer, lets the disks go and ends the resource's thread. Refused while an application has it open.

@@ -51,12 +51,33 @@ pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<
     let warnings = if request.options.with_cluster { differences::status_lines(&statuses) } else { Vec::new() };
     // That nothing is there is said where nothing is there; an arbiter never has anything.
     if !statuses.is_empty() || (problems.is_empty() && !has_picture) {
+        let notes =
+            if request.options.with_cluster { store_notes(node, &statuses, request.volume).await } else { None };
         out.say(Response::Status(statuses)).await;
+        if let Some(notes) = notes {
+            out.say(Response::Text(notes)).await;
+        }
     }
     for warning in warnings {
         out.say(Response::Text(warning)).await;
     }
     Problem::of_several(problems)
+}
+
+/// Lines about the resources' backing stores, for the text that people read.
+async fn store_notes(node: &Node, statuses: &[ResourceStatus], number: Option<u16>) -> Option<String> {
+    let mut lines = Vec::new();
+    for ResourceStatus { name, .. } in statuses {
+        let Some(running) = node.find(name) else { continue };
+        for note in running.store_notes(number).await {
+            let (volume, Explanation { fact, rule, .. }) = (note.volume, note.explanation);
+            lines.push(match note.is_warning {
+                true => format!("{name}/{volume}: warning: {fact}"),
+                false => format!("{name}/{volume}: {fact}; {rule}"),
+            });
+        }
+    }
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// The part of a status that is about one volume, if one was named.
@@ -142,7 +163,8 @@ pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(),
                 running.volumes(request.volume)?;
                 let mut found = why::explain(&only(running.status().await?, request.volume));
                 found.extend(super::nbd_ports::conflict(node, &name).await);
-                found
+                let warnings = running.store_notes(request.volume).await.into_iter().filter(|note| note.is_warning);
+                warnings.map(|note| note.explanation).chain(found).collect()
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };

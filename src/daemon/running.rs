@@ -132,18 +132,27 @@ impl Running {
 
     /// Has the machine carry out a command; a transient state is waited out.
     pub(super) async fn command(&self, command: Command) -> Result<(), Problem> {
-        self.command_with(command, None).await
+        self.retry(|answer| self.handle.command(command.clone(), answer)).await
     }
 
     /// The same for `Adjust`, with the digests that its settings cannot name.
     pub(super) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), Problem> {
-        self.command_with(command, Some(digests)).await
+        self.retry(|answer| self.handle.adjust(command.clone(), digests.clone(), answer)).await
     }
 
-    async fn command_with(&self, command: Command, digests: Option<Vec<Digests>>) -> Result<(), Problem> {
+    /// The same for `Resize`; with `force` it may cut off the volume's contents.
+    pub(super) async fn resize(&self, command: Command, force: bool) -> Result<(), Problem> {
+        if !force {
+            return self.command(command).await;
+        }
+        self.retry(|answer| self.handle.forced_command(command.clone(), answer)).await
+    }
+
+    /// Sends a command again while its refusal is transient.
+    async fn retry(&self, send: impl Fn(Answer) -> Result<CommandId, EngineError>) -> Result<(), Problem> {
         let mut tries = 1;
         loop {
-            let outcome = self.command_once(command.clone(), digests.clone()).await;
+            let outcome = self.command_once(&send).await;
             let Err(Problem::Refused(Refusal { code: Code::State(code), .. })) = &outcome else { return outcome };
             let tries_max = match code {
                 StateRefusal::DeviceInUse => TRIES_IN_USE,
@@ -158,13 +167,9 @@ impl Running {
         }
     }
 
-    async fn command_once(&self, command: Command, digests: Option<Vec<Digests>>) -> Result<(), Problem> {
+    async fn command_once(&self, send: impl FnOnce(Answer) -> Result<CommandId, EngineError>) -> Result<(), Problem> {
         let (answer, outcome) = channel();
-        let id = match digests {
-            Some(digests) => self.handle.adjust(command, digests, answer),
-            None => self.handle.command(command, answer),
-        };
-        let id = id.map_err(|error| self.unreachable(error))?;
+        let id = send(answer).map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await
     }
 
@@ -189,8 +194,13 @@ impl Running {
 
     /// Opens, locks and attaches a volume's backing store.
     pub(super) async fn attach(&self, volume: usize) -> Result<(), Problem> {
+        self.attach_with(volume, false).await
+    }
+
+    /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
+    pub(super) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), Problem> {
         let (answer, outcome) = channel();
-        let id = self.handle.attach(volume, answer).map_err(|error| self.unreachable(error))?;
+        let id = self.handle.attach_with(volume, force, answer).map_err(|error| self.unreachable(error))?;
         match self.outcome(id, outcome).await {
             Err(Problem::Refused(refusal)) => return Err(Problem::Refused(self.explain_attach(volume, refusal).await)),
             outcome => outcome?,
@@ -245,7 +255,17 @@ impl Running {
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
-    /// The same for monitoring. The question is on its way when this returns, so that many resources answer at once.
+    /// What is notable about the attached stores, of one volume or all. Empty if the resource has ended.
+    pub(super) async fn store_notes(&self, number: Option<u16>) -> Vec<crate::engine::StoreNote> {
+        let (sender, receiver) = oneshot::channel();
+        // A thread that has ended drops the sender.
+        let _ = self.handle.store_notes(Box::new(move |notes| drop(sender.send(notes))));
+        let mut notes = receiver.await.unwrap_or_default();
+        notes.retain(|note| number.is_none_or(|number| number == note.volume));
+        notes
+    }
+
+    /// The same as [`Self::status`] for monitoring. The question is on its way when this returns, so that many resources answer at once.
     pub(super) fn vitals(&self) -> oneshot::Receiver<(ResourceStatus, Vitals)> {
         let (sender, receiver) = oneshot::channel();
         // A thread that has ended drops the sender.

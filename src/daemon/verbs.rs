@@ -98,7 +98,7 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
     let settable = [V::DiskOptions, V::NetOptions, V::ResourceOptions, V::PeerDeviceOptions];
     let reads_file = [&settable[..], &[V::Up, V::Adjust, V::AdjustPlan]].concat();
     let rows = [
-        (*force, "force", is_one_of(&[V::Primary, V::Detach, V::Disconnect])),
+        (*force, "force", is_one_of(&[V::Primary, V::Detach, V::Disconnect, V::Attach, V::Resize])),
         (*discard_my_data, "discard_my_data", is_one_of(&[V::Connect])),
         (*clear_bitmap, "clear_bitmap", is_one_of(&[V::NewCurrentUuid])),
         (*assume_clean, "assume_clean", is_one_of(&[V::Resize])),

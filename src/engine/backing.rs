@@ -1,8 +1,7 @@
 //! Opening and locking a volume's backing stores. It may wait for a lock, so a helper thread does it.
 //!
-//! Stores whose smallest unit is larger than a sector are opened through the page cache even where `direct` is asked for:
-//! clients and peers may write single sectors, and the kernel's read-modify-write there is correct and ordered, while our
-//! own would have to serialise neighbours.
+//! Direct I/O works on stores with blocks of up to 4096 bytes (`local_disk::partial_blocks`). A store with larger blocks,
+//! or a file that ends within a block, is opened through the page cache even where `direct` is asked for.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,19 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::specification::BackingPaths;
+use super::store_watch::StoreWatch;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
-use crate::io::clock;
+use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::layout::INDEXED_AREA_BYTES;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::{DeviceFacts, RememberedSizes};
 use crate::replica::refusal::{Code, Refusal};
+use crate::replica::store::OpenedStore;
 
 /// Largest request we give a store at once, and tell the peer of: DRBD's own limit.
 const IO_BYTES_MAX: u32 = 1 << 20;
-
-/// How often a store that is in use is tried again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A volume's stores, open and locked.
 #[derive(Debug)]
@@ -36,6 +34,9 @@ pub(super) struct Opened {
     pub(super) checkpoints: Option<Bytes>,
     /// The transfers of data that the loop does itself. It waits for them, so none unless the page cache was asked for.
     pub(super) inline: Punted,
+    /// What the machine is told about the stores before the attach.
+    pub(super) inspected: Option<Box<OpenedStore>>,
+    pub(super) watch: Option<StoreWatch>,
 }
 
 impl Opened {
@@ -52,7 +53,7 @@ impl Opened {
             None => None,
         };
         let inline = if direct { Punted::None } else { data.punted() };
-        Ok(Self { data, metadata, remembered: None, checkpoints: None, inline })
+        Ok(Self { data, metadata, remembered: None, checkpoints: None, inline, inspected: None, watch: None })
     }
 
     pub(super) fn facts(&self) -> DeviceFacts {
@@ -73,7 +74,9 @@ impl Opened {
     /// Bytes of the devices now: data, metadata.
     pub(super) fn measure(&self) -> Result<(u64, u64), BlockFileError> {
         let data = self.data.measure_size()?;
-        Ok((data, self.metadata.as_ref().map_or(Ok(data), BlockFile::measure_size)?))
+        let Some(metadata) = &self.metadata else { return Ok((data, data)) };
+        // Direct I/O cannot reach a partial block at the end of a file that has grown.
+        Ok((data - data % u64::from(self.data.offset_alignment()), metadata.measure_size()?))
     }
 }
 
@@ -85,30 +88,21 @@ pub(super) fn slot_claim(slot: Option<u8>) -> Claim {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "neither lock can be waited for with a limit: it is tried again")]
 fn open(path: &Path, direct: bool, claim: Claim, patience: Duration) -> Result<BlockFile, BlockFileError> {
-    let deadline = clock::now() + patience;
-    loop {
-        match open_once(path, Mode { direct, claim, ..Mode::default() }) {
-            Err(error) if error.is_locked() && clock::now() < deadline => std::thread::sleep(RETRY_INTERVAL),
-            result => return result,
-        }
-    }
-}
-
-fn open_once(path: &Path, mode: Mode) -> Result<BlockFile, BlockFileError> {
-    let mut file = BlockFile::open(path, mode)?;
-    if u64::from(file.offset_alignment()) > SECTOR_BYTES {
+    let mode = Mode { direct, claim, ..Mode::default() };
+    let mut file = BlockFile::open_unused(path, mode, patience)?;
+    let block_bytes = u64::from(file.offset_alignment());
+    let has_partial_block = block_bytes > SECTOR_BYTES && !file.size().is_multiple_of(block_bytes);
+    if block_bytes > METADATA_BLOCK_BYTES as u64 || has_partial_block {
         drop(file);
-        file = BlockFile::open(path, Mode { direct: false, ..mode })?;
+        file = BlockFile::open_unused(path, Mode { direct: false, ..mode }, patience)?;
     }
-    file.lock()?;
     file.leave_page_cache()?;
     Ok(file)
 }
 
 fn refusal(error: &BlockFileError, other: ConfigurationRefusal, claimed: ConfigurationRefusal) -> Refusal {
-    let code = if error.is_locked() { claimed } else { other };
+    let code = if error.is_in_use() { claimed } else { other };
     Refusal { code: Code::Configuration(code), sentence: error.to_string(), next: None }
 }
 

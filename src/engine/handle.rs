@@ -11,16 +11,18 @@ use std::time::Duration;
 
 use super::backing::Opened;
 use super::image::Done;
-use super::resource::ResourceLoop;
+use super::resource::{ResourceLoop, StoreNote};
 use super::shared_port::{ExportSource, FromSharedPort};
 use super::snapshot_store::Stored;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
+use super::store_watch::Finding;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::io::backend::Backend;
 use crate::io::clock;
+use crate::io::io_flusher::set_io_flusher;
 use crate::io::ring::RingError;
 use crate::io::tcp::SocketError;
 use crate::io::wake::Mailbox;
@@ -111,7 +113,13 @@ pub(super) enum Control {
     /// A word of the cluster manager.
     Manager(Event),
     /// Open and lock the volume's backing store, then tell the machine.
-    Attach { id: CommandId, volume: usize, answer: Answer },
+    Attach { id: CommandId, volume: usize, force: bool, answer: Answer },
+    /// A `Command::Resize` that may cut off the volume's contents.
+    ForcedResize { id: CommandId, volume: usize, command: Command, answer: Answer },
+    /// From the thread that watches a volume's stores.
+    StoreFinding { volume: usize, finding: Finding },
+    /// Asks what is notable about the attached stores.
+    StoreNotes(Box<dyn FnOnce(Vec<StoreNote>) + Send>),
     /// From the helper that opened a store.
     Opened { id: CommandId, volume: usize, opened: Result<Box<Opened>, Refusal> },
     /// Look whether a resync is under way that one of the volumes' is to come after.
@@ -298,9 +306,27 @@ impl ResourceHandle {
     /// # Errors
     /// As for `command`.
     pub fn attach(&self, volume: usize, answer: Answer) -> Result<CommandId, EngineError> {
+        self.attach_with(volume, false, answer)
+    }
+
+    /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
+    pub(crate) fn attach_with(&self, volume: usize, force: bool, answer: Answer) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.post.post(Control::Attach { id, volume, answer })?;
+        self.post.post(Control::Attach { id, volume, force, answer })?;
         Ok(id)
+    }
+
+    /// As [`Self::command`]; a `Command::Resize` may cut off the volume's contents.
+    pub(crate) fn forced_command(&self, command: Command, answer: Answer) -> Result<CommandId, EngineError> {
+        let Command::Resize { volume, .. } = command else { return self.command(command, answer) };
+        let id = self.next_id();
+        self.post.post(Control::ForcedResize { id, volume, command, answer })?;
+        Ok(id)
+    }
+
+    /// Asks what is notable about the attached stores.
+    pub(crate) fn store_notes(&self, answer: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
+        self.post.post(Control::StoreNotes(answer))
     }
 
     /// Between which addresses connections are made, and how, from the next one on; refused if an own address cannot be had.
@@ -465,6 +491,10 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
     let close_at_end = CloseAtEnd(post.clone());
     let span = tracing::info_span!("resource", name = %spec.settings.name);
     let _entered = span.enter();
+    // Before the ring is made: its workers, and all other threads that this one starts, inherit the flag.
+    if let Err(error) = set_io_flusher(true) {
+        tracing::debug!(%error, "cannot set PR_SET_IO_FLUSHER");
+    }
     let mut resource = match ResourceLoop::new(spec, extensions, post) {
         Ok(resource) => resource,
         Err(error) => return drop(ready.send(Err(error))),

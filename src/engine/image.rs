@@ -287,7 +287,11 @@ impl Keeper {
     }
 
     fn read_disk(&self, bytes: Range<u64>) -> io::Result<AlignedBuffer> {
-        let mut buffer = self.source.pool.take((bytes.end - bytes.start) as usize);
-        self.source.disk.read_at(&mut buffer, bytes.start).map(|()| buffer).map_err(io::Error::other)
+        let length = (bytes.end - bytes.start) as usize;
+        // The volume may end within a block of its store.
+        let mut buffer = self.source.pool.take(length.next_multiple_of(self.source.disk.offset_alignment() as usize));
+        self.source.disk.read_at(&mut buffer, bytes.start).map_err(io::Error::other)?;
+        buffer.resize(length);
+        Ok(buffer)
     }
 }

@@ -20,6 +20,7 @@
 //!
 //! Not here: order between jobs (the machine's), opening and locking (`backing`).
 
+mod partial_blocks;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +31,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 
+use self::partial_blocks::{BlockLocks, Patch, Stage};
 use super::backing::Opened;
+use super::store_watch::StoreWatch;
 use super::tag::Tag;
 use crate::io::block_file::{BlockFile, Punted};
 use crate::io::buffer::{ALIGNMENT, BufferPool};
@@ -89,6 +92,11 @@ pub(super) struct LocalDisks {
     copier: Copier,
     /// Empty, and kept to be used again.
     transfers: Vec<Transfer>,
+    block_locks: BlockLocks,
+    /// Jobs that have been handed the lock of a block, and go on in the next `pump`.
+    unblocked: VecDeque<usize>,
+    /// Volumes whose size was checked after the completions of this pass were reaped.
+    size_checked: Vec<bool>,
 }
 
 /// Why something has failed, in words.
@@ -141,6 +149,7 @@ struct Job {
     offset: u64,
     bytes: u64,
     is_read: bool,
+    area: Area,
     /// As of [`Waiting`].
     doubt: Option<Reason>,
     steps: Steps,
@@ -150,7 +159,11 @@ struct Job {
 #[derive(Debug, Default)]
 struct Steps {
     syncs_before: [Option<Device>; 2],
+    /// The last one comes first.
+    patches: Vec<Patch>,
     transfer: Option<Operation>,
+    /// Of a read that was widened to whole blocks, the part that was asked for.
+    wanted: Option<Range<usize>>,
     sync_after: Option<Device>,
 }
 
@@ -174,6 +187,9 @@ impl LocalDisks {
             inline_from: None,
             copier: Copier::default(),
             transfers: Vec::new(),
+            block_locks: BlockLocks::default(),
+            unblocked: VecDeque::new(),
+            size_checked: vec![false; volumes],
         }
     }
 
@@ -205,6 +221,33 @@ impl LocalDisks {
 
     pub(super) fn data(&self, volume: usize) -> Option<&BlockFile> {
         Some(&self.disks.get(volume)?.as_ref()?.data)
+    }
+
+    pub(super) fn opened(&self, volume: usize) -> Option<&Opened> {
+        self.disks.get(volume)?.as_ref()
+    }
+
+    pub(super) fn watch_mut(&mut self, volume: usize) -> Option<&mut StoreWatch> {
+        self.disks.get_mut(volume)?.as_mut()?.watch.as_mut()
+    }
+
+    /// Why an operation on that area fails, if another program has damaged the store.
+    fn damage(&self, volume: usize, area: Area) -> Option<Reason> {
+        let damage = self.opened(volume)?.watch.as_ref()?.damage()?;
+        (area == Area::Data || !damage.metadata_is_intact).then(|| damage.reason.as_str().into())
+    }
+
+    /// Checks that the volume's files have not been truncated.
+    fn check_size(&mut self, volume: usize) {
+        if let Some(watch) = self.watch_mut(volume) {
+            watch.check_size();
+        }
+    }
+
+    /// Whether a write up to this offset could hide a truncation by making the file grow to its full size again.
+    fn may_restore_size(&self, volume: usize, area: Area, end: u64) -> bool {
+        let watch = self.opened(volume).and_then(|disk| disk.watch.as_ref());
+        watch.is_some_and(|watch| area == Area::Metadata || watch.reaches_end(end))
     }
 
     /// What was asked of a volume and has not ended.
@@ -318,6 +361,9 @@ impl LocalDisks {
         {
             self.push(key, step, ring, events);
         }
+        while let Some(key) = self.unblocked.pop_front() {
+            self.read_block_to_patch(key, ring, events);
+        }
         self.inline_from.take_if(|from| *from <= Instant::now());
         while self.may_begin() && !self.waiting.is_empty() {
             if self.is_about_to_copy() {
@@ -340,6 +386,7 @@ impl LocalDisks {
             // A part of a page would have the rest read first.
             DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false } => {
                 (offset | payload.len() as u64).is_multiple_of(ALIGNMENT as u64)
+                    && !self.may_restore_size(waiting.volume, Area::Data, offset + payload.len() as u64)
             }
             _ => false,
         };
@@ -376,11 +423,17 @@ impl LocalDisks {
         if begun.elapsed() > INLINE_PATIENCE {
             self.inline_from = Some(Instant::now() + INLINE_PAUSE);
         }
+        self.expire_size_checks();
         for transfer in transfers.drain(..) {
             let waiting = self.waiting.pop_front().expect("each is of one that waits");
             let Waiting { volume, ticket, .. } = waiting;
+            if matches!(transfer.direction, Direction::Read(_)) {
+                self.check_size_after_read(volume);
+            }
             match transfer.direction {
-                _ if !transfer.is_done => self.begin(waiting, ring, events),
+                _ if !transfer.is_done || self.damage(volume, Area::Data).is_some() => {
+                    self.begin(waiting, ring, events)
+                }
                 Direction::Read(buffer) => events.push_back(Event::Disk { ticket, result: Ok(buffer.freeze()) }),
                 Direction::Write(payload) => {
                     self.syncs[volume][Device::Data as usize].is_clean = false;
@@ -403,12 +456,26 @@ impl LocalDisks {
         if disk.inline == Punted::Writes && matches!(operation, DiskOperation::Zero { .. }) {
             self.inline_from = Some(Instant::now() + INLINE_PAUSE);
         }
+        let area = area_of(&operation);
         let steps = plan(disk, operation, &self.pool);
-        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, doubt, steps });
+        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, area, doubt, steps });
         self.advance(key, Ok(Bytes::new()), ring, events);
         if writes {
             self.gather(volume, bytes, ring);
         }
+    }
+
+    /// A read from a file that was truncated and has grown again returns zeroes. One check covers all reads that had
+    /// ended before it.
+    fn check_size_after_read(&mut self, volume: usize) {
+        if !std::mem::replace(&mut self.size_checked[volume], true) {
+            self.check_size(volume);
+        }
+    }
+
+    /// More reads may have ended since the sizes were last checked.
+    pub(super) fn expire_size_checks(&mut self) {
+        self.size_checked.fill(false);
     }
 
     fn soil(&mut self, volume: usize) {
@@ -431,6 +498,9 @@ impl LocalDisks {
             }
             if !matches!(completion.operation, Operation::ReadAt { .. } | Operation::Fsync { .. }) {
                 self.soil(self.jobs[key].volume);
+            }
+            if self.jobs[key].is_read {
+                self.check_size_after_read(self.jobs[key].volume);
             }
             self.on_step(key, result_of(completion), ring, events);
         }
@@ -467,13 +537,21 @@ impl LocalDisks {
 
     /// The job's next step after one that has come to this, or its end.
     fn advance(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Job { volume, is_read, ref mut doubt, ref mut steps, .. } = self.jobs[key];
+        let Job { volume, is_read, area, offset, bytes, ref steps, .. } = self.jobs[key];
+        let is_about_to_write = !is_read && (steps.transfer.is_some() || !steps.patches.is_empty());
+        if is_about_to_write && self.may_restore_size(volume, area, offset + bytes) {
+            self.check_size(volume);
+        }
+        let result = self.damage(volume, area).map_or(result, Err);
+        let Job { ref mut doubt, ref mut steps, .. } = self.jobs[key];
         let read = match (result, doubt.take().filter(|_| !is_read)) {
             (Err(reason), _) | (_, Some(reason)) => return events.push_back(self.fail(key, reason)),
             (Ok(read), None) => read,
         };
         if let Some(device) = steps.syncs_before.iter_mut().find_map(Option::take) {
             self.await_sync(key, device, ring, events);
+        } else if !steps.patches.is_empty() {
+            self.advance_patch(key, &read, ring, events);
         } else if let Some(mut transfer) = steps.transfer.take() {
             if let (Operation::WriteAt { durable, .. }, Some(device)) = (&mut transfer, steps.sync_after) {
                 let Syncs { running, next, .. } = &mut self.syncs[volume][device as usize];
@@ -486,7 +564,43 @@ impl LocalDisks {
         } else if let Some(device) = steps.sync_after.take() {
             self.await_sync(key, device, ring, events);
         } else {
+            let read = steps.wanted.take().map(|wanted| read.slice(wanted)).unwrap_or(read);
             events.push_back(Event::Disk { ticket: self.jobs.remove(key).ticket, result: Ok(read) });
+        }
+    }
+
+    /// The next step of the job's current patch; `read` is what the step before has read.
+    fn advance_patch(&mut self, key: usize, read: &[u8], ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let Job { volume, ref mut steps, .. } = self.jobs[key];
+        let patch = steps.patches.last_mut().expect("the caller has seen one");
+        match patch.stage {
+            Stage::Unlocked => {
+                if self.block_locks.lock(volume, patch.block(), key) {
+                    self.read_block_to_patch(key, ring, events);
+                }
+            }
+            Stage::Reading => {
+                let write = patch.begin_write(read, &self.pool);
+                self.push(key, write, ring, events);
+            }
+            Stage::Writing => {
+                self.end_patch(key);
+                self.advance(key, Ok(Bytes::new()), ring, events);
+            }
+        }
+    }
+
+    /// The job holds the lock of its current patch's block.
+    fn read_block_to_patch(&mut self, key: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let read = self.jobs[key].steps.patches.last_mut().expect("it has the lock for one").begin_read(&self.pool);
+        self.push(key, read, ring, events);
+    }
+
+    /// Removes the job's current patch, if it has one, and passes its lock on.
+    fn end_patch(&mut self, key: usize) {
+        let Job { volume, ref mut steps, .. } = self.jobs[key];
+        if let Some(patch) = steps.patches.pop().filter(|patch| patch.stage != Stage::Unlocked) {
+            self.unblocked.extend(self.block_locks.unlock(volume, patch.block()));
         }
     }
 
@@ -521,6 +635,7 @@ impl LocalDisks {
     }
 
     fn fail(&mut self, key: usize, reason: Reason) -> Event {
+        self.end_patch(key);
         let Job { volume, ticket, name, offset, bytes, .. } = self.jobs.remove(key);
         let error = DiskError { operation: name, offset, bytes, reason: reason.into() };
         tracing::debug!(%error, "disk");
@@ -545,30 +660,51 @@ fn describe(operation: &DiskOperation) -> (&'static str, u64, u64) {
     }
 }
 
-fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
+fn area_of(operation: &DiskOperation) -> Area {
     use DiskOperation::{Flush, Read, Write, Zero};
     let (Read { area, .. } | Write { area, .. } | Zero { area, .. } | Flush { area }) = operation;
-    let device = Device::of(disk, area);
+    *area
+}
+
+fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
+    use DiskOperation::{Flush, Read, Write, Zero};
+    let device = Device::of(disk, area_of(&operation));
     let file = device.file(disk).descriptor().clone();
+    let block_bytes = u64::from(device.file(disk).offset_alignment());
+    let (_, offset, length) = describe(&operation);
+    let bytes = offset..offset + length;
+    let (whole, parts) = partial_blocks::split(&bytes, block_bytes);
+    let within = |part: &Range<u64>| (part.start - offset) as usize..(part.end - offset) as usize;
+    let patch = |part: Range<u64>, new: Bytes| Patch::new(file.clone(), block_bytes, part.start, new);
     match operation {
-        Read { offset, bytes, .. } => {
-            let buffer = pool.take(usize::try_from(bytes).unwrap_or(usize::MAX));
-            Steps { transfer: Some(Operation::ReadAt { file, offset, buffer }), ..Steps::default() }
-        }
-        Write { offset, payload, preflush, fua, .. } => {
-            let pieces = aligned(payload, device.file(disk), pool).into();
+        Read { .. } => {
+            let blocks = partial_blocks::widen(&bytes, block_bytes);
+            let skipped = (offset - blocks.start) as usize;
+            let wanted = (blocks != bytes).then(|| skipped..skipped + length as usize);
+            let buffer = pool.take(usize::try_from(blocks.end - blocks.start).unwrap_or(usize::MAX));
             Steps {
-                syncs_before: [
-                    (preflush && device != Device::Data).then_some(Device::Data),
-                    preflush.then_some(device),
-                ],
-                transfer: Some(Operation::WriteAt { file, offset, pieces, durable: false }),
-                sync_after: fua.then_some(device),
+                transfer: Some(Operation::ReadAt { file, offset: blocks.start, buffer }),
+                wanted,
+                ..Steps::default()
             }
         }
-        Zero { offset, bytes, unmap, fua, .. } => {
-            let zero = Operation::WriteZeroes { file, offset, len: bytes, may_unmap: unmap };
-            Steps { transfer: Some(zero), sync_after: fua.then_some(device), ..Steps::default() }
+        Write { payload, preflush, fua, .. } => {
+            let patches: Vec<_> = parts.map(|part| patch(part.clone(), payload.slice(within(&part)))).collect();
+            let payload = if patches.is_empty() { payload } else { payload.slice(within(&whole)) };
+            let transfer = (patches.is_empty() || !whole.is_empty()).then(|| {
+                let pieces = aligned(payload, device.file(disk), pool).into();
+                Operation::WriteAt { file, offset: whole.start, pieces, durable: false }
+            });
+            let syncs_before =
+                [(preflush && device != Device::Data).then_some(Device::Data), preflush.then_some(device)];
+            Steps { syncs_before, patches, transfer, wanted: None, sync_after: fua.then_some(device) }
+        }
+        Zero { unmap, fua, .. } => {
+            let patches: Vec<_> = parts.map(|part| patch(part.clone(), vec![0; within(&part).len()].into())).collect();
+            let (offset, len) = (whole.start, whole.end - whole.start);
+            let zero = Operation::WriteZeroes { file, offset, len, may_unmap: unmap };
+            let transfer = (patches.is_empty() || len > 0).then_some(zero);
+            Steps { patches, transfer, sync_after: fua.then_some(device), ..Steps::default() }
         }
         Flush { .. } => Steps { sync_after: Some(device), ..Steps::default() },
     }

@@ -16,6 +16,7 @@
 mod checkpoints;
 mod differences;
 mod shared_port;
+mod stores;
 mod undo;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
+pub(crate) use self::stores::StoreNote;
 use super::alarm::Alarm;
 use super::backing::Opened;
 use super::disk_reasons::{Aim, DiskReasons};
@@ -53,10 +55,11 @@ use crate::io::ring::{Completion, Operation, Ring};
 use crate::model::ids::{CheckpointId, CommandId, RequestId};
 use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
-use crate::replica::action::{Action, LogLevel};
+use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::event::{Command, Event, Request, RequestKind};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::settings::Settings;
+use crate::replica::store::StoreEvent;
 use crate::replica::{Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
 
@@ -247,6 +250,7 @@ impl ResourceLoop {
                 self.is_busy = self.now < awake_until;
             }
             if !polls || !completions.is_empty() {
+                self.disks.expire_size_checks();
                 completions.drain(..).for_each(|completion| self.on_completion(completion));
                 return Ok(());
             }
@@ -378,6 +382,7 @@ impl ResourceLoop {
                 // First, so that a sync that has failed takes along what they have held.
                 self.end_images(&error.to_string());
                 self.disks.on_failure_heard(*ticket);
+                self.fail_damaged_disks();
             }
             (Event::Disk { ticket, .. }, Some(images)) => images.volumes.iter_mut().for_each(|it| it.on_ended(*ticket)),
             _ => {}
@@ -396,6 +401,9 @@ impl ResourceLoop {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Disk { volume, ticket, operation } => {
+                if matches!(operation, DiskOperation::Write { area: Area::Metadata, .. }) {
+                    self.update_store_use(volume);
+                }
                 let admitted = match &mut self.images {
                     Some(images) => images.volumes[volume].admit(self.now, ticket, operation),
                     None => Some(operation),
@@ -519,7 +527,13 @@ impl ResourceLoop {
             Control::DiskReason { volume, sentence } => self.reasons.set(volume, Some(sentence)),
             Control::SharedPort(message) => self.on_shared_port(message),
             Control::Manager(event) => self.events.push_back(event),
-            Control::Attach { id, volume, answer } => self.begin_attach(id, volume, answer),
+            Control::Attach { id, volume, force, answer } => self.begin_attach(id, volume, force, answer),
+            Control::ForcedResize { id, volume, command, answer } => {
+                self.handle_store(volume, StoreEvent::ResizeForced(id));
+                self.on_command(id, command, answer);
+            }
+            Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
+            Control::StoreNotes(answer) => answer(self.store_notes()),
             Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
             // `on_mail` looks.
             Control::ResyncOrder => {}
@@ -599,6 +613,7 @@ impl ResourceLoop {
     fn on_answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
         let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
         self.reasons.complete(id, &result);
+        self.record_owners();
         if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
             self.spec.resync_order.enter(&settings.name, &settings.volumes, &self.post);
             self.spec.settings = settings;
@@ -640,7 +655,7 @@ impl ResourceLoop {
 
 /// Attaching.
 impl ResourceLoop {
-    fn begin_attach(&mut self, id: CommandId, volume: usize, answer: Answer) {
+    fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, answer: Answer) {
         let refuse = |code: ConfigurationRefusal, sentence: String| Refusal {
             code: Code::Configuration(code),
             sentence,
@@ -663,11 +678,13 @@ impl ResourceLoop {
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| remembered::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
+        let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = Opened::open(&paths, direct, patience).map(|opened| {
                 let remembered = kept.and_then(|kept| remembered::read(&kept, &paths.data));
                 Box::new(Opened {
                     remembered,
+                    inspected: Some(Box::new(inspect(&opened))),
                     checkpoints: checkpoints.as_deref().and_then(checkpoints::take_kept),
                     ..opened
                 })
@@ -722,6 +739,7 @@ impl ResourceLoop {
                     // A loop that waits for a disk cannot give it up.
                     opened.inline = Punted::None;
                 }
+                self.on_stores_opened(volume, &mut opened);
                 let facts = opened.facts();
                 self.disks.place(volume, *opened, &mut self.ring);
                 self.reasons.opened(id);

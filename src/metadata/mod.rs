@@ -16,6 +16,7 @@ pub mod bitmap_page;
 pub(crate) mod disk_record;
 pub mod dump;
 pub mod flags;
+pub(crate) mod label;
 pub mod layout;
 pub mod probe;
 pub mod superblock;

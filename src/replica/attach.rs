@@ -169,6 +169,7 @@ impl Resource {
         let placement = self.volumes[volume].settings.placement;
         let size = sizes.remove(0);
         self.volumes[volume].record.add_candidate(size, bytes);
+        self.note_label(volume, size, bytes);
         let judged = UnverifiedSuperblock::decode(bytes)
             .and_then(|unverified| unverified.judge(placement, size))
             .and_then(|(mut superblock, layout)| {
@@ -194,7 +195,12 @@ impl Resource {
         };
         let resource = self.settings.name.clone();
         match judged {
-            Ok((superblock, layout)) => {
+            Ok((mut superblock, layout)) => {
+                let room = layout.usable_sectors.min(facts.data_bytes / SECTOR_BYTES);
+                let owner = self.check_owner(volume, size, &mut superblock);
+                if let Err(refusal) = owner.and_then(|()| self.check_contents_at_attach(volume, &superblock, room)) {
+                    return self.fail_attach(volume, command, refusal);
+                }
                 let bytes = u64::from(layout.striping.ring_blocks()) * METADATA_BLOCK_BYTES as u64;
                 let offset = layout.activity_log;
                 let stage = Stage::Log(Box::new(superblock), layout);
@@ -645,7 +651,11 @@ impl Resource {
                 self.settle_disk(volume);
             }
             Some(disk) if disk.closing == Some(Closing::Writing) => {}
-            _ => self.release_disk(volume),
+            _ => {
+                if !self.release_waits_for_damage_record(volume) {
+                    self.release_disk(volume);
+                }
+            }
         }
     }
 

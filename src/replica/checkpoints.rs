@@ -188,6 +188,7 @@ impl Resource {
         if let Some(bytes) = operation.changed_data() {
             self.volumes[volume].checkpoints.mark(&bytes);
             self.volumes[volume].record.note_write();
+            self.volumes[volume].store.contents.apply(bytes.start, &operation);
         }
         self.actions.push(Action::Disk { volume, ticket, operation });
     }

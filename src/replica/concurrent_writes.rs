@@ -184,7 +184,7 @@ impl Resource {
             self.fail_contender(write);
         } else if !is_covered {
             self.tell_contender(write, Packet::RetryWrite);
-        } else if self.volumes[volume].settings.disk_flushes {
+        } else if self.volumes[volume].flushes_data() {
             self.peer_writes[write].contest = Some(Contest::Flushing { is_over: false });
             self.disk_operation(volume, Pending::ContestFlush(write), DiskOperation::Flush { area: Area::Data });
         } else {

@@ -456,6 +456,9 @@ impl Resource {
 
     fn refuse_handshake(&mut self, volume: usize, peer: usize, theirs: Theirs, reason: RefuseReason) {
         let sentence = reason.to_string();
+        if matches!(reason, RefuseReason::UnrelatedData | RefuseReason::SplitBrain) {
+            self.note_if_unrelated(volume, peer);
+        }
         if self.volumes[volume].disk_state == DiskState::Negotiating
             && self.view(volume, peer).conn == ConnectionState::Connected
         {

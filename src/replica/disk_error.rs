@@ -120,11 +120,16 @@ impl Resource {
             Err(error) => {
                 self.log(LogLevel::Error, format!("metadata: {error}"));
                 // It is written behind a flush of the data.
-                self.doubt_cached_writes(volume);
-                self.doubt_unflushed(volume);
-                self.fail_disk(volume);
+                self.fail_disk_with_lost_writes(volume);
             }
         }
+    }
+
+    /// Fails a disk that may have lost writes which it had completed.
+    pub(super) fn fail_disk_with_lost_writes(&mut self, volume: usize) {
+        self.doubt_cached_writes(volume);
+        self.doubt_unflushed(volume);
+        self.fail_disk(volume);
     }
 
     /// The local disk failed an operation on data.

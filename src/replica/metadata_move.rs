@@ -324,8 +324,11 @@ impl Resource {
             return;
         }
         disk.superblock.move_to(&moving.layout);
-        let mut block = disk.superblock.encode();
+        let Some(mut block) = self.labelled_superblock(volume) else { return };
         record.stamp(&mut block);
+        let Some(moving) = self.volumes[volume].disk.as_mut().and_then(|disk| disk.writer.moving.as_mut()) else {
+            return;
+        };
         let mut unnamed = block;
         unnamed[MAGIC].fill(0);
         moving.step = Step::Unnamed(Box::new(block), version);

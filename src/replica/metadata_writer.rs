@@ -346,7 +346,7 @@ impl Resource {
     }
 
     fn begin_superblock(&mut self, volume: usize) {
-        let flushes = self.volumes[volume].settings.md_flushes;
+        let flushes = self.volumes[volume].flushes_metadata();
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if disk.writer.writing.is_some() || disk.writer.wanted == disk.writer.durable || disk.writer.is_held() {
             return;
@@ -355,11 +355,10 @@ impl Resource {
         if waits_for_bits || !self.snapshot_knows_superblock(volume) {
             return;
         }
-        let record = self.volumes[volume].record.record();
+        let Some(mut block) = self.labelled_superblock(volume) else { return };
+        self.volumes[volume].record.record().stamp(&mut block);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.writing = Some(disk.writer.wanted);
-        let mut block = disk.superblock.encode();
-        record.stamp(&mut block);
         let bytes = Bytes::copy_from_slice(&block);
         let offset = disk.layout.superblock;
         self.metadata_write(volume, offset, bytes, flushes, Pending::Superblock(volume));
@@ -387,7 +386,7 @@ impl Resource {
     }
 
     fn begin_record(&mut self, volume: usize) {
-        let flushes = self.volumes[volume].settings.md_flushes && !mutant(2);
+        let flushes = self.volumes[volume].flushes_metadata() && !mutant(2);
         let Some(disk) = self.volumes[volume].usable_disk() else { return };
         if disk.writer.record.is_none() {
             let Some(plan) = disk.log.next_record() else { return };

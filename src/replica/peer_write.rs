@@ -388,7 +388,7 @@ impl Resource {
     /// Every disk of the resource: an epoch spans volumes. One that is being closed has its writes, too.
     fn flush_epoch(&mut self, peer: usize) {
         let disks: Vec<usize> = (0..self.volumes.len())
-            .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].settings.disk_flushes)
+            .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].flushes_data())
             .filter(|_| !mutant(17))
             .collect();
         self.peers[peer].flushes_pending = disks.len();

@@ -161,6 +161,10 @@ impl Resource {
 
     fn judge_states(&mut self, promotion: &mut Promotion) -> Judgement {
         for volume in 0..self.volumes.len() {
+            let owner = self.check_owner_for_promotion(volume, promotion.force);
+            if let Err(refusal) = owner.and_then(|()| self.check_contents_for_promotion(volume)) {
+                return Judgement::Refuse(refusal);
+            }
             if self.peers.is_empty() && self.volumes[volume].disk_state < DiskState::UpToDate {
                 return Judgement::Refuse(self.explain_promotion(volume, 0, StateRefusal::NoUpToDateDisk));
             }

@@ -59,6 +59,8 @@ impl Wanted {
 pub(super) struct Resize {
     id: CommandId,
     wanted: Wanted,
+    /// The new size may cut off the contents.
+    force: bool,
     stage: Stage,
     /// If it shrinks: the limit that held before.
     limit_before: Option<u64>,
@@ -107,10 +109,18 @@ pub(super) fn stricter(one: u64, other: u64) -> u64 {
 /// An operator's wish.
 impl Resource {
     pub(super) fn resize(&mut self, id: CommandId, volume: usize, wanted: Wanted) {
+        let force = self.volumes[volume].store.contents.forced_resize.take_if(|forced| *forced == id).is_some();
+        if force && self.cuts_contents_of_new_disk(volume) {
+            self.volumes[volume].store.contents.accept_size();
+            // The volume has this size already, and no node may be Primary yet.
+            if wanted.sectors.is_none_or(|sectors| sectors == self.volumes[volume].device_sectors) {
+                return self.answer(id, Ok(()));
+            }
+        }
         if let Err(refusal) = self.may_resize(volume, wanted) {
             return self.answer(id, Err(refusal));
         }
-        self.volumes[volume].resize = Some(Resize { id, wanted, stage: Stage::Measuring, limit_before: None });
+        self.volumes[volume].resize = Some(Resize { id, wanted, force, stage: Stage::Measuring, limit_before: None });
         self.measure(volume);
     }
 
@@ -165,10 +175,14 @@ impl Resource {
 
     /// The devices have been measured, and the metadata is where it belongs: the operator's resize goes on.
     fn resize_here(&mut self, volume: usize) {
-        let Some(Resize { wanted, .. }) = self.volumes[volume].resize else { return };
+        let Some(Resize { wanted, force, .. }) = self.volumes[volume].resize else { return };
         // Things may have changed while the metadata moved.
         let resize = self.volumes[volume].resize.take();
         let judged = self.may_resize(volume, wanted).and_then(|()| self.target_size(volume, wanted));
+        let judged = judged.and_then(|sectors| match force {
+            true => Ok(sectors),
+            false => self.check_contents_for_resize(volume, sectors).map(|()| sectors),
+        });
         self.volumes[volume].resize = resize;
         let sectors = match judged {
             Ok(sectors) => sectors,
@@ -189,7 +203,8 @@ impl Resource {
         let Some(peer) = peer else { return self.settle_resize(volume) };
         self.set_resize_stage(volume, Stage::Asking(peer));
         self.send_uuids(volume, peer);
-        self.send_sizes(volume, peer, Some(0), wanted.flags());
+        let flags = wanted.flags() | self.contents_checked_flag(volume, peer, force);
+        self.send_sizes(volume, peer, Some(0), flags);
     }
 
     /// How large the device shall be, as far as it depends on us.
@@ -406,6 +421,9 @@ impl Resource {
         let is_answer = stage == Some(Stage::Asking(peer)) && !asks;
         let holds_flag = self.peers[peer].link().is_some_and(|link| link.resolve);
         let follows = asks || is_answer || theirs.c_size != self.volumes[volume].device_sectors;
+        if let Some(reason) = self.reason_to_refuse_peer_size(volume, theirs).filter(|_| follows && theirs.d_size > 0) {
+            return self.stand_alone(peer, &reason);
+        }
         let wish = self.volumes[volume].user_sectors;
         if theirs.c_size == self.volumes[volume].device_sectors {
             self.volumes[volume].limit_before_shrink = None;

@@ -15,6 +15,7 @@ use super::resize::{Resize, SizeChange};
 use super::settings::VolumeSettings;
 use super::snapshot::Snapshots;
 use super::stale::DiskRecords;
+use super::store::Store;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::metadata::layout::{Format, Layout};
@@ -245,6 +246,7 @@ pub(super) struct Volume {
     pub(super) may_swap_node_ids: bool,
     /// Why the machine itself gave the last disk up. The engine knows only of I/O errors and commands.
     pub(super) dropped_because: Option<String>,
+    pub(super) store: Store,
 }
 
 impl Volume {
@@ -303,6 +305,7 @@ impl Volume {
             checkpoints: Checkpoints::default(),
             may_swap_node_ids: false,
             dropped_because: None,
+            store: Store::default(),
         }
     }
 

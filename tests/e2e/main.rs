@@ -4,6 +4,7 @@
 
 mod administration;
 mod agent;
+mod backing_files;
 mod backup;
 mod bad_input;
 mod block_status;
@@ -38,9 +39,12 @@ mod replacement;
 mod resize;
 mod resync_order;
 mod reverted_disks;
+mod shrinking;
 mod split_brain;
 mod stale_disks;
 mod stores;
+mod swapped_disks;
 mod tls;
 mod undo;
 mod why;
+mod writeback;

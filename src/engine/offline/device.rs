@@ -1,5 +1,6 @@
 //! A device that holds metadata, and the order in which its parts are read and written.
 
+use std::cell::RefCell;
 use std::fmt;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use crate::io::bulk;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::bitmap_page::{decode_page, encode_page};
+use crate::metadata::label::Label;
 use crate::metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
 use crate::metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
 use crate::metadata::superblock::{MAGIC, Superblock, SuperblockError, UnverifiedSuperblock};
@@ -93,6 +95,8 @@ struct Looked {
 pub(super) struct Device {
     file: BlockFile,
     placement: Placement,
+    /// The owner label of the superblock that was read last. A changed superblock keeps it; new metadata has none.
+    label: RefCell<Option<Label>>,
 }
 
 impl Device {
@@ -102,9 +106,8 @@ impl Device {
             Placement::Internal | Placement::FlexibleExternal => None,
         };
         let mode = Mode { read_only, direct: true, claim: slot_claim(slot), ..Mode::default() };
-        let file = BlockFile::open(&place.path, mode)?;
-        file.wait_for_lock(LOCK_PATIENCE)?;
-        Ok(Self { file, placement: place.placement })
+        let file = BlockFile::open_unused(&place.path, mode, LOCK_PATIENCE)?;
+        Ok(Self { file, placement: place.placement, label: RefCell::default() })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -145,7 +148,7 @@ impl Device {
         let Some(offset) = superblock_offset(self.placement, bytes) else {
             return Err(self.no_metadata(SuperblockError::Length { found: 0 }));
         };
-        let block = self.read(offset..offset + BLOCK).await?;
+        let block = self.read_labelled(offset).await?;
         let unverified = UnverifiedSuperblock::decode(&block).map_err(|reason| self.no_metadata(reason))?;
         unverified.judge(self.placement, bytes).map_err(|reason| self.no_metadata(reason))
     }
@@ -178,7 +181,16 @@ impl Device {
         let Some(offset) = superblock_offset(self.placement, self.file.size()) else {
             return Err(self.no_metadata(SuperblockError::Length { found: 0 }));
         };
-        self.read(offset..offset + BLOCK).await
+        self.read_labelled(offset).await
+    }
+
+    /// Reads a block that may be the superblock, and notes its label.
+    async fn read_labelled(&self, offset: u64) -> Result<AlignedBuffer, OfflineError> {
+        let block = self.read(offset..offset + BLOCK).await?;
+        if UnverifiedSuperblock::is_metadata(&block) {
+            self.label.replace(Label::decode(&block));
+        }
+        Ok(block)
     }
 
     /// The meaningful part of the bitmap, one run of words a slot.
@@ -344,6 +356,7 @@ impl Device {
         superblock: &Superblock,
         slots: &[Vec<u64>],
     ) -> Result<(), OfflineError> {
+        self.label.take();
         self.remove_superblock(layout).await?;
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
@@ -408,8 +421,11 @@ impl Device {
 
     /// Writes the superblock, durably.
     pub(super) async fn write_superblock(&self, layout: &Layout, superblock: &Superblock) -> Result<(), OfflineError> {
-        self.write(layout.superblock, Bytes::copy_from_slice(&superblock.encode())).await?;
-        Ok(bulk::sync(&self.file).await?)
+        let mut block = superblock.encode();
+        if let Some(label) = &*self.label.borrow() {
+            label.encode(&mut block);
+        }
+        self.write_block(layout.superblock, block).await
     }
 
     /// Makes the superblock's block blank, durably.

@@ -21,6 +21,7 @@ mod resize;
 mod resync;
 mod rules;
 mod snapshot;
+mod store;
 mod tenure;
 mod two_primaries;
 mod verify;

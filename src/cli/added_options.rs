@@ -1,0 +1,76 @@
+//! Flags of commands whose argument structs are public and therefore cannot gain fields.
+//!
+//! A command declares such a flag with `#[command(arg = ...)]`, and [`AddedOptions`] reads it from the matches.
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+
+use crate::control::Request;
+
+const FORCE: &str = "added-force";
+
+/// A `--force` flag with this help.
+fn force(help: &'static str) -> Arg {
+    Arg::new(FORCE).long("force").action(ArgAction::SetTrue).help(help)
+}
+
+/// `attach --force`.
+pub(super) fn force_attach() -> Arg {
+    force("Attach a disk that is labelled for another volume, or that replaces the one its external metadata knows")
+}
+
+/// `resize --force`.
+pub(super) fn force_resize() -> Arg {
+    force("Shrink even if that cuts off part of a file system, partition table or LVM volume")
+}
+
+/// The values of these flags.
+#[derive(Clone, Debug, Default)]
+pub(super) struct AddedOptions {
+    force: bool,
+}
+
+impl AddedOptions {
+    pub(super) fn apply_to(&self, request: &mut Request) {
+        request.options.force |= self.force;
+    }
+}
+
+impl FromArgMatches for AddedOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_set = |id| matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
+        Ok(Self { force: is_set(FORCE) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for AddedOptions {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::cli::arguments::Arguments;
+
+    #[test]
+    fn force_reaches_the_request_of_resize_and_attach() {
+        let lines = [("resize --force r", true), ("attach r --force", true), ("resize r", false), ("up r", false)];
+        for (line, force) in lines {
+            let arguments = Arguments::try_parse_from(["shimai"].into_iter().chain(line.split(' '))).unwrap();
+            let mut request = arguments.command.request().unwrap();
+            arguments.common.added.apply_to(&mut request);
+            assert_eq!(request.options.force, force, "{line}");
+        }
+    }
+}

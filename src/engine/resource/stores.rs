@@ -1,0 +1,158 @@
+//! What a resource's thread does about its backing stores besides I/O: describe them to the machine, watch them, and
+//! report on them.
+
+use std::path::PathBuf;
+
+use super::ResourceLoop;
+use crate::engine::backing::Opened;
+use crate::engine::handle::Control;
+use crate::engine::owner_record;
+use crate::engine::store_watch::{Finding, StoreWatch};
+use crate::io::block_file::BlockFile;
+use crate::io::buffer::BufferPool;
+use crate::io::random::random_u64;
+use crate::io::store_identity::StoreIdentity;
+use crate::metadata::label::{Label, Owner, StoreId};
+use crate::metadata::probe::HEAD_BYTES;
+use crate::replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
+use crate::replica::why::Explanation;
+
+/// Something about an attached store that `status` mentions.
+#[derive(Clone, Debug)]
+pub(crate) struct StoreNote {
+    /// The number of the volume.
+    pub(crate) volume: u16,
+    /// Data is at risk, so `why` reports it too.
+    pub(crate) is_warning: bool,
+    pub(crate) explanation: Explanation,
+}
+
+impl ResourceLoop {
+    fn owner_file(&self, volume: usize) -> Option<PathBuf> {
+        Some(owner_record::file(self.spec.state_dir.as_ref()?, self.spec.settings.volumes[volume].minor))
+    }
+
+    /// Returns a function that inspects the volume's open stores. It blocks, so the attach's helper thread calls it.
+    pub(super) fn store_inspector(&self, volume: usize, force: bool) -> impl FnOnce(&Opened) -> OpenedStore + use<> {
+        let settings = &self.spec.settings;
+        let (node, file) = (settings.node_name.clone(), self.owner_file(volume));
+        let (name, number) = (settings.name.clone(), settings.volumes[volume].number.0);
+        move |opened| {
+            let id_of = |file: &BlockFile| {
+                StoreIdentity::of(file.path()).map_or_else(StoreId::default, |it| StoreId::new(it.kind, &it.text))
+            };
+            let (data_store, metadata_store) =
+                opened.metadata.as_ref().map(|metadata| (id_of(&opened.data), id_of(metadata))).unwrap_or_default();
+            // Starting the resource needed random bytes too, so this does not fail.
+            let owner = Owner::new(random_u64().unwrap_or_default(), &name, number);
+            let recorded = file.and_then(|file| owner_record::read(&file, &node));
+            OpenedStore {
+                expected: ExpectedOwner { label: Label { owner, data_store, metadata_store }, recorded, force },
+                head: read_head(&opened.data),
+                data_needs_flushes: needs_flushes(&opened.data),
+                metadata_needs_flushes: opened.metadata.as_ref().is_some_and(needs_flushes),
+            }
+        }
+    }
+
+    /// Prepares the machine and the watch for stores that are about to be attached.
+    pub(super) fn on_stores_opened(&mut self, volume: usize, opened: &mut Opened) {
+        let post = self.post.clone();
+        match StoreWatch::start(opened, move |finding| post.deliver(Control::StoreFinding { volume, finding })) {
+            Ok(watch) => opened.watch = Some(watch),
+            Err(error) => tracing::warn!(%error, "cannot start the thread that watches the backing store"),
+        }
+        if let Some(inspected) = opened.inspected.take() {
+            self.handle_store(volume, StoreEvent::Opened(inspected));
+        }
+    }
+
+    pub(super) fn handle_store(&mut self, volume: usize, event: StoreEvent) {
+        let mut actions = Vec::new();
+        self.resource.handle_store(self.now, volume, event, &mut actions);
+        actions.into_iter().for_each(|action| self.perform(action));
+    }
+
+    /// Updates the watch before a metadata write, which follows every change of what the volume uses.
+    pub(super) fn update_store_use(&mut self, volume: usize) {
+        if let Some((watch, used)) = self.disks.watch_mut(volume).zip(self.resource.store_use(volume)) {
+            watch.set_use(used);
+        }
+    }
+
+    pub(super) fn on_store_finding(&mut self, volume: usize, finding: Finding) {
+        if let Some(warning) = self.disks.watch_mut(volume).and_then(|watch| watch.on_finding(finding)) {
+            tracing::warn!(resource = self.spec.settings.name, "{warning}");
+        }
+        self.fail_damaged_disks();
+    }
+
+    pub(super) fn fail_damaged_disks(&mut self) {
+        for volume in 0..self.spec.settings.volumes.len() {
+            if let Some(damage) = self.disks.watch_mut(volume).and_then(StoreWatch::take_damage) {
+                self.reasons.failed(volume, true, &damage.reason);
+                self.handle_store(volume, StoreEvent::Damaged(damage));
+            }
+        }
+    }
+
+    /// Records the owners that attaches have changed. The state directory may be slow, so a thread does it.
+    pub(super) fn record_owners(&mut self) {
+        for volume in 0..self.spec.settings.volumes.len() {
+            let Some((owner, file)) = self.resource.take_owner_to_record(volume).zip(self.owner_file(volume)) else {
+                continue;
+            };
+            let warn = |error| tracing::warn!(%error, "cannot record the disk's owner in the state directory");
+            let node = self.spec.settings.node_name.clone();
+            let write = move || owner_record::write(&file, &node, &owner).unwrap_or_else(warn);
+            std::thread::Builder::new().name("remember".to_owned()).spawn(write).map_or_else(warn, drop);
+        }
+    }
+
+    pub(super) fn store_notes(&self) -> Vec<StoreNote> {
+        let mut notes = Vec::new();
+        for (index, settings) in self.spec.settings.volumes.iter().enumerate() {
+            let Some(opened) = self.disks.opened(index) else { continue };
+            let mut note = |is_warning, fact: String, rule: &str| {
+                let explanation = Explanation { fact, rule: rule.to_owned(), command: None };
+                notes.push(StoreNote { volume: settings.number.0, is_warning, explanation });
+            };
+            if let Some(warning) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {
+                let rule = "writes go to the file that was opened, and the next attach will not find them; move that file \
+                            back, or treat the disk as failed: detach it, run create-md on a new file and resync from the peer";
+                note(true, warning.to_owned(), rule);
+            }
+            if let Some(fact) = self.resource.contents_past_end(index) {
+                let rule = "a volume is as large as the smaller disk and the `size` option allow; enlarge these and run \
+                            resize before you use the contents";
+                note(true, fact, rule);
+            }
+            let skips_flushes = !settings.disk_flushes || !settings.md_flushes;
+            for file in std::iter::once(&opened.data).chain(&opened.metadata) {
+                let path = file.path().display();
+                if !file.is_direct() {
+                    note(false, format!("{path} is buffered (it uses the page cache)"), ALWAYS_FLUSHED);
+                } else if skips_flushes && needs_flushes(file) {
+                    note(false, format!("{path} is a file on a file system"), ALWAYS_FLUSHED);
+                }
+            }
+        }
+        notes
+    }
+}
+
+const ALWAYS_FLUSHED: &str = "it is flushed regardless of disk-flushes and md-flushes";
+
+/// Whether a completed write may exist only in memory. That is so in the page cache, and also after a direct write into a
+/// hole of a file, until the file system commits the allocation.
+fn needs_flushes(file: &BlockFile) -> bool {
+    !file.is_direct() || !file.is_block_device()
+}
+
+fn read_head(data: &BlockFile) -> Option<Vec<u8>> {
+    let whole_blocks = data.size() - data.size() % u64::from(data.offset_alignment());
+    let mut head = BufferPool::with_limit(0).take(whole_blocks.min(HEAD_BYTES as u64) as usize);
+    let read = data.read_at(&mut head, 0);
+    read.inspect_err(|error| tracing::warn!(%error, "the volume's contents are not checked before a shrink")).ok()?;
+    Some(head.to_vec())
+}

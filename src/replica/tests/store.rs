@@ -1,0 +1,117 @@
+//! What the machine does with the engine's reports about a backing store.
+
+use super::*;
+use crate::metadata::label::{Label, Owner, StoreId};
+use crate::metadata::probe::HEAD_BYTES;
+use crate::replica::store::{Damage, ExpectedOwner, OpenedStore, StoreEvent};
+
+/// The sectors of the XFS file system in [`xfs_head`].
+const XFS_SECTORS: u64 = 4096;
+
+fn xfs_head() -> Vec<u8> {
+    let mut head = [&b"XFSB"[..], &512_u32.to_be_bytes(), &XFS_SECTORS.to_be_bytes()].concat();
+    head.resize(HEAD_BYTES, 0);
+    head
+}
+
+fn shrink_to(sectors: u64) -> Command {
+    Command::Resize { volume: 0, sectors: Some(sectors), assume_peer_has_space: false, assume_clean: false }
+}
+
+impl Scene {
+    /// An attached file with an XFS file system.
+    fn on_xfs_file(settings: Settings) -> Self {
+        let mut scene = Self::begin_with(settings);
+        scene.order(Command::Detach { volume: 0, force: false });
+        let (data_store, metadata_store) = (StoreId::default(), StoreId::default());
+        let label = Label { owner: Owner::new(1, "data", 0), data_store, metadata_store };
+        scene.store_event(StoreEvent::Opened(Box::new(OpenedStore {
+            expected: ExpectedOwner { label, recorded: None, force: false },
+            head: Some(xfs_head()),
+            data_needs_flushes: true,
+            metadata_needs_flushes: false,
+        })));
+        scene.attach();
+        scene
+    }
+
+    fn store_event(&mut self, event: StoreEvent) {
+        let mut actions = Vec::new();
+        self.machine.handle_store(self.now, 0, event, &mut actions);
+        let events: Vec<_> = actions.into_iter().filter_map(|action| self.perform(action)).collect();
+        events.into_iter().for_each(|event| self.event(event));
+    }
+
+    fn peer_asks_to_shrink(&mut self, sectors: u64, flags: u16) {
+        let sizes = Sizes { u_size: sectors, c_size: 0, flags, ..self.heard(sizes_of) };
+        self.say(Stream::Data, &Packet::Sizes(sizes));
+    }
+
+    fn stable_superblock(&self) -> &[u8] {
+        &self.stable[DEVICE_BYTES - 4096..]
+    }
+}
+
+#[test]
+fn a_peer_that_has_not_checked_the_contents_cannot_cut_them() {
+    let mut scene = Scene::on_xfs_file(settings());
+    scene.shake_hands(&EQUAL);
+    scene.peer_asks_to_shrink(XFS_SECTORS, 0);
+    assert_eq!((scene.machine.device_sectors(0), scene.state().conn), (XFS_SECTORS, ConnectionState::Connected));
+    scene.peer_asks_to_shrink(XFS_SECTORS - 8, 0);
+    assert_eq!((scene.machine.device_sectors(0), scene.state().conn), (XFS_SECTORS, ConnectionState::StandAlone));
+}
+
+#[test]
+fn a_forced_shrink_is_flagged_and_a_flagged_one_is_accepted() {
+    let mut asker = Scene::on_xfs_file(settings());
+    asker.shake_hands(&EQUAL);
+    asker.promote();
+    let refused = asker.command(shrink_to(8));
+    assert!(asker.refusals[&refused].sentence.contains("an XFS file system of 2 MiB"));
+    asker.store_event(StoreEvent::ResizeForced(CommandId(asker.asked + 1)));
+    asker.command(shrink_to(8));
+    let mut peer = Scene::on_xfs_file(settings());
+    peer.shake_hands(&EQUAL);
+    peer.peer_asks_to_shrink(8, asker.heard(sizes_of).flags);
+    assert_eq!([&asker, &peer].map(|scene| scene.machine.device_sectors(0)), [8; 2]);
+}
+
+#[test]
+fn contents_that_were_overwritten_do_not_prevent_a_shrink() {
+    let mut scene = Scene::on_xfs_file(settings());
+    scene.promote();
+    scene.write(0, 1);
+    scene.order(shrink_to(8));
+}
+
+#[test]
+fn a_store_that_needs_flushes_gets_them_despite_the_options() {
+    let mut settings = settings();
+    (settings.volumes[0].disk_flushes, settings.volumes[0].md_flushes) = (false, false);
+    let mut scene = Scene::on_xfs_file(settings);
+    scene.forgets_metadata = true;
+    scene.shake_hands(&EQUAL);
+    assert!(Label::decode(scene.stable_superblock()).is_some(), "the superblock of the connected disk is stable");
+    scene.receive_write(3);
+    scene.say(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0])));
+    assert_eq!(scene.stable[3 * 4096], 7);
+}
+
+#[test]
+fn an_unlabelled_disk_is_labelled_only_when_it_is_in_use() {
+    let mut scene = Scene::on_xfs_file(settings());
+    assert_eq!(Label::decode(scene.stable_superblock()), None);
+    scene.promote();
+    assert_eq!(Label::decode(scene.stable_superblock()).map(|label| label.owner), Some(Owner::new(1, "data", 0)));
+}
+
+#[test]
+fn damaged_data_is_recorded_in_intact_metadata_before_the_disk_is_released() {
+    let mut scene = Scene::on_xfs_file(settings());
+    scene.store_event(StoreEvent::Damaged(Damage { reason: "truncated".into(), metadata_is_intact: true }));
+    assert_eq!(scene.state().disk, DiskState::Diskless);
+    scene.lose_power();
+    assert_eq!(scene.state().disk, DiskState::Inconsistent);
+    assert_eq!(scene.bits().len() as u64, scene.machine.device_sectors(0) / BLOCK_SECTORS);
+}
