@@ -531,7 +531,7 @@ impl Resource {
             }
         }
         let is_only_copy = new.disk == DiskState::UpToDate && old.pdsk != DiskState::UpToDate;
-        if old.disk == DiskState::Negotiating && is_only_copy && self.exchanges_disk_records(peer) {
+        if old.disk == DiskState::Negotiating && is_only_copy && self.exchanges_last_disk(peer) {
             self.report_lost_cache(volume);
         }
         if new.pdsk == DiskState::Unknown {
@@ -586,7 +586,7 @@ impl Resource {
             self.send_state(volume, peer);
         }
         let disk = self.view(volume, peer).disk;
-        let is_by_record = !is_compared && old.conn >= C::Connected && self.exchanges_disk_records(peer);
+        let is_by_record = !is_compared && old.conn >= C::Connected && self.exchanges_last_disk(peer);
         if old.disk == DiskState::Negotiating && disk == DiskState::Outdated || is_by_record && disk != old.disk {
             // A peer without a disk compares nothing: it takes what is being attached for current, unless it hears better.
             self.send_state(volume, peer);

@@ -53,7 +53,7 @@ impl Resource {
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
             differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].sync_added),
-            uses_disk_records: (0..self.peers.len()).any(|peer| self.exchanges_disk_records(peer)),
+            uses_last_disk: (0..self.peers.len()).any(|peer| self.exchanges_last_disk(peer)),
         }
     }
 
@@ -252,7 +252,7 @@ impl Resource {
 
     /// Sends P_STATE as things are.
     pub(super) fn send_state(&mut self, volume: usize, peer: usize) {
-        self.send_disk_record(volume, peer);
+        self.send_last_disk(volume, peer);
         let word = self.view(volume, peer).word();
         self.send(peer, Stream::Data, volume, &Packet::State(word));
     }

@@ -71,7 +71,7 @@ impl Resource {
 
     /// Takes over what an earlier process knew. Call it before the first event.
     pub fn restore_known_generations(&mut self, volume: usize, known: KnownGenerations) {
-        if self.keeps_disk_records() {
+        if self.tracks_last_disks() {
             let records = &mut self.volumes[volume].records;
             records.own = known.own.map_or(LastDisk::Unknown, LastDisk::Recorded);
             records.peer = known.peer;

@@ -91,8 +91,8 @@ impl Resource {
             Packet::Bitmap(_) | Packet::CompressedBitmap(_) => self.on_bitmap(volume, peer, &packet),
             Packet::SyncParam(parameters) => self.on_sync_parameters(volume, peer, &parameters),
             Packet::Sizes(sizes) => self.on_sizes(volume, peer, sizes),
-            Packet::Uuids(uuids) if uuids.flags.contains(UuidFlags::DETACHED) && self.exchanges_disk_records(peer) => {
-                self.on_disk_record(volume, peer, &uuids);
+            Packet::Uuids(uuids) if uuids.flags.contains(UuidFlags::DETACHED) && self.exchanges_last_disk(peer) => {
+                self.on_last_disk(volume, peer, &uuids);
             }
             Packet::Uuids(uuids) => self.on_uuids(volume, peer, uuids),
             Packet::Divergence(divergence) => self.on_divergence(volume, peer, divergence),

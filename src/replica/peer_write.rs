@@ -298,7 +298,7 @@ impl Resource {
         if let Some(reason) = obstacle {
             // A sender without a disk has stored the write nowhere, so this disk is not behind because of it.
             let peer = self.peer_writes[write].peer;
-            let is_nowhere = self.peer_writes[write].from_diskless && self.exchanges_disk_records(peer);
+            let is_nowhere = self.peer_writes[write].from_diskless && self.exchanges_last_disk(peer);
             self.volumes[volume].has_refused_writes |= !is_nowhere;
             let (offset, bytes) = (range.start.byte(), range.bytes());
             let error = DiskError { operation: "write", offset, bytes, reason: reason.into() };

@@ -31,7 +31,7 @@ use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
 /// What a node knows about both disks of a volume, attached or not.
 #[derive(Debug, Default)]
-pub(super) struct DiskRecords {
+pub(super) struct LastDisks {
     /// This node's disk, as of its last durable generation.
     pub(super) own: LastDisk,
     /// The generations that the peer's disk had most recently, if it was consistent.
@@ -77,16 +77,16 @@ fn decode(uuids: &Uuids) -> LastDisk {
 /// Keeping the records.
 impl Resource {
     /// Whether both ends of this connection send and use the records.
-    pub(super) fn exchanges_disk_records(&self, peer: usize) -> bool {
-        self.keeps_disk_records() && self.has_feature(peer, Features::LAST_DISK)
+    pub(super) fn exchanges_last_disk(&self, peer: usize) -> bool {
+        self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
     }
 
-    pub(super) fn keeps_disk_records(&self) -> bool {
+    pub(super) fn tracks_last_disks(&self) -> bool {
         !self.door.is_managed() && !self.peers.is_empty() && !mutant(38)
     }
 
     fn own_identifiers(&self, volume: usize) -> Option<Tuple> {
-        let own = self.keeps_disk_records().then(|| self.own_tuple(volume, 0)).flatten()?;
+        let own = self.tracks_last_disks().then(|| self.own_tuple(volume, 0)).flatten()?;
         Some(identifiers(own.current, own.bitmap, own.history))
     }
 
@@ -131,17 +131,17 @@ impl Resource {
         if link.and_then(|link| link.peer_protocol.as_ref()).is_some_and(|protocol| protocol.dry_run) {
             return;
         }
-        let counts = self.keeps_disk_records()
+        let counts = self.tracks_last_disks()
             && self.has_feature(peer, Features::WORDS)
             && !uuids.flags.contains(UuidFlags::INCONSISTENT);
-        let peer_sends_records = self.exchanges_disk_records(peer);
+        let peer_sends_records = self.exchanges_last_disk(peer);
         let records = &mut self.volumes[volume].records;
         records.peer = counts.then(|| identifiers(uuids.current, uuids.bitmap, uuids.history));
         records.peer_sends_records = peer_sends_records;
     }
 
     /// The peer has sent the record of its detached disk.
-    pub(super) fn on_disk_record(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
+    pub(super) fn on_last_disk(&mut self, volume: usize, peer: usize, uuids: &Uuids) {
         let record = decode(uuids);
         self.peers[peer].volumes[volume].detached_disk = record;
         let records = &mut self.volumes[volume].records;
@@ -156,8 +156,8 @@ impl Resource {
     }
 
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
-    pub(super) fn send_disk_record(&mut self, volume: usize, peer: usize) {
-        if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_disk_records(peer) {
+    pub(super) fn send_last_disk(&mut self, volume: usize, peer: usize) {
+        if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
             self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
         }
     }
@@ -176,7 +176,7 @@ impl Resource {
         let has_record =
             word.conn() >= ConnectionState::Connected.number() && word.pdsk() <= DiskState::Failed.number();
         let is_current = word.disk() == DiskState::UpToDate.number() && view.pdsk == DiskState::UpToDate;
-        if has_record && is_current && view.disk == DiskState::Diskless && self.exchanges_disk_records(peer) {
+        if has_record && is_current && view.disk == DiskState::Diskless && self.exchanges_last_disk(peer) {
             self.volumes[volume].records.own = LastDisk::NothingNewer;
         }
     }
@@ -216,13 +216,13 @@ impl Resource {
         let record = self.peers[peer].volumes[volume].detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
-            && self.exchanges_disk_records(peer)
+            && self.exchanges_last_disk(peer)
             && self.own_identifiers(volume).is_some_and(is_current)
     }
 
     pub(super) fn is_connected_with_records(&self, volume: usize) -> bool {
         let is_connected = |peer: usize| self.view(volume, peer).conn >= ConnectionState::Connected;
-        (0..self.peers.len()).any(|peer| is_connected(peer) && self.exchanges_disk_records(peer))
+        (0..self.peers.len()).any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
     }
 
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
@@ -252,7 +252,7 @@ impl Resource {
         disk: DiskState,
         arrives: bool,
     ) -> Option<DiskState> {
-        let is_judged = disk >= DiskState::Consistent && self.exchanges_disk_records(peer);
+        let is_judged = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
         let Some(own) = self.own_identifiers(volume).filter(|_| is_judged) else { return Some(disk) };
         let freshness = generation::freshness(&own, self.peers[peer].volumes[volume].detached_disk);
         let is_stale = self.is_known_stale(volume);
@@ -276,7 +276,7 @@ impl Resource {
     pub(super) fn state_of_arriving_disk(&self, volume: usize, peer: usize, role: Role, disk: DiskState) -> DiskState {
         let is_judged = self.volumes[volume].disk_state < DiskState::Negotiating
             && disk >= DiskState::Consistent
-            && self.exchanges_disk_records(peer);
+            && self.exchanges_last_disk(peer);
         let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_judged) else { return disk };
         match (role, generation::freshness(&theirs, self.own_record(volume))) {
             (_, Freshness::Current) => DiskState::UpToDate,
@@ -339,7 +339,7 @@ impl Resource {
         state.records.has_used_peer
             && state.disk_state < DiskState::Inconsistent
             && !self.peers[peer].volumes[volume].went_ahead
-            && self.exchanges_disk_records(peer)
+            && self.exchanges_last_disk(peer)
             && generation::is_continuation_of(generation, state.exposed)
     }
 

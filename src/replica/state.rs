@@ -47,7 +47,7 @@ pub(super) struct Rules {
     /// source's disk is gone.
     pub(super) differs_in_added_only: bool,
     /// A Consistent disk beside a node without one stays Consistent: that node's record decides whether it is current.
-    pub(super) uses_disk_records: bool,
+    pub(super) uses_last_disk: bool,
 }
 
 /// Whose change it is.
@@ -145,7 +145,7 @@ fn sanitize(old: View, mut new: View, rules: Rules) -> View {
         // Two that need no sync are both current. A target whose sync was aborted before it began needs one, and an old disk
         // that meets a node without one has been compared with nothing: nobody has decided anything about its data.
         let undecided = |old_disk, new_disk, other| {
-            let needs_comparison = new_disk == D::Outdated || rules.uses_disk_records;
+            let needs_comparison = new_disk == D::Outdated || rules.uses_last_disk;
             (old.conn >= C::Connected && old_disk == new_disk) || (needs_comparison && other < D::Negotiating)
         };
         let [disk, pdsk] = [new.disk, new.pdsk];
@@ -287,7 +287,7 @@ mod tests {
         fencing: Fencing::DontCare,
         other_volume_peer_primary: false,
         differs_in_added_only: false,
-        uses_disk_records: false,
+        uses_last_disk: false,
     };
 
     fn connected() -> View {

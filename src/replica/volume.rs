@@ -14,7 +14,7 @@ use super::repair::RepairState;
 use super::resize::{Resize, SizeChange};
 use super::settings::VolumeSettings;
 use super::snapshot::Snapshots;
-use super::stale::DiskRecords;
+use super::stale::LastDisks;
 use super::store::Store;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
@@ -218,7 +218,7 @@ pub(super) struct Volume {
     pub(super) write_back_at: Option<Instant>,
     /// The generation that a diskless Primary shows to its applications.
     pub(super) exposed: GenerationId,
-    pub(super) records: DiskRecords,
+    pub(super) records: LastDisks,
     /// The name of the next generation that begins here, if the manager knows it already.
     pub(super) given_generation: Option<GenerationId>,
     /// When generations of ours began, seconds since 1970, the youngest last. For people.
@@ -289,7 +289,7 @@ impl Volume {
             flushes: slab::Slab::new(),
             write_back_at: None,
             exposed: GenerationId::NONE,
-            records: DiskRecords::default(),
+            records: LastDisks::default(),
             given_generation: None,
             generations_began: Vec::new(),
             counters: Counters::default(),
