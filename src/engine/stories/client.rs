@@ -36,7 +36,8 @@ impl NbdClient {
     fn over(mut socket: UnixStream, export: &str) -> Result<Self, String> {
         socket.set_read_timeout(Some(Duration::from_secs(100))).unwrap();
         let (client, hello) = Client::connect_bytes(export);
-        socket.write_all(&hello).unwrap();
+        // A server that turns the client away may already have closed the socket.
+        socket.write_all(&hello).map_err(|error| error.to_string())?;
         let mut this = Self { socket, client, cookie: 0, early: Vec::new(), bytes: 0 };
         match this.next_event() {
             Ok(ClientEvent::Ready { bytes, .. }) => {
