@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use crate::control::Request;
 
 const FORCE: &str = "added-force";
+const WAIT: &str = "added-wait";
 
 /// A `--force` flag with this help.
 fn force(help: &'static str) -> Arg {
@@ -23,22 +24,30 @@ pub(super) fn force_resize() -> Arg {
     force("Shrink even if that cuts off part of a file system, partition table or LVM volume")
 }
 
+/// `verify --wait`.
+pub(super) fn wait_for_verify() -> Arg {
+    let help = "Verify from the start unless --start or --stop is given, wait for the end, and fail if a block differs";
+    Arg::new(WAIT).long("wait").action(ArgAction::SetTrue).help(help)
+}
+
 /// The values of these flags.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AddedOptions {
     force: bool,
+    wait: bool,
 }
 
 impl AddedOptions {
     pub(super) fn apply_to(&self, request: &mut Request) {
         request.options.force |= self.force;
+        request.options.words.extend(self.wait.then(|| "wait".to_owned()));
     }
 }
 
 impl FromArgMatches for AddedOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_set = |id| matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
-        Ok(Self { force: is_set(FORCE) })
+        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

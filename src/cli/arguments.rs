@@ -138,6 +138,7 @@ pub enum Command {
     /// Start a new data generation
     NewCurrentUuid(NewCurrentUuid),
     /// Compare all blocks with the peer and mark those that differ
+    #[command(arg = added_options::wait_for_verify())]
     Verify(Verify),
     /// Resize a volume after its backing disks have changed size
     #[command(arg = added_options::force_resize())]
