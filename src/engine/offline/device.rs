@@ -16,6 +16,7 @@ use crate::io::bulk;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::activity_record::initialised_block;
 use crate::metadata::bitmap_page::{decode_page, encode_page};
+use crate::metadata::disk_record::DiskRecord;
 use crate::metadata::label::Label;
 use crate::metadata::layout::{Format, Layout, Placement, Striping, superblock_offset};
 use crate::metadata::probe::{Contents, Extent, Finding, HEAD_BYTES, UNRECOGNISED, owner, probe};
@@ -97,6 +98,8 @@ pub(super) struct Device {
     placement: Placement,
     /// The owner label of the superblock that was read last. A changed superblock keeps it; new metadata has none.
     label: RefCell<Option<Label>>,
+    /// The disk record of that superblock, kept in the same way.
+    record: RefCell<Option<DiskRecord>>,
 }
 
 impl Device {
@@ -107,7 +110,7 @@ impl Device {
         };
         let mode = Mode { read_only, direct: true, claim: slot_claim(slot), ..Mode::default() };
         let file = BlockFile::open_unused(&place.path, mode, LOCK_PATIENCE)?;
-        Ok(Self { file, placement: place.placement, label: RefCell::default() })
+        Ok(Self { file, placement: place.placement, label: RefCell::default(), record: RefCell::default() })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -189,6 +192,7 @@ impl Device {
         let block = self.read(offset..offset + BLOCK).await?;
         if UnverifiedSuperblock::is_metadata(&block) {
             self.label.replace(Label::decode(&block));
+            self.record.replace(DiskRecord::decode(&block));
         }
         Ok(block)
     }
@@ -357,6 +361,7 @@ impl Device {
         slots: &[Vec<u64>],
     ) -> Result<(), OfflineError> {
         self.label.take();
+        self.record.take();
         self.remove_superblock(layout).await?;
         bulk::zero_range(&self.file, layout.bitmap..layout.bitmap + layout.bitmap_bytes).await?;
         let bytes = layout.bitmap_words_bytes_for(superblock.effective_size_sectors);
@@ -424,6 +429,9 @@ impl Device {
         let mut block = superblock.encode();
         if let Some(label) = &*self.label.borrow() {
             label.encode(&mut block);
+        }
+        if let Some(record) = &*self.record.borrow() {
+            record.stamp(&mut block);
         }
         self.write_block(layout.superblock, block).await
     }
