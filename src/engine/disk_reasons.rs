@@ -74,8 +74,10 @@ impl DiskReasons {
             refusal.sentence = format!("{}: {error}", refusal.sentence);
         }
         let is_metadata = matches!(code, NoMetadata | MetadataUnreadable | MetaDiskTooSmall);
-        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data);
-        refusal.sentence = format!("{}: {}", path.display(), refusal.sentence);
+        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data).display().to_string();
+        if !refusal.sentence.contains(&path) {
+            refusal.sentence = format!("{path}: {}", refusal.sentence);
+        }
         refusal
     }
 

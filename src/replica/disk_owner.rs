@@ -131,8 +131,8 @@ impl Resource {
             Verdict::OfAnotherVolume => {
                 return refuse(
                     format!(
-                        "the metadata of {path} belongs to {owner}, not to {target}; check whether disks have swapped \
-                         names, and configure stable paths such as /dev/disk/by-id"
+                        "the metadata of {path} belongs to {owner}, not to {target}, so this may be the wrong disk; \
+                         check whether disks have swapped names, and configure stable paths such as /dev/disk/by-id"
                     ),
                     format!("attach --force {target}    (only if {owner} was renamed or copied to {target})"),
                 );

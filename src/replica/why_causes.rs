@@ -43,6 +43,8 @@ pub(super) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -> Option<Str
         Some(format!("shimai check-resize {target} && shimai attach {target}"))
     } else if reason.contains("node id: configured") {
         Some(format!("shimai down {name} && shimai up {name}    (after correcting node-id or the disk's path)"))
+    } else if reason.contains("disks have swapped names") {
+        Some(format!("shimai attach {target}    (after correcting the disk's path)"))
     } else if reason.contains("refused by the handshake") {
         Some(format!(
             "shimai attach {target}    (after checking that this is the right disk; to refill it from the peer, first: shimai \
