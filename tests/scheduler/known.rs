@@ -28,7 +28,7 @@ const UNLAWFUL: &[(&str, Sign)] =
 /// Differences that end with the service that shows them, and its group.
 const KNOWN: &[(&str, Sign)] = &[
     ("instances that change places", is_shuffled),
-    ("promoted instance that starts anew", is_not_promoted_again),
+    ("promoted instance that restarts", is_not_promoted_again),
     ("reload after an old failure", is_not_reloaded),
     ("monitor after an old failure", is_watched_anew),
     ("copies that are not expected", is_taken_for_started),
