@@ -115,8 +115,11 @@ fn swapped_disks_without_labels_are_not_promoted_once_the_peer_is_unrelated() {
     assert!(refusal.contains("unrelated to the peer's"), "{refusal}");
     cluster.b.ok(&["down", RESOURCE]);
     swap(&cluster.b.disks[0], &cluster.b.disks[1]);
-    cluster.b.up();
-    assert_eq!(first_byte(&cluster.b, RESOURCE), 1, "the disks were not labelled while they were swapped");
+    // The disks were not labelled while they were swapped, so they are accepted again.
+    cluster.a.start();
+    cluster.up();
+    cluster.assert_in_sync_and_identical();
+    assert_eq!(first_byte(&cluster.b, RESOURCE), 1);
 }
 
 #[test]

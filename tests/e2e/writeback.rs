@@ -99,7 +99,8 @@ fn io_threads_are_io_flushers_if_permitted_and_handlers_are_not() {
     let is_permitted = capabilities.expect("proc(5) has the line") & CAP_SYS_RESOURCE != 0;
     let tasks = fs::read_dir(format!("{process}/task")).expect("the daemon runs").flatten();
     let stats = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
-    let of_data_path: Vec<_> = stats.filter(|stat| stat.contains("(data-") || stat.contains("(store-watch")).collect();
+    let of_data_path: Vec<_> =
+        stats.filter(|stat| ["(data-", "(ring-", "(store-watch"].iter().any(|name| stat.contains(name))).collect();
     assert!(of_data_path.len() >= 2, "{of_data_path:?}");
     assert!(of_data_path.iter().all(|stat| is_io_flusher(stat) == is_permitted), "{of_data_path:?}");
 }
