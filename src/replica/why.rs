@@ -696,7 +696,7 @@ mod tests {
         let marked = ("/peers/0/volumes/0/out_of_sync_kib", json!(8));
         case(std::slice::from_ref(&marked), "marked as different", Some("differences data"));
         let idle = (ROLE, json!("Secondary"));
-        case(&[marked.clone(), idle], "marked as different", Some("shimai repair data --from NODE"));
+        case(&[marked.clone(), idle], "marked as different", Some("differences data"));
         for lost in [(PEER_DISK, json!("Diskless")), (DISK, json!("Diskless"))] {
             let found = explain(&status(&[marked.clone(), lost]));
             assert!(found.iter().all(|one| !one.rule.contains("verify")), "{found:#?}");

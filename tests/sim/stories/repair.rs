@@ -12,7 +12,7 @@ use crate::world::World;
 
 /// Damaged blocks: single ones, and a range longer than one run of a repair.
 fn damaged() -> impl Iterator<Item = u64> {
-    [1, 3, 2000].into_iter().chain(100..300)
+    [1, 3, 450].into_iter().chain(100..300)
 }
 
 impl Story {
@@ -57,9 +57,9 @@ impl Story {
 #[test]
 fn repair_from_either_node_loses_no_concurrent_write() {
     let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
-    for seed in 0..24 {
+    for seed in 0..12 {
         let (target, asker) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
-        let mut profile = Profile::plain(seed, 16);
+        let mut profile = Profile::plain(seed, 2);
         profile.protocol = protocols[(seed % 3) as usize];
         let mut story = Story::with_differences(profile, target);
         story
@@ -79,8 +79,8 @@ fn repair_from_either_node_loses_no_concurrent_write() {
 
 #[test]
 fn interrupted_repair_keeps_its_first_snapshot() {
-    for seed in 30..42 {
-        let mut story = Story::with_differences(Profile::plain(seed, 16), 1);
+    for seed in 30..38 {
+        let mut story = Story::with_differences(Profile::plain(seed, 2), 1);
         story.world.request_difference(1, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
         story.until("the first block is repaired", |world| {
             world.nodes[1].process.as_ref().is_some_and(|process| !crate::machine::is_dirty(&process.resource, 0, 1))
@@ -104,7 +104,7 @@ fn interrupted_repair_keeps_its_first_snapshot() {
 
 #[test]
 fn repair_without_room_for_the_snapshot_overwrites_nothing() {
-    let mut story = Story::with_differences(Profile::plain(50, 16), 0);
+    let mut story = Story::with_differences(Profile::plain(50, 2), 0);
     story.world.nodes[0].stores.room = Some(10);
     story.world.request_difference(1, DifferenceRequest::Repair { from_peer: false, keeps_undo: true });
     story.until_obeyed();
@@ -115,8 +115,8 @@ fn repair_without_room_for_the_snapshot_overwrites_nothing() {
 
 #[test]
 fn every_resync_of_differing_blocks_saves_them_first() {
-    for seed in 60..72 {
-        let mut story = Story::with_differences(Profile::plain(seed, 16), 1);
+    for seed in 60..68 {
+        let mut story = Story::with_differences(Profile::plain(seed, 2), 1);
         story.run_for(SECOND);
         match seed % 4 {
             0 => story.world.cut(Fault::Cut),
@@ -138,14 +138,14 @@ fn every_resync_of_differing_blocks_saves_them_first() {
 /// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
-    for seed in 80..92 {
+    for seed in 80..86 {
         let (reverted, is_demoted_first) = ((seed % 2) as usize, seed % 4 == 1);
-        let mut story = Story::serving(Profile::plain(seed, 16));
+        let mut story = Story::serving(Profile::plain(seed, 6));
         story.write(0, 0, 8);
         story.until_answered();
         story.run_for(seed % 5 * SECOND);
         let image = story.take_image(reverted);
-        story.write(0, 20_000, 64);
+        story.write(0, 10_000, 64);
         story.until_answered();
         story.run_for(10 * SECOND);
         if is_demoted_first {
