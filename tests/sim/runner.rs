@@ -128,6 +128,7 @@ pub(crate) fn heal(world: &mut World) {
     let calm = world.now + 6 * SECOND;
     while world.step(calm) && within_events(world) {}
     world.repair_decay();
+    world.finish_background_writes();
     if world.failure.is_none() {
         world.check_end();
     }
@@ -157,6 +158,13 @@ pub(crate) fn describe(world: &World) -> String {
 }
 
 impl World {
+    /// Timers write metadata for a few seconds after the last request, so the final checks could start in the middle of such a
+    /// write. A request that never ends still fails them.
+    pub(crate) fn finish_background_writes(&mut self) {
+        let deadline = self.now + 5 * SECOND;
+        while !self.is_whole() && self.step(deadline) {}
+    }
+
     /// Both connected and good, nobody waits for anything.
     pub(crate) fn is_whole(&self) -> bool {
         self.client.outstanding.is_empty()

@@ -213,6 +213,7 @@ impl Story {
     fn end(mut self) {
         self.until_in_sync();
         self.run_for(5 * SECOND);
+        self.world.finish_background_writes();
         self.world.check_end();
         self.check();
     }
