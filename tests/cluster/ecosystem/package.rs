@@ -23,7 +23,11 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
         "grep -E 'shared-secret \"[0-9a-f]{32}\"' /etc/drbd.d/data.res && ! runuser -u nobody cat /etc/drbd.d/data.res",
     );
     let status = room.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
-    assert!(status.contains("CapEff:\t0000000000003000") && !status.contains("Uid:\t0"), "{status}");
+    // CAP_NET_ADMIN and CAP_NET_RAW, and CAP_SYS_RESOURCE if the host can grant it.
+    let own = fs::read_to_string("/proc/self/status").unwrap();
+    let bounding = own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap();
+    let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (bounding & (1 << 24)));
+    assert!(status.contains(&capabilities) && !status.contains("Uid:\t0"), "{status}");
     room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
     room.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
     room.sh(0, "cd /usr/share && grep -q primary zsh/vendor-completions/_shimai && grep -q primary fish/vendor_completions.d/shimai.fish");
