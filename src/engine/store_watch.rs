@@ -130,12 +130,16 @@ impl Stores {
         of_metadata.or_else(|| check(&self.data, used.data_bytes, self.metadata.is_some()))
     }
 
-    /// Finds a file that was truncated and has its old size again. Read errors are left to the data path.
+    /// Finds a file that was truncated and has its old size again, or lies below a loop device. Such a device keeps its
+    /// size, and fails reads past the end of its file; other read errors are left to the data path.
     fn lost_superblock(&self, used: StoreUse) -> Option<Damage> {
         let file = self.with_superblock();
         let mut block = BufferPool::with_limit(0).take(METADATA_BLOCK_BYTES);
-        file.read_at(&mut block, used.superblock).ok()?;
-        (!UnverifiedSuperblock::is_metadata(&block)).then(|| Damage {
+        let is_lost = match file.read_at(&mut block, used.superblock) {
+            Ok(()) => !UnverifiedSuperblock::is_metadata(&block),
+            Err(_) => file.is_block_device(),
+        };
+        is_lost.then(|| Damage {
             reason: format!(
                 "{} was truncated or overwritten while in use: its superblock is gone",
                 file.path().display()

@@ -69,6 +69,17 @@ fn a_truncated_data_file_with_external_metadata_is_resynced_in_full() {
 }
 
 #[test]
+fn a_loop_device_whose_file_is_truncated_fails() {
+    let cluster = Cluster::new(Options { disk_mib: 16, ..Options::default() });
+    let device = LoopDevice::attach(&cluster.b.disks[0], 512);
+    cluster.b.edit_config(&cluster.b.disks[0].display().to_string(), device.path());
+    let cluster = cluster.made_ready();
+    set_length(&cluster.b.disks[0], 8 * MIB);
+    wait_disk(&cluster.b, DiskState::Diskless);
+    drop(cluster);
+}
+
+#[test]
 fn a_truncated_metadata_file_fails_the_disk() {
     let (cluster, mut client) = filled_pair(MetaDisk::Flexible, Vec::new());
     set_length(&cluster.a.metadata[0].file, 4096);
