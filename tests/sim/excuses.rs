@@ -93,6 +93,12 @@ impl World {
         self.watch.disturbed || self.operator.gave_up_data || (0..self.volumes()).any(lacks_data)
     }
 
+    /// G8: the Primary has not been connected to the peer's disk since its promotion. It cannot tell a generation that the peer
+    /// began for it from one that holds an earlier Primary's writes.
+    pub(crate) fn excuse_primary_new_to_peer(&self, volume: usize, node: usize) -> bool {
+        !self.knowledge.has_used_peer[volume][node]
+    }
+
     /// G2: a resync target was promoted and disconnected before the resync began. It has begun no generation, and only DRBD's
     /// rule 41 could tell the two copies apart. The peer lacks that rule.
     pub(crate) fn excuse_peer_without_rule_41(&self) -> bool {

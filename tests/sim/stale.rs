@@ -29,6 +29,8 @@ pub(crate) struct Knowledge {
     stored: Vec<[KnownGenerations; 2]>,
     /// The node has been Primary since it was last in sync as Secondary.
     was_primary: [bool; 2],
+    /// The node is Primary, and has been connected to an UpToDate disk since its promotion.
+    pub(crate) has_used_peer: Vec<[bool; 2]>,
 }
 
 impl Knowledge {
@@ -39,6 +41,7 @@ impl Knowledge {
             has_forgotten: vec![[false; 2]; volumes],
             stored: vec![Default::default(); volumes],
             was_primary: [false; 2],
+            has_used_peer: vec![[false; 2]; volumes],
         }
     }
 
@@ -113,6 +116,9 @@ impl World {
         knowledge.has_forgotten[volume][node] &= new.disk < DiskState::Inconsistent;
         knowledge.is_informed[volume][node] &= !is_settled;
         knowledge.was_primary[node] |= new.role == Role::Primary;
+        let has_used_peer = &mut knowledge.has_used_peer[volume][node];
+        let uses_peer = new.is_connected() && new.peer_disk == DiskState::UpToDate;
+        *has_used_peer = new.role == Role::Primary && (*has_used_peer || uses_peer);
         if new.role == Role::Secondary && new.peer_role == Role::Primary && new.is_in_sync() {
             knowledge.was_primary[node] = false;
         }
@@ -175,6 +181,7 @@ impl World {
                 && self.missing_write(volume, 1 - node).is_none()
                 && self.is_descended_in_one_step(1 - node, volume)
                 && !self.has_own_generation(node, volume)
+                && !self.excuse_primary_new_to_peer(volume, node)
         };
         let is_excused = self.excuse_peer_without_records() || self.operator.gave_up_data;
         if is_for_generation
@@ -186,10 +193,11 @@ impl World {
         }
     }
 
-    /// Whether the disk's bitmap counts from the other disk's generation.
+    /// Whether the disk has begun exactly one generation since the other disk's. A second one would be in its history.
     fn is_descended_in_one_step(&self, node: usize, volume: usize) -> bool {
         let [Ok(own), Ok(other)] = [node, 1 - node].map(|on| self.stable_superblock(on, volume)) else { return false };
         let index = if own.format == Format::V08 { 0 } else { 1 - node };
         own.generations.bitmap[index].same_as(other.generations.current)
+            && own.generations.history[0].same_as(other.generations.history[0])
     }
 }
