@@ -259,6 +259,8 @@ fn a_write_is_not_answered_by_a_disk_that_has_been_away_since() {
 fn a_primary_that_parts_over_an_old_disk_connects_again() {
     let mut story = both(Profile::plain(0, 16));
     stall_while_the_other_disk_goes_and_comes(&mut story, false);
+    // Its flush of the first node's writes is still under way when it gives the disk up.
+    story.slow_down(1, 2 * SECOND);
     story.world.nodes[0].disks[0].dead = true;
     story.until_parted(1);
     story.until_connected(1);
