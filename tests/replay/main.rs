@@ -39,8 +39,11 @@ use host::Host;
 use puppet::Scene;
 use rng::Rng;
 
+/// An unoptimised build is too slow for all cases, so it runs one in this many. `cargo xtask test` runs all of them.
+const SAMPLING: usize = if cfg!(debug_assertions) { 37 } else { 1 };
+
 /// Conversations that are changed in a short run.
-const RUNS: u64 = 4_000;
+const RUNS: u64 = 4_000 / SAMPLING as u64;
 
 /// All that was captured, each side once.
 fn conversations() -> &'static [Conversation] {
@@ -227,7 +230,7 @@ fn each_packet_at_each_wrong_time_does_no_harm() {
     let runs = cases.iter().flat_map(|&(number, at)| {
         exemplars(conversations()[number].version).into_iter().map(move |line| (number, at, line))
     });
-    let runs: Vec<_> = runs.collect();
+    let runs: Vec<_> = runs.step_by(SAMPLING).collect();
     let half = |first: usize| {
         let failed = |&&(number, at, line): &&(usize, usize, &Line)| {
             catch_unwind(AssertUnwindSafe(|| interrupt(&conversations()[number], at, line))).is_err()
