@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 0xE00  magic "SHDR"     0xE08  this disk's id     0xE18  the peer's disk id (0: none)
-//! 0xE04  node id (u16)    0xE10  its write counter  0xE20  its last known write counter
+//! 0xE04  reserved, zero   0xE10  its write counter  0xE20  its last known write counter
 //! 0xE06  differences      0xE28  reserved, zero     0xE3C  CRC-32C of all before
 //! 0xE07  flags
 //! ```
@@ -26,7 +26,7 @@ const PEER_WAS_PRIMARY: u8 = 1;
 /// Identifies one disk at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskVersion {
-    /// Random, chosen when the disk gets its record. Never 0.
+    /// Random, chosen when the disk gets its record. Never 0. A clone of the disk has the same id.
     pub(crate) id: u64,
     /// Grows every few seconds while replicated data is written.
     pub(crate) counter: u64,
@@ -46,8 +46,6 @@ pub(crate) enum DifferenceState {
 /// The contents of the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskRecord {
-    /// The node that wrote the record. A clone of the disk on another node is another disk.
-    pub(crate) node: u16,
     pub(crate) own: DiskVersion,
     /// The disk that this one last replicated with.
     pub(crate) peer: Option<DiskVersion>,
@@ -63,7 +61,7 @@ impl DiskRecord {
         if crc32c::crc32c(fields) != checksum.get_u32() || fields.get_u32() != MAGIC {
             return None;
         }
-        let node = fields.get_u16();
+        fields.advance(2);
         let differences = match fields.get_u8() {
             0 => DifferenceState::None,
             2 => DifferenceState::Kept,
@@ -72,7 +70,7 @@ impl DiskRecord {
         let peer_was_primary = fields.get_u8() & PEER_WAS_PRIMARY != 0;
         let mut version =
             || Some(DiskVersion { id: fields.get_u64(), counter: fields.get_u64() }).filter(|it| it.id != 0);
-        Some(Self { node, own: version()?, peer: version(), differences, peer_was_primary })
+        Some(Self { own: version()?, peer: version(), differences, peer_was_primary })
     }
 
     /// Writes the record into an encoded superblock.
@@ -81,7 +79,7 @@ impl DiskRecord {
         fields.fill(0);
         let mut out = &mut *fields;
         out.put_u32(MAGIC);
-        out.put_u16(self.node);
+        out.put_u16(0);
         out.put_u8(match self.differences {
             DifferenceState::None => 0,
             DifferenceState::Found => 1,
@@ -113,7 +111,6 @@ mod tests {
             let mut version = || DiskVersion { id: random.u64(1..), counter: random.u64(..) };
             let (own, peer) = (version(), version());
             let record = DiskRecord {
-                node: random.u16(..),
                 own,
                 peer: random.bool().then_some(peer),
                 differences: [DifferenceState::None, DifferenceState::Found, DifferenceState::Kept][random.usize(..3)],

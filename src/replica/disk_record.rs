@@ -81,15 +81,15 @@ impl RecordExchange {
 impl Resource {
     /// The attach has chosen a superblock: takes its record, or creates one.
     pub(super) fn load_disk_record(&mut self, volume: usize, device_bytes: u64) {
-        let node = self.settings.node_id.index() as u16;
+        let node = self.settings.node_id.index() as u64;
         let state = &mut self.volumes[volume];
-        let found = state.record.candidates.iter().find(|(size, record)| *size == device_bytes && record.node == node);
+        let found = state.record.candidates.iter().find(|(size, _)| *size == device_bytes);
         let found = found.map(|(_, record)| *record);
         let record = found.unwrap_or_else(|| {
-            let parts = [u64::from(node), volume as u64, state.incarnations].map(u64::to_be_bytes);
+            let parts = [node, volume as u64, state.incarnations].map(u64::to_be_bytes);
             let hash = Sha256::new().chain_update(self.settings.seed).chain_update(parts.as_flattened()).finalize();
             let id = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
-            DiskRecord { node, own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
+            DiskRecord { own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
         });
         // The attach writes the superblock before the peer learns of the disk.
         let durable_counter = record.own.counter;

@@ -42,13 +42,18 @@ pub(super) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option
     if witness.peer_disk == disk.disk {
         return (disk.counter < witness.peer_counter).then_some(Staleness::Reverted);
     }
+    if witness.disk == disk.disk {
+        // One is a clone of the other. An operator who seeds the peer that way has cleared the bitmap, and the known peer with it.
+        return (witness.peer_disk != 0 && disk.counter < witness.counter).then_some(Staleness::Reverted);
+    }
     // A disk that knows no peer may be the same one with a new record: drbdmeta and DRBD erase it.
     (witness.peer_disk != 0 && disk.peer_disk != 0).then_some(Staleness::Replaced)
 }
 
 /// As [`staleness`], and a disk with a new record is also stale if it has missed a resync that the witness took part in.
 fn staleness_of(disk: &Party, witness: &Party, is_witness_current: bool) -> Option<Staleness> {
-    let is_unknown = ![0, disk.record.disk].contains(&witness.record.peer_disk);
+    let is_unknown =
+        ![0, disk.record.disk].contains(&witness.record.peer_disk) && disk.record.disk != witness.record.disk;
     let has_missed_resync =
         is_unknown && is_witness_current && !disk.tuple.history[0].same_as(witness.tuple.history[0]);
     staleness(&disk.record, &witness.record).or(has_missed_resync.then_some(Staleness::Replaced))
@@ -131,6 +136,14 @@ mod tests {
             finding,
             Some(Finding { own: None, peer: Some(Staleness::Replaced), strategy: Strategy::SourceFull })
         );
+    }
+
+    #[test]
+    fn older_clone_of_the_own_disk_is_fully_resynced_unless_it_was_seeded() {
+        let clone = party((1, 8), (2, 7), 100);
+        assert_eq!(strategy(&party((1, 9), (2, 8), 100), &clone, Strategy::NoSync), Some(Strategy::SourceFull));
+        assert_eq!(strategy(&party((1, 8), (2, 7), 100), &clone, Strategy::NoSync), None);
+        assert_eq!(strategy(&party((1, 9), (0, 0), 200), &clone, Strategy::SourceBitmap), None);
     }
 
     #[test]
