@@ -80,13 +80,13 @@ pub(super) struct Ownership {
     found: Vec<(u64, Label)>,
     /// The disk is known to be this volume's, so its superblock is written with the label.
     is_confirmed: bool,
-    /// A handshake found that the peer's data is unrelated to this disk's.
-    is_unrelated_to_peer: bool,
+    /// A handshake found that the peer's data is unrelated to this disk's, or ended earlier because the peer is smaller.
+    mismatches_peer: bool,
 }
 
 impl Ownership {
     pub(super) fn new(expected: ExpectedOwner) -> Self {
-        Self { expected, found: Vec::new(), is_confirmed: false, is_unrelated_to_peer: false }
+        Self { expected, found: Vec::new(), is_confirmed: false, mismatches_peer: false }
     }
 }
 
@@ -187,21 +187,28 @@ impl Resource {
         let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peer_tuple(volume, peer)) else { return };
         let [own, theirs] = [own, theirs].map(|it| [it.current, it.bitmap, it.history[0], it.history[1]]);
         let is_unrelated = !own.iter().any(|id| !id.is_none() && theirs.iter().any(|other| other.same_as(*id)));
-        if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
-            ownership.is_unrelated_to_peer = is_unrelated;
+        if is_unrelated {
+            self.note_mismatch_with_peer(volume);
         }
     }
 
-    /// Refuses to promote an unlabelled disk whose data is unrelated to the peer's: it may be another volume's.
+    /// Notes that the disk does not fit the peer's, which casts doubt on it as long as it has no label.
+    pub(super) fn note_mismatch_with_peer(&mut self, volume: usize) {
+        if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
+            ownership.mismatches_peer = true;
+        }
+    }
+
+    /// Refuses to promote an unlabelled disk that does not fit the peer's: it may be another volume's.
     pub(super) fn check_owner_for_promotion(&self, volume: usize, force: bool) -> Result<(), Refusal> {
         let state = &self.volumes[volume];
-        let is_suspect = |ownership: &Ownership| ownership.is_unrelated_to_peer && !ownership.is_confirmed;
+        let is_suspect = |ownership: &Ownership| ownership.mismatches_peer && !ownership.is_confirmed;
         if force || !state.has_disk() || !state.store.ownership.as_ref().is_some_and(is_suspect) {
             return Ok(());
         }
         let (name, number) = (&self.settings.name, state.settings.number);
         let sentence = format!(
-            "the data of volume {number} is unrelated to the peer's, and its disk has no owner label; check whether disks \
+            "the data of volume {number} is unrelated to the peer's or larger, and its disk has no owner label; check whether disks \
              have swapped names"
         );
         let next = format!("primary --force {name}    (only if this is the right disk)");

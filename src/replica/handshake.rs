@@ -290,6 +290,7 @@ impl Resource {
         let is_wanted = state.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
         if valuable && size < state.device_sectors && !is_wanted {
             let reason = format!("The peer's disk size is too small! ({size} < {} sectors)", state.device_sectors);
+            self.note_mismatch_with_peer(volume);
             return self.stand_alone(peer, &reason);
         }
         if theirs.d_size > 0 && (own.abs_diff(theirs.d_size)) > own.min(theirs.d_size) / 8 {

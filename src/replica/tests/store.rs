@@ -107,6 +107,18 @@ fn an_unlabelled_disk_is_labelled_only_when_it_is_in_use() {
 }
 
 #[test]
+fn an_unlabelled_disk_that_is_larger_than_the_peers_is_promoted_only_by_force() {
+    let mut scene = Scene::on_xfs_file(settings());
+    scene.agree_on_terms(&EQUAL);
+    let sizes = Sizes { d_size: XFS_SECTORS, c_size: XFS_SECTORS, ..scene.heard(sizes_of) };
+    scene.say(Stream::Data, &Packet::Sizes(sizes));
+    assert_eq!(scene.state().conn, ConnectionState::StandAlone);
+    let refused = scene.command(Command::Primary { force: false });
+    assert!(scene.refusals[&refused].sentence.contains("no owner label"));
+    scene.order(Command::Primary { force: true });
+}
+
+#[test]
 fn damaged_data_is_recorded_in_intact_metadata_before_the_disk_is_released() {
     let mut scene = Scene::on_xfs_file(settings());
     scene.store_event(StoreEvent::Damaged(Damage { reason: "truncated".into(), metadata_is_intact: true }));
