@@ -107,7 +107,8 @@ pub(crate) fn invalidate_secondary(world: &mut World, host: HostId) {
         |host| world.pair.facts(host, 0).is_some_and(|facts| facts.is_in_sync()) && world.laws.counts(host);
     let Some(primary) = world.pair.primary().filter(|_| (0..DATA).all(is_in_sync)) else { return };
     world.pair.count("copies invalidated");
-    world.pair.watch.full_sync_was_due[0] = true;
+    // The reconnect resyncs the other volumes too. If disks fail during that, their short history can force a full resync.
+    world.pair.watch.full_sync_was_due.fill(true);
     let command =
         if host == primary { Command::InvalidateRemote { volume: 0 } } else { Command::Invalidate { volume: 0 } };
     world.pair.command(host, command);
