@@ -37,7 +37,7 @@ fn reverted_copy_is_resynced_after_both_nodes_restart() {
         nbd.flush().expect("the flush is done");
         drop(nbd);
         // A revert by more than this is detected.
-        std::thread::sleep(Duration::from_secs(10));
+        crate::pause(Duration::from_secs(10));
         (0..2).for_each(|side| lab.stand_still(side, true));
         (0..2).for_each(|side| lab.kill(side));
         wait_until_free(&lab.nodes[reverted].disks[0]);

@@ -5,6 +5,8 @@
 //!
 //! The tests need no root, no system package and no git history. Their daemons listen on loopback addresses only.
 
+// The release was recorded without this feature, which makes `mutant` a function that is not const.
+#[cfg(not(feature = "mutants"))]
 #[rustfmt::skip]
 mod api;
 mod cluster_store;

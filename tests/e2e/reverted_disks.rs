@@ -29,6 +29,7 @@ fn write(node: &Node, offset: u64, byte: u8) {
 }
 
 /// Takes an image of `node`'s disk, writes 0x22 on the Primary, and lets the 10 seconds pass after which a revert is detected.
+#[expect(clippy::disallowed_methods, reason = "the time that passes is the condition under test")]
 fn image_before_a_write(cluster: &Cluster, node: &Node) -> Vec<u8> {
     let image = fs::read(&node.disks[0]).expect("the disk is a file");
     write(&cluster.a, PLACE, 0x22);

@@ -15,7 +15,11 @@ const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
 
 /// The feature `mutants` is on because no other step of these tiers compiles that code.
 const CLIPPY: &[&str] =
-    &["clippy", "--workspace", "--all-targets", "--test=*", "--all-features", "--locked", "--", "-D", "warnings"];
+    &["clippy", "--workspace", "--all-targets", "--all-features", "--locked", "--", "-D", "warnings"];
+
+/// `--all-targets` leaves out the suites that have `test = false`, and overrides `--test`.
+const SUITES_CLIPPY: &[&str] =
+    &["clippy", "--workspace", "--test=*", "--all-features", "--locked", "--", "-D", "warnings"];
 
 /// Checks the fuzz targets without libFuzzer, which would need a C++ compiler. It uses the workspace's target directory,
 /// where most dependencies are already checked.
@@ -46,6 +50,7 @@ pub(crate) const QUICK: &[Step] = &[
     FMT,
     MESSAGES,
     cargo("clippy", "lints, warnings denied", CLIPPY),
+    cargo("suites-clippy", "lints of the system suites", SUITES_CLIPPY),
     cargo("tidy", "layers, pure modules, file sizes, links", &["test", "--locked", "--test=tidy"]),
     cargo("unit", "unit tests", &["test", "--locked", "--lib"]),
     cargo("golden", "exact bytes and text", &["test", "--locked", "--test=golden"]),
@@ -95,6 +100,7 @@ pub(crate) const TEST: &[Step] = &[
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
     beside("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
+    beside("suites-clippy", "lints of the system suites", "fencing", |_| Ok(cargo_with(SUITES_CLIPPY))),
     beside("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
     beside("doc", "rustdoc, warnings denied", "fencing", doc),
     beside("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
