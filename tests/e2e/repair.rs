@@ -16,7 +16,9 @@ const BAD: u8 = 0x10;
 
 /// A pair without `verify-alg`. Alpha is Primary, and the block to be damaged holds `GOOD`.
 fn pair(volumes: u16) -> Cluster {
-    let cluster = Cluster::with_primary(Options { disk_mib: 8, volumes, ..Options::default() });
+    // At the harness's rate, a debug build hashes the whole volume in one pass of its loop and can miss a ping.
+    let disk = vec!["resync-rate 2M"];
+    let cluster = Cluster::with_primary(Options { disk_mib: 4, volumes, disk, ..Options::default() });
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.write(DAMAGED_BLOCK, &[GOOD; 4096]).expect("the write is done");
     nbd.flush().expect("the flush is done");
