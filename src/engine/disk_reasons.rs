@@ -76,7 +76,8 @@ impl DiskReasons {
         let is_metadata = matches!(code, NoMetadata | MetadataUnreadable | MetaDiskTooSmall);
         let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data).display().to_string();
         if !refusal.sentence.contains(&path) {
-            refusal.sentence = format!("{path}: {}", refusal.sentence);
+            // The path comes last, because scripts match DRBD's code and the text that follows it.
+            refusal.sentence = format!("{}: {path}", refusal.sentence);
         }
         refusal
     }

@@ -382,7 +382,7 @@ fn a_coarse_bitmap_is_not_attached() {
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::NoMetadata));
     let expected = "one bit of the bitmap stands for 65536 bytes; only bitmaps with 4096 bytes a bit are served here";
-    assert_eq!((refusal.sentence, refusal.next), (format!("{}: {expected}", node.disk().display()), None));
+    assert_eq!((refusal.sentence, refusal.next), (format!("{expected}: {}", node.disk().display()), None));
     assert!(std::fs::read(node.disk()).unwrap() == before, "nothing was changed");
 }
 
@@ -410,7 +410,7 @@ fn a_disk_whose_slots_all_belong_to_others_is_refused() {
     plant(&node, 4096, 1, |superblock| superblock.peers[5].bitmap_index = Some(0));
     let refusal = node.attach().unwrap_err();
     let expected = "bitmap slots: 1 needed for the configured peers, 0 free of 1";
-    assert_eq!(refusal.sentence, format!("{}: {expected}", node.disk().display()));
+    assert_eq!(refusal.sentence, format!("{expected}: {}", node.disk().display()));
     assert_eq!(refusal.next, None, "new metadata would lose what the slot says");
 }
 
