@@ -14,8 +14,11 @@ use crate::nbd_clients::sample_file;
 fn add_resource(node: &Node, name: &str, mib: u64) {
     let disk = node.folder.join(name);
     make_sparse(&disk, mib << 20);
-    let host =
-        format!("device minor {mib}; disk {}; meta-disk internal; address 127.0.0.1:{};", disk.display(), 7000 + mib);
+    let host = format!(
+        "node-id 0; device minor {mib}; disk {}; meta-disk internal; address 127.0.0.1:{};",
+        disk.display(),
+        7000 + mib
+    );
     let others = fs::read_to_string(node.config()).unwrap();
     fs::write(node.config(), format!("resource {name} {{ on {} {{ {host} }} }}\n{others}", node.name)).unwrap();
     node.ok(&["create-md", name]);
