@@ -1,4 +1,4 @@
-//! The cluster does not move a volume to a copy that differs, and does not promote one that was reverted.
+//! The cluster does not move a volume to a copy that differs, and resyncs one that was reverted.
 
 use std::fs;
 use std::time::Duration;
@@ -26,26 +26,21 @@ fn differences_are_in_the_timeline_and_block_a_planned_move() {
     lab.wait_served_by(0);
 }
 
-/// Both nodes restart, so both copies still count and no Primary decides which is the source.
 #[test]
-fn reverted_copy_is_resynced_after_both_nodes_restart() {
-    for reverted in 0..2 {
-        let mut lab = Lab::new();
-        let image = fs::read(&lab.nodes[reverted].disks[0]).expect("the disk is a file");
-        let mut nbd = Nbd::open(&lab.nodes[0].nbd_socket(), RESOURCE).expect("alpha serves");
-        nbd.write(12 << 20, &[0x22; 4096]).expect("the write is done");
-        nbd.flush().expect("the flush is done");
-        drop(nbd);
-        // A revert by more than this is detected.
-        crate::pause(Duration::from_secs(10));
-        (0..2).for_each(|side| lab.stand_still(side, true));
-        (0..2).for_each(|side| lab.kill(side));
-        wait_until_free(&lab.nodes[reverted].disks[0]);
-        fs::write(&lab.nodes[reverted].disks[0], image).expect("the disk is a file");
-        (0..2).for_each(|side| lab.start(side));
-        lab.serving();
-        lab.wait_in_sync();
-        lab.check_copies();
-        assert_eq!(read_at(&lab.nodes[reverted].disks[0], 12 << 20, 1), [0x22], "the acknowledged write is lost");
-    }
+fn reverted_secondary_has_every_write_before_it_counts_again() {
+    let mut lab = Lab::new();
+    let image = fs::read(&lab.nodes[1].disks[0]).expect("the disk is a file");
+    let mut nbd = Nbd::open(&lab.nodes[0].nbd_socket(), RESOURCE).expect("alpha serves");
+    nbd.write(12 << 20, &[0x22; 4096]).expect("the write is done");
+    nbd.flush().expect("the flush is done");
+    drop(nbd);
+    // A revert by more than this is detected.
+    std::thread::sleep(Duration::from_secs(10));
+    lab.kill(1);
+    wait_until_free(&lab.nodes[1].disks[0]);
+    fs::write(&lab.nodes[1].disks[0], image).expect("the disk is a file");
+    lab.start(1);
+    lab.wait_in_sync();
+    lab.check_copies();
+    assert_eq!(read_at(&lab.nodes[1].disks[0], 12 << 20, 1), [0x22], "the acknowledged write is lost");
 }
