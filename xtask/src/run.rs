@@ -96,7 +96,7 @@ impl<'a> Plan<'a> {
             let begin = Instant::now();
             background.start(self.starting_with(step)?);
             let result = match background.wait_for(step.name) {
-                Some(ended) => ended.and_then(|output| tally.replay(&output)),
+                Some(ended) => ended.and_then(|ended| tally.replay(&ended)),
                 None => self.perform(&step.work, tally),
             };
             times.push((step.name, begin.elapsed()));

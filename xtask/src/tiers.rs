@@ -99,6 +99,10 @@ pub(crate) const TEST: &[Step] = &[
     INTEROP,
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
+    beside("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
+        Ok(optimised(&["--test", "sim"]))
+    }),
+    beside("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
     beside("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
     beside("suites-clippy", "lints of the system suites", "fencing", |_| Ok(cargo_with(SUITES_CLIPPY))),
     beside("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
@@ -106,10 +110,6 @@ pub(crate) const TEST: &[Step] = &[
     beside("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
         Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
     }),
-    beside("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
-        Ok(optimised(&["--test", "sim"]))
-    }),
-    beside("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
     cargo("unit", "unit tests, including those that need root", UNIT),
 ];

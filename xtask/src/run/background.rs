@@ -1,16 +1,27 @@
 //! Runs steps at the lowest priority while other steps run in the foreground.
+//!
+//! The output of a step goes to `target/steps/NAME.log`, where it can be followed, and is printed when its turn comes.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output};
+use std::fs::{self, File};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 
 use anyhow::{Context, Result};
 
+const LOGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/steps");
+
+/// The result of a background step.
+pub(super) struct Ended {
+    pub(super) status: ExitStatus,
+    pub(super) output: Vec<u8>,
+}
+
 /// The background steps that have been started. Dropping it waits for the running ones and skips the queued ones.
 #[derive(Default)]
 pub(super) struct Background {
-    results: BTreeMap<&'static str, Receiver<Result<Output>>>,
+    results: BTreeMap<&'static str, Receiver<Result<Ended>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -21,15 +32,17 @@ impl Background {
         for (name, command) in commands {
             let (sender, receiver) = channel();
             self.results.insert(name, receiver);
-            queue.push((command, sender));
+            queue.push((name, command, sender));
         }
         self.threads.push(std::thread::spawn(move || {
-            let _ = queue.iter().try_for_each(|(command, sender)| sender.send(run_niced(command)).map_err(drop));
+            let _ = queue
+                .iter()
+                .try_for_each(|(name, command, sender)| sender.send(run_niced(name, command)).map_err(drop));
         }));
     }
 
     /// Waits for the named step. `None` if it was not started in the background.
-    pub(super) fn wait_for(&mut self, name: &str) -> Option<Result<Output>> {
+    pub(super) fn wait_for(&mut self, name: &str) -> Option<Result<Ended>> {
         Some(self.results.remove(name)?.recv().expect("the thread sends a result for each command"))
     }
 }
@@ -44,7 +57,10 @@ impl Drop for Background {
     }
 }
 
-fn run_niced(command: &Command) -> Result<Output> {
+fn run_niced(step: &str, command: &Command) -> Result<Ended> {
+    let path = format!("{LOGS}/{step}.log");
+    let log =
+        fs::create_dir_all(LOGS).and_then(|()| File::create(&path)).with_context(|| format!("cannot create {path}"))?;
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
     for (name, value) in command.get_envs() {
@@ -53,5 +69,7 @@ fn run_niced(command: &Command) -> Result<Output> {
             None => nice.env_remove(name),
         };
     }
-    nice.output().with_context(|| format!("cannot run {nice:?}"))
+    nice.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    let status = nice.status().with_context(|| format!("cannot run {nice:?}"))?;
+    Ok(Ended { status, output: fs::read(&path)? })
 }

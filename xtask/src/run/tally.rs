@@ -1,9 +1,11 @@
 //! Passes on the output of test programs and adds up their results.
 
-use std::io::{BufRead, BufReader, Write, stderr, stdout};
-use std::process::{Command, Output, Stdio};
+use std::io::{BufRead, BufReader, Write, stdout};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+
+use super::background::Ended;
 
 /// How many tests of a run have passed and failed.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,10 +25,9 @@ impl Tally {
     }
 
     /// Prints the output of a program that ran in the background, and fails if it did.
-    pub(super) fn replay(&mut self, output: &Output) -> Result<()> {
-        stderr().write_all(&output.stderr)?;
-        self.forward(output.stdout.as_slice())?;
-        ensure!(output.status.success(), "it ended with {}", output.status);
+    pub(super) fn replay(&mut self, ended: &Ended) -> Result<()> {
+        self.forward(ended.output.as_slice())?;
+        ensure!(ended.status.success(), "it ended with {}", ended.status);
         Ok(())
     }
 
