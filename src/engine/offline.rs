@@ -265,6 +265,18 @@ const CREATED: &str =
 /// # Errors
 /// Something is there and `force` was not given or would not spare it, or it does not fit.
 pub fn create_md(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, OfflineError> {
+    create_or_convert(place, new).map_err(|error| match &error {
+        // Existing metadata is reported first, with its own exit code: it remains when the file's other user has gone.
+        OfflineError::Open(cause) if !new.force && cause.is_in_use() && !cause.is_locked() => {
+            let found = on_device(place, true, async |device| device.find_metadata().await);
+            let occupied = |it: Existing| OfflineError::Occupied { path: place.path.clone(), found: it.found() };
+            found.ok().flatten().map_or(error, occupied)
+        }
+        _ => error,
+    })
+}
+
+fn create_or_convert(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, OfflineError> {
     on_device(place, false, async |device| {
         let found = match device.find_metadata().await {
             Ok(found) => found,

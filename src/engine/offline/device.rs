@@ -81,7 +81,7 @@ impl Existing {
         }
     }
 
-    fn found(&self) -> Found {
+    pub(super) fn found(&self) -> Found {
         self.format().map_or(Found::ForeignMetadata, Found::Metadata)
     }
 }
