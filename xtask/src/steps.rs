@@ -48,7 +48,7 @@ pub(crate) const fn target(name: &'static str, heading: &'static str) -> Step {
 
 /// The simulator must pass every seed from 1 to this one.
 pub(crate) const SEEDS: u64 = 1_000_000;
-/// From this seed on it draws only storms.
+/// From this seed on the simulator draws only high-fault runs.
 const FIRST_STORM: u64 = 1_000_000_000_000_000;
 /// And from this one on pairs with two Primaries, of which so many are known to hold.
 const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
@@ -56,7 +56,7 @@ const TWO_PRIMARIES_HELD: u64 = 50_000;
 /// Likewise of pairs with many split brains, and policies for them.
 const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
 const SPLIT_BRAINS_HELD: u64 = 50_000;
-/// Likewise of pairs whose people wait for no good moment.
+/// Likewise of pairs whose operator acts at any moment.
 const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
 const RESTLESS_HELD: u64 = 20_000;
 /// Likewise of pairs that use what only shimai has.
@@ -93,7 +93,7 @@ pub(crate) const FULL: &[Step] = &[
     ),
     Step {
         name: "sim",
-        heading: "many seeded worlds (SHIMAI_SIM_SEEDS)",
+        heading: "20,000 simulation runs (SHIMAI_SIM_SEEDS)",
         work: Work::Target {
             target: "sim",
             environment: &[("SHIMAI_SIM_SEEDS", "20000"), ("SHIMAI_MODEL_FAULTS", "4"), ("RUST_TEST_NOCAPTURE", "1")],
@@ -101,35 +101,35 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "seeds",
-        heading: "a million worlds (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
+        heading: "a million simulation runs (SHIMAI_SIM_SEEDS, SHIMAI_SIM_SECONDS, SHIMAI_SIM_BASE)",
         work: Work::Function(|| run(&mut seeds(1, SEEDS))),
     },
     Step {
         name: "storms",
-        heading: "a million new ones, small and with many faults, that depend on the commit",
+        heading: "a million high-fault runs that the commit hash chooses",
         work: Work::Function(|| run(&mut seeds(FIRST_STORM + number_of_the_commit()?, SEEDS))),
     },
     Step {
         name: "primaries",
-        heading: "worlds in which both nodes are Primary whenever they can be (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
+        heading: "runs in which both nodes are Primary whenever they can be (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
         work: Work::Function(|| run(&mut seeds(FIRST_WITH_TWO_PRIMARIES, TWO_PRIMARIES_HELD))),
     },
     Step {
         name: "policies",
-        heading: "worlds in which after-sb-… and --discard-my-data end split brains (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
+        heading: "runs in which after-sb-… and --discard-my-data end split brains (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
         work: Work::Function(|| run(&mut seeds(FIRST_WITH_SPLIT_BRAINS, SPLIT_BRAINS_HELD))),
     },
     Step {
         name: "restless",
-        heading: "worlds in which volumes grow, copies are invalidated and clients hang up at any time (SHIMAI_SIM_SEEDS)",
+        heading: "runs in which volumes grow, copies are invalidated and clients hang up at any time (SHIMAI_SIM_SEEDS)",
         work: Work::Function(|| run(&mut seeds(FIRST_RESTLESS, RESTLESS_HELD))),
     },
-    function("ours", "worlds with checkpoints, delayed barriers and compressed resyncs (SHIMAI_SIM_SEEDS)", || {
+    function("ours", "runs with checkpoints, delayed barriers and compressed resyncs (SHIMAI_SIM_SEEDS)", || {
         run(&mut seeds(FIRST_AMONG_OURS, AMONG_OURS_HELD))
     }),
     Step {
         name: "replay",
-        heading: "a kernel's words, changed at random many times (SHIMAI_REPLAY_RUNS)",
+        heading: "captures of kernel DRBD, changed at random many times (SHIMAI_REPLAY_RUNS)",
         work: Work::Target { target: "replay", environment: &[("SHIMAI_REPLAY_RUNS", "100000")] },
     },
     Step {
@@ -142,7 +142,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "grants",
-        heading: "who may write, in very many clusters (SHIMAI_GRANTS_SEEDS of each kind)",
+        heading: "write grants in very many simulated clusters (SHIMAI_GRANTS_SEEDS of each kind)",
         work: Work::Cargo {
             arguments: &["test", "--locked", "--release", "--test", "sim", "cluster::", "--", "--nocapture"],
             environment: &[("SHIMAI_GRANTS_SEEDS", "10000"), ("RUST_TEST_THREADS", "1")],
@@ -150,7 +150,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "mutants",
-        heading: "planted bugs that the simulator must find, each within its budget of seeds",
+        heading: "mutants that the simulator must find, each within its budget of seeds",
         work: Work::Cargo {
             arguments: &[
                 "test",
@@ -267,7 +267,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "cluster",
-        heading: "clusters of real daemons, many misfortunes and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
+        heading: "clusters of real daemons, many injected faults and moves (SHIMAI_CLUSTER_ROUNDS, SHIMAI_CLUSTER_MOVES)",
         work: Work::Cargo {
             arguments: CLUSTER_TESTS,
             environment: &[
@@ -305,7 +305,7 @@ pub(crate) const FULL: &[Step] = &[
 
 const KERNEL_BENCH: Step = cargo(
     "kernel-bench",
-    "a pair of ours beside a pair of kernels, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
+    "a shimai pair beside a kernel DRBD pair, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
     &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
 );
 

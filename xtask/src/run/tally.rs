@@ -17,10 +17,11 @@ pub(super) struct Tally {
 impl Tally {
     /// Runs a program in the foreground, and fails if it does.
     pub(super) fn run(&mut self, command: &mut Command) -> Result<()> {
-        let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run {command:?}"))?;
+        let mut child =
+            command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run `{}`", shown(command)))?;
         self.forward(BufReader::new(child.stdout.take().expect("it is piped")))?;
         let status = child.wait()?;
-        ensure!(status.success(), "{command:?} ended with {status}");
+        ensure!(status.success(), "`{}` ended with {status}", shown(command));
         Ok(())
     }
 
@@ -57,6 +58,12 @@ impl Tally {
         self.passed += before("passed").unwrap_or(0);
         self.failed += before("failed").unwrap_or(0);
     }
+}
+
+/// The program and its arguments. A command's `Debug` text also has a long list of removed variables.
+fn shown(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]
