@@ -312,8 +312,9 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next six steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next seven steps measure", &["build", "--release", "--locked", "--bins"]),
     function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", lines::peers),
+    function("threads", "the back end without io_uring, beside the same servers", lines::threads),
     function("replication", "what a peer adds, and what options do", lines::replication),
     function("resync", "beside a copy of the same bytes", lines::resync),
     function("scale", "many clients, many volumes, large volumes", curves::scale),

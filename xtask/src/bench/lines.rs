@@ -63,27 +63,25 @@ pub(crate) fn peers() -> Result<()> {
     let store = Store::Direct;
     let (ours, qemu) = (warm(Setup::alone(store))?, Server::qemu(store)?);
     let goals = [(CPU, AtMost(0.3)), (RATE, AtLeast(1.5))];
-    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))?;
-    drop((ours, qemu));
-    thread_backend_rows()
+    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
 }
 
 /// The back end without io_uring beside the same servers.
-fn thread_backend_rows() -> Result<()> {
+pub(crate) fn threads() -> Result<()> {
     let on_threads = |store| warm(Setup { arguments: &["--io-backend", "threads"], ..Setup::alone(store) });
     let deep = [Load::WRITE, Load::READ];
     let others = [deep.map(|load| Load { depth: 1, ..load }), [Load::LONG_WRITE, Load::LONG_READ]].concat();
     for (store, others) in [(Store::Memory, &others[..]), (Store::Cached, &[])] {
         let (ours, nbdkit) = (on_threads(store)?, Server::nbdkit(store)?);
         for load in deep.iter().chain(others) {
-            compare(store, *load, ("threads: ", &ours), ("nbdkit", &nbdkit), &[(CPU, AtMost(1.0))])?;
+            compare(store, *load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, AtMost(1.0))])?;
         }
     }
     // Only here does every request go through a disk thread. nbdkit has no O_DIRECT.
     let store = Store::Direct;
     let (ours, qemu) = (on_threads(store)?, Server::qemu(store)?);
     let goals = [(CPU, AtMost(1.0)), (RATE, Stated)];
-    deep.into_iter().try_for_each(|load| compare(store, load, ("threads: ", &ours), ("qemu-nbd", &qemu), &goals))
+    deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
 }
 
 /// Protocol C on loopback; CPU is that of both daemons.
