@@ -26,6 +26,8 @@ pub(crate) struct Loan {
     until: Instant,
     /// The call that starts it, and since when; until that has ended.
     start: Option<(i64, Instant)>,
+    /// How often the node had joined when the start was requested. As in the manager, a start does not outlive a rejoin.
+    joins: Option<u64>,
 }
 
 impl Process {
@@ -36,7 +38,8 @@ impl Process {
                 world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[self.host]));
             }
             "start" => {
-                self.address = Some(Loan { holder: None, until: self.clock, start: Some((number, self.clock)) });
+                let start = Some((number, self.clock));
+                self.address = Some(Loan { holder: None, until: self.clock, start, joins: self.joins() });
                 self.prolong_address(world);
             }
             "monitor" if is_there && self.address.is_some() => self.end_call(world, number, Answer::of(code::OK)),
@@ -52,13 +55,17 @@ impl Process {
     }
 
     pub(crate) fn prolong_address(&mut self, world: &mut World) {
-        let lasts = |loan: &&Loan| loan.until > self.clock || loan.start.is_some();
+        let lasts = |loan: &&Loan| loan.until > self.clock || (loan.start.is_some() && loan.joins == self.joins());
         let until = self.address.as_ref().filter(lasts).and_then(|_| self.lent_until(world));
         let event = self.address.as_mut().zip(until).map_or(holder::Event::Timer, |(loan, until)| {
             loan.until = until.max(loan.until);
             holder::Event::Extended(loan.until)
         });
         self.tell_holder(world, event);
+    }
+
+    fn joins(&self) -> Option<u64> {
+        self.state.joins_of(NAMES[self.host], self.incarnation)
     }
 
     fn tell_holder(&mut self, world: &mut World, event: holder::Event) {

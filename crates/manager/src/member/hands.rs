@@ -104,8 +104,9 @@ impl Member {
     fn lend(&mut self, service: &str) -> watch::Receiver<Instant> {
         let now = clock::now();
         let until = self.heard(now).map_or(now, |heard| self.controller.addresses_until(service, now, heard));
-        let (until, lent) = watch::channel(until);
-        self.held.insert(service.to_owned(), Loan { joins: self.joins(), until, extended: Instant::default() });
+        let (for_start, lent) = watch::channel(until);
+        let loan = Loan { joins: self.joins(), until, extended: Instant::default(), for_start };
+        self.held.insert(service.to_owned(), loan);
         lent
     }
 
@@ -123,10 +124,10 @@ impl Member {
         let Some(heard) = self.heard(now) else { return };
         self.quorate_until = self.timing.lent_until(now, heard).max(self.quorate_until);
         let mut has_lapsed = false;
-        for (service, loan) in &self.held {
-            let until = self.controller.addresses_until(service, now, heard).max(*loan.until.borrow());
+        for (service, loan) in &mut self.held {
+            let until = self.controller.addresses_until(service, now, heard).max(loan.until);
             // Or else this process is not heard; or it stood still, and is about to learn that it has no majority.
-            has_lapsed |= until > now && loan.until.send_replace(until) <= now;
+            has_lapsed |= until > now && std::mem::replace(&mut loan.until, until) <= now;
         }
         if has_lapsed && !self.is_frozen() {
             // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
@@ -136,9 +137,10 @@ impl Member {
         }
         let Some(addresses) = self.addresses.as_ref().filter(|_| self.lapses == 0) else { return };
         for (service, loan) in &mut self.held {
-            let until = *loan.until.borrow();
+            let until = loan.until;
             if until > now && until >= loan.extended + EXTENSION_LEAST {
                 loan.extended = until;
+                loan.for_start.send_replace(until);
                 addresses.extend(service, until);
             }
         }
@@ -163,9 +165,12 @@ impl Member {
 pub(super) struct Loan {
     /// How often this node had joined when the service was started.
     joins: Option<u64>,
-    until: watch::Sender<Instant>,
+    until: Instant,
     /// The same, as the addresses were told last.
     extended: Instant,
+    /// The same, for a start that is still retrying. After the time has run out, neither is extended until this node knows
+    /// that it was not declared lost: the address may be on another node.
+    for_start: watch::Sender<Instant>,
 }
 
 /// One renewal is several events, and wakes whoever holds the addresses once.
