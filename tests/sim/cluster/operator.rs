@@ -1,5 +1,6 @@
 //! What people do. They never promote, clean up, or solve a split brain that they have not made: a cluster that needs that after a fault has failed.
 
+use shimai::cluster::controller::FORCE_PATIENCE;
 use shimai::cluster::effective;
 use shimai::cluster::state::{ClusterState, Entry, Revision};
 use shimai::cluster::status::Moment;
@@ -12,7 +13,7 @@ use super::process::Input;
 use super::replica::Then;
 use super::world::{DATA, Happening, HostId, NAMES, World};
 use crate::machine::Facts;
-use crate::profile::{Fault, MILLISECOND};
+use crate::profile::{Fault, MILLISECOND, SECOND};
 
 const SERVICES: &str = "\
 resource create data volume promotable
@@ -97,6 +98,7 @@ pub(crate) fn give_up_data(world: &mut World, host: HostId) {
     {
         world.pair.count("data given up");
         (world.pair.operator.gave_up_data, world.pair.watch.forced) = (true, true);
+        world.forcing_until[host] = world.now + FORCE_PATIENCE.as_secs() * SECOND;
         force(world, host);
     }
 }
@@ -117,7 +119,9 @@ pub(crate) fn invalidate_secondary(world: &mut World, host: HostId) {
 /// After that, the copy that does not count is discarded.
 fn resolve(world: &mut World, host: HostId) {
     let stands_alone = world.pair.facts(host, 0).is_some_and(|facts| facts.connection == ConnectionState::StandAlone);
-    if stands_alone && world.pair.operator.gave_up_data {
+    // `primary --force` blocks until it is granted or times out. Meanwhile the operator does not discard the forced copy.
+    let is_waiting = !world.laws.counts(host) && world.now < world.forcing_until[host];
+    if stands_alone && world.pair.operator.gave_up_data && !is_waiting {
         world.pair.command(host, Command::Connect { discard_my_data: !world.laws.counts(host), without_undo: false });
     }
 }

@@ -152,6 +152,8 @@ pub(crate) struct World {
     pub(crate) is_troubled: bool,
     /// Whether clients begin nothing new.
     pub(crate) is_over: bool,
+    /// By host: until when the operator waits for the outcome of a `primary --force`.
+    pub(crate) forcing_until: [u64; DATA],
 }
 
 impl World {
@@ -180,6 +182,7 @@ impl World {
             has_rolled_back: false,
             is_troubled: false,
             is_over: false,
+            forcing_until: [0; DATA],
         };
         // A resync that has no room for what it discards waits for an operator.
         world.pair.nodes.iter_mut().for_each(|node| node.stores.room = None);
