@@ -51,6 +51,8 @@ pub(crate) struct Watch {
     /// By volume: a whole copy was given up, nobody had counted, or they never were the same. Bits that such a sync has cleared may
     /// come back with a crash, since they reach the disk some time after it.
     pub(crate) full_sync_was_due: Vec<bool>,
+    /// By volume and node: the node is the target of a resync of only the space that a resize has added.
+    pub(crate) receives_added_space: Vec<[bool; 2]>,
     /// By node: how often a disk has come there.
     pub(crate) attaches: [u64; 2],
     /// By node: its process has logged that an answered write may be lost.
@@ -80,6 +82,7 @@ impl Watch {
             forced: false,
             crashes: 0,
             full_sync_was_due: vec![!born_in_sync; volumes],
+            receives_added_space: vec![[false; 2]; volumes],
             attaches: [0; 2],
             has_warned: [false; 2],
             grows: vec![false; volumes],
@@ -492,6 +495,10 @@ impl World {
 
     fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
         let was_connected = old.is_some_and(|old| old.is_connected());
+        let has_grown = old.is_some_and(|old| old.is_in_sync() && old.device_sectors < new.device_sectors);
+        let is_target = matches!(new.connection, ConnectionState::WfSyncUuid | ConnectionState::SyncTarget);
+        let receives = &mut self.watch.receives_added_space[volume][node];
+        *receives = is_target && (*receives || has_grown);
         self.check_stale(node, volume, old, new);
         self.lapse_if_split(volume);
         if self.profile.is_asynchronous() && new.is_lonely() && !old.is_some_and(|old| old.is_lonely()) {

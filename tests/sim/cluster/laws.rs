@@ -170,10 +170,14 @@ impl World {
     }
 
     /// C9: generations never make the only copy that counts the target of a resync.
+    ///
+    /// The resync of space that a resize adds is not decided by generations, and overwrites no earlier data.
     pub(crate) fn check_source(&mut self) {
         let Some(host) = (0..DATA).find(|host| self.laws.counts(*host) && !self.laws.counts(1 - host)) else { return };
-        let is_target =
-            |volume| self.pair.facts(host, volume).is_some_and(|it| it.connection == ConnectionState::SyncTarget);
+        let is_target = |volume| {
+            self.pair.facts(host, volume).is_some_and(|it| it.connection == ConnectionState::SyncTarget)
+                && !self.pair.watch.receives_added_space[volume][host]
+        };
         if (0..self.pair.volumes()).any(is_target) {
             self.fail("C9", format_args!("{} counts, and is synced from a copy that does not", NAMES[host]));
         }
