@@ -204,7 +204,9 @@ impl Resource {
     fn must_keep_differences(&self, volume: usize, peer: usize) -> bool {
         let state = &self.volumes[volume];
         let is_at_risk = match self.difference_state(volume) {
-            DifferenceState::Found => true,
+            // A new snapshot would replace the live one, which may be the only copy of what a split brain discarded. The live
+            // one also saves each block before its first change.
+            DifferenceState::Found => state.snapshots.live.is_none(),
             DifferenceState::Kept => false,
             // This node may have crashed before it stored the verify's result.
             DifferenceState::None => {

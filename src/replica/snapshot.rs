@@ -439,6 +439,14 @@ impl Resource {
         let differing = match making.is_invalidated {
             _ if making.online == Some(Online::Resync) => [None, None],
             true => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],
+            // The peer's bits also cover everything that was written during an outage. Those blocks are copied on write.
+            false
+                if making.online.is_none()
+                    && source.volumes[volume].keeps_only_differences
+                    && disk.bitmap.count(slot) > 0 =>
+            {
+                [Some((&disk.bitmap, slot)), None]
+            }
             false => [Some((&disk.bitmap, slot)), theirs],
         };
         // The next block that differs by either, and the end of the run that it begins there.
@@ -559,7 +567,12 @@ impl Resource {
         if online == Some(Online::Repair) {
             return self.on_repair_snapshot(volume, Err(reason));
         }
-        if is_invalidated || online.is_some() {
+        // Every bit is set after an invalidation under the manager, and on a reverted disk: the whole copy is given up.
+        let is_given_up = self.peers[peer].volumes[volume].keeps_only_differences
+            && self.volumes[volume].disk.as_ref().is_some_and(|disk| {
+                disk.bitmap.count(disk.slot(self.peers[peer].settings.node_id.index())) >= disk.bitmap.blocks()
+            });
+        if is_invalidated || is_given_up || online.is_some() {
             return self.go_on_without_snapshot(volume, peer, online, reason);
         }
         let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
