@@ -54,8 +54,12 @@ pub(super) fn staleness(disk: &RecordMessage, witness: &RecordMessage) -> Option
 fn staleness_of(disk: &Party, witness: &Party, is_witness_current: bool) -> Option<Staleness> {
     let is_unknown =
         ![0, disk.record.disk].contains(&witness.record.peer_disk) && disk.record.disk != witness.record.disk;
-    let has_missed_resync =
-        is_unknown && is_witness_current && !disk.tuple.history[0].same_as(witness.tuple.history[0]);
+    // The target of an unfinished resync has not yet updated its history.
+    let is_resync_target = disk.is_inconsistent && disk.tuple.current.same_as(witness.tuple.bitmap);
+    let has_missed_resync = is_unknown
+        && is_witness_current
+        && !is_resync_target
+        && !disk.tuple.history[0].same_as(witness.tuple.history[0]);
     staleness(&disk.record, &witness.record).or(has_missed_resync.then_some(Staleness::Replaced))
 }
 
