@@ -131,21 +131,18 @@ impl Stores {
     }
 
     /// Finds a file that was truncated and has its old size again, or lies below a loop device. Such a device keeps its
-    /// size, and fails reads past the end of its file; other read errors are left to the data path.
+    /// size, and fails reads past the end of its file. Read errors of a regular file are left to the data path.
     fn lost_superblock(&self, used: StoreUse) -> Option<Damage> {
         let file = self.with_superblock();
         let mut block = BufferPool::with_limit(0).take(METADATA_BLOCK_BYTES);
-        let is_lost = match file.read_at(&mut block, used.superblock) {
-            Ok(()) => !UnverifiedSuperblock::is_metadata(&block),
-            Err(_) => file.is_block_device(),
+        let gone =
+            format!("{} was truncated or overwritten while in use: its superblock is gone", file.path().display());
+        let reason = match file.read_at(&mut block, used.superblock) {
+            Ok(()) if !UnverifiedSuperblock::is_metadata(&block) => gone,
+            Err(error) if file.is_block_device() => format!("{gone}: {error}"),
+            _ => return None,
         };
-        is_lost.then(|| Damage {
-            reason: format!(
-                "{} was truncated or overwritten while in use: its superblock is gone",
-                file.path().display()
-            ),
-            metadata_is_intact: false,
-        })
+        Some(Damage { reason, metadata_is_intact: false })
     }
 
     fn path_warning(&self) -> Option<String> {
@@ -179,8 +176,12 @@ fn run(weak: &Weak<Stores>, updates: &mpsc::Receiver<StoreUse>, report: impl Fn(
                 // A loop device does not notice that its file was truncated.
                 let is_due = has_changed || *is_loop.get_or_insert_with(|| is_loop_device(file.path()));
                 reads_left = if is_due { READS_AFTER_CHANGE } else { reads_left.saturating_sub(1) };
+                // An unplugged device reports size 0 but keeps its data. Marked as truncated, it would be overwritten when it
+                // returns, so its failure is left to the data path.
+                let size_of =
+                    |file: &BlockFile| file.measure_size().ok().filter(|it| *it > 0 || !file.is_block_device());
                 let damage = stores
-                    .truncation(used, |file| file.measure_size().ok())
+                    .truncation(used, size_of)
                     .or_else(|| (reads_left > 0).then(|| stores.lost_superblock(used))?);
                 let path_warning = stores.path_warning();
                 drop(stores);
