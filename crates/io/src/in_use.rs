@@ -22,9 +22,9 @@ pub(crate) fn other_user(path: &Path, is_shared: bool) -> Option<String> {
     let status = fs::metadata(&path).ok()?;
     if !status.is_file() {
         let own = Loop::at(&device_directory(&status)?)?;
-        return loop_on(&own.file, &own.bytes, Some(&own.name));
+        return loop_on(&own.file, backing_inode(&own.name), &own.bytes, Some(&own.name));
     }
-    loop_on(&path, &(0..u64::MAX), None).or_else(|| swap_on(&path)).or_else(|| {
+    loop_on(&path, Some(status.ino()), &(0..u64::MAX), None).or_else(|| swap_on(&path)).or_else(|| {
         let file = File::open(&path).ok().filter(|_| !is_shared)?;
         (has_writer(&file) || has_locked_range(&file)).then(|| program_with(&path))
     })
@@ -48,11 +48,25 @@ impl Loop {
     }
 }
 
-fn loop_on(file: &Path, bytes: &Range<u64>, except: Option<&str>) -> Option<String> {
+/// The inode number of the file below a loop device. `None` if the device cannot be opened.
+fn backing_inode(name: &str) -> Option<u64> {
+    const LOOP_GET_STATUS64: libc::Ioctl = 0x4C05;
+    let device = File::open(Path::new("/dev").join(name)).ok()?;
+    // `struct loop_info64`, which begins with the file's device and inode numbers.
+    let mut info = [0_u64; 29];
+    // SAFETY: the kernel writes one `struct loop_info64` of 232 bytes, which is the size of `info`, before the call returns.
+    checked(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_GET_STATUS64, info.as_mut_ptr()) }).ok()?;
+    Some(info[1])
+}
+
+fn loop_on(file: &Path, inode: Option<u64>, bytes: &Range<u64>, except: Option<&str>) -> Option<String> {
     let mut loops = fs::read_dir("/sys/block").ok()?.flatten().filter_map(|entry| Loop::at(&entry.path()));
     let overlaps = |other: &Loop| other.bytes.start < bytes.end && bytes.start < other.bytes.end;
+    // sysfs lists the loop devices of all containers, and the same path can name another file in each of them.
+    let has_inode = |other: &Loop| inode.zip(backing_inode(&other.name)).is_none_or(|(ours, theirs)| ours == theirs);
+    let is_on_file = |other: &Loop| is_same(file, &other.file) && has_inode(other);
     let Loop { name, .. } =
-        loops.find(|other| Some(other.name.as_str()) != except && overlaps(other) && is_same(file, &other.file))?;
+        loops.find(|other| Some(other.name.as_str()) != except && overlaps(other) && is_on_file(other))?;
     Some(format!("the loop device /dev/{name} (unmount it, or run losetup --detach /dev/{name})"))
 }
 
