@@ -118,6 +118,15 @@ mod tests {
     }
 
     #[test]
+    fn interrupted_resync_resumes_although_the_targets_record_was_erased() {
+        let (mut source, mut target) = (party((1, 9), (2, 7), 100), party((3, 1), (0, 0), 200));
+        (source.tuple.bitmap, source.tuple.history[0]) = (GenerationId(200), GenerationId(50));
+        assert_eq!(strategy(&source, &target, Strategy::SourceBitmap), Some(Strategy::SourceFull));
+        target.is_inconsistent = true;
+        assert_eq!(strategy(&source, &target, Strategy::SourceBitmap), None);
+    }
+
+    #[test]
     fn reverted_disk_is_fully_resynced_even_if_it_looks_like_a_crashed_primary() {
         let (own, peer) = (party((1, 9), (2, 7), 100), party((2, 6), (1, 8), 100));
         for by_generations in [Strategy::NoSync, Strategy::SourceBitmap, Strategy::TargetBitmap] {

@@ -9,6 +9,7 @@ use crate::harness::cluster::wait_disk;
 use crate::harness::configuration::{MetaDisk, RESOURCE};
 use crate::harness::disks::LoopDevice;
 use crate::harness::nbd::Nbd;
+use crate::harness::tools::{run, tool};
 use crate::harness::wait::{SHORT, until};
 use crate::harness::{Cluster, Options};
 
@@ -124,4 +125,17 @@ fn a_file_under_a_loop_device_or_open_for_writing_is_refused() {
     assert!(refusal.contains(&format!("in use by process {}", std::process::id())), "{refusal}");
     drop(writer);
     cluster.a.up();
+}
+
+#[test]
+fn a_loop_device_on_the_same_path_in_another_mount_namespace_is_not_a_user() {
+    let cluster = Cluster::new(Options { disk_mib: 8, ..Options::default() });
+    // The device is attached in a namespace in which the disk's path leads to another file, and exists while create-md runs here.
+    let script = r#"mount -t tmpfs none "${1%/*}" && truncate -s 8M "$1" && device=$(losetup --find --show "$1") || exit
+        nsenter --mount="/proc/$2/ns/mnt" "$3" --config "$4" --node alpha create-md data
+        status=$?; losetup --detach "$device"; exit $status"#;
+    let mut command = tool("unshare");
+    command.args(["--mount", "sh", "-c", script, "sh"]).arg(&cluster.a.disks[0]).arg(std::process::id().to_string());
+    run(command.arg(env!("CARGO_BIN_EXE_shimai")).arg(cluster.a.config()));
+    cluster.a.ok(&["dump-md", RESOURCE]);
 }

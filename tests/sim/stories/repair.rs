@@ -135,6 +135,40 @@ fn every_resync_of_differing_blocks_saves_them_first() {
     }
 }
 
+#[test]
+fn reconnect_after_another_verify_keeps_the_live_snapshot() {
+    let mut story = Story::with_differences(Profile::plain(70, 2), 1);
+    for round in 0..2 {
+        story.run_for(SECOND);
+        story.world.cut(Fault::Cut);
+        story.is_state(1, ConnectionState::SyncTarget);
+        story.until_in_sync();
+        if round == 0 {
+            story.world.nodes[1].disks[0].prepare(400 * 4096, &Bytes::from(vec![0xee; 512]));
+            story.command(0, Command::Verify { volume: 0, start: None, stop: None });
+            story.is_state(0, ConnectionState::VerifyS);
+            (0..2).for_each(|node| story.is_state(node, ConnectionState::Connected));
+        }
+    }
+    let stores: Vec<_> = story.world.nodes[1].stores.stores.keys().copied().collect();
+    story.expect(stores == [(0, 1)], "the first snapshot was not replaced");
+    story.expect(story.saved_blocks(1) == Some(damaged().count() as u64 + 1), "it has saved the new difference too");
+    story.end_repaired();
+}
+
+#[test]
+fn long_outage_after_a_verify_resyncs_with_room_only_for_the_differences() {
+    let mut story = Story::with_differences(Profile::plain(71, 2), 1);
+    story.run_for(SECOND);
+    story.world.nodes[1].stores.room = Some(220);
+    story.lose_power(1);
+    story.until_parted(0);
+    (300..440).for_each(|block| _ = story.write(0, block * 8, 8));
+    story.until_answered();
+    story.start(1);
+    story.end_repaired();
+}
+
 /// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
 #[test]
 fn reverted_disk_is_fully_resynced_from_the_current_one() {
