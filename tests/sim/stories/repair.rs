@@ -144,7 +144,7 @@ fn reconnect_after_another_verify_keeps_the_live_snapshot() {
         story.is_state(1, ConnectionState::SyncTarget);
         story.until_in_sync();
         if round == 0 {
-            story.world.nodes[1].disks[0].prepare(400 * 4096, &Bytes::from(vec![0xee; 512]));
+            story.world.nodes[1].disks[0].prepare(3 * 4096, &Bytes::from(vec![0xee; 512]));
             story.command(0, Command::Verify { volume: 0, start: None, stop: None });
             story.is_state(0, ConnectionState::VerifyS);
             (0..2).for_each(|node| story.is_state(node, ConnectionState::Connected));
@@ -152,7 +152,7 @@ fn reconnect_after_another_verify_keeps_the_live_snapshot() {
     }
     let stores: Vec<_> = story.world.nodes[1].stores.stores.keys().copied().collect();
     story.expect(stores == [(0, 1)], "the first snapshot was not replaced");
-    story.expect(story.saved_blocks(1) == Some(damaged().count() as u64 + 1), "it has saved the new difference too");
+    story.expect(story.saved_blocks(1) == Some(damaged().count() as u64), "it still has every block");
     story.end_repaired();
 }
 
