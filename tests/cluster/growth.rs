@@ -10,7 +10,7 @@ use std::fs::File;
 
 #[test]
 fn wait_sync_after_resize_waits_for_the_added_part() {
-    let lab = Lab::new().begun();
+    let lab = Lab::new();
     for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
         File::options().write(true).open(disk).and_then(|file| file.set_len(96 << 20)).expect("it is ours");
     }
