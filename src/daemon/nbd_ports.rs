@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::engine::NbdListen;
 use crate::io::files;
 use crate::manager::ROLLOUT;
-use crate::manager::consensus::Call;
+use crate::manager::consensus::{Call, CallError};
 use crate::replica::why::Explanation;
 
 const FILE: &str = "nbd-ports.json";
@@ -147,7 +147,8 @@ pub(super) async fn listeners(node: &Node, config: &Config, name: &str) -> Resul
 
 /// Fixes the offset of a resource, in agreement with the other members where that is possible.
 async fn claim(node: &Node, config: &Config, name: &str) -> Result<u32, Problem> {
-    let mut members = ask_members(node).await;
+    let is_first_use = !update(node, config, |_| {}).await?.0.get(name).is_some_and(|entry| entry.served);
+    let mut members = ask_members(node, is_first_use).await;
     let table = update(node, config, |table| {
         members.insert(node.name().to_owned(), table.clone());
         *table = table.merged(&members);
@@ -172,13 +173,22 @@ async fn claim(node: &Node, config: &Config, name: &str) -> Result<u32, Problem>
     Ok(offset)
 }
 
-/// The tables of the other members that answer.
-async fn ask_members(node: &Node) -> BTreeMap<String, Table> {
+/// The tables of the other members that answer. With `retry`, waits for links that are not connected yet, as they may
+/// not be right after a start or a join.
+async fn ask_members(node: &Node, retry: bool) -> BTreeMap<String, Table> {
     let Some(consensus) = node.manager_now().map(|manager| manager.consensus().clone()) else { return BTreeMap::new() };
     let ask = |member: String| {
         let consensus = consensus.clone();
         async move {
-            let answer = consensus.call(&member, ROLLOUT, QUESTION.to_vec(), ASK_TIMEOUT).await.ok()?;
+            let deadline = tokio::time::Instant::now() + ASK_TIMEOUT;
+            let answer = loop {
+                match consensus.call(&member, ROLLOUT, QUESTION.to_vec(), ASK_TIMEOUT).await {
+                    Err(CallError::Unreachable { .. }) if retry && tokio::time::Instant::now() < deadline => {
+                        tokio::time::sleep(ASK_TIMEOUT / 40).await;
+                    }
+                    answer => break answer.ok()?,
+                }
+            };
             Some((member, serde_json::from_slice::<Table>(&answer).ok()?))
         }
     };

@@ -6,7 +6,7 @@ use crate::lab::Lab;
 
 #[test]
 fn node_with_another_order_of_resources_takes_the_port_that_its_peer_serves() {
-    let mut lab = Lab::new().begun();
+    let mut lab = Lab::new();
     let port = |lab: &Lab, side: usize| {
         let uris = lab.nodes[side].status().volumes.remove(0).nbd;
         uris.last().and_then(|uri| uri.rsplit(':').next()).map(str::to_owned)
