@@ -10,17 +10,14 @@ use crate::harness::tools::{output, run};
 use crate::harness::{Cluster, Node};
 use crate::nbd_clients::sample_file;
 
-/// Puts a resource without a peer in front of the others, and makes it Primary. Its volume has just under `mib` MiB.
+/// Puts a resource whose peer is absent in front of the others, and makes it Primary. Its volume has just under `mib` MiB.
 fn add_resource(node: &Node, name: &str, mib: u64) {
     let disk = node.folder.join(name);
     make_sparse(&disk, mib << 20);
-    let host = format!(
-        "node-id 0; device minor {mib}; disk {}; meta-disk internal; address 127.0.0.1:{};",
-        disk.display(),
-        7000 + mib
-    );
-    let others = fs::read_to_string(node.config()).unwrap();
-    fs::write(node.config(), format!("resource {name} {{ on {} {{ {host} }} }}\n{others}", node.name)).unwrap();
+    let volume = format!("device minor {mib}; disk {}; meta-disk internal;", disk.display());
+    let host = |name: &str, port: u64| format!("on {name} {{ address 127.0.0.1:{}; }}", port + mib);
+    let (hosts, others) = (host(node.name, 7000) + &host("absent", 7100), fs::read_to_string(node.config()).unwrap());
+    fs::write(node.config(), format!("resource {name} {{ {volume} {hosts} }}\n{others}")).unwrap();
     node.ok(&["create-md", name]);
     node.ok(&["up", name]);
     node.ok(&["primary", "--force", name]);
