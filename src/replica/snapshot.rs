@@ -13,7 +13,7 @@
 //! connection, the disk or the process before that leaves the disk as it was, and the unfinished snapshot is thrown away.
 //!
 //! Blocks that a verify found to differ are kept in the same way. An online repair and a resync without a bitmap exchange make their
-//! snapshots while the peer's writes arrive ([`Online`]); a repair does not hold those up, and skips `Draining`.
+//! snapshots while the peer's writes arrive (`Online`); a repair does not hold those up, and skips `Draining`.
 //!
 //! A snapshot is worth something as long as every write to its disk passes here. Which generation the disk names is known to
 //! the store *before* it is in the superblock; a disk that names another one when it is attached has been written elsewhere,

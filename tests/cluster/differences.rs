@@ -35,7 +35,7 @@ fn reverted_secondary_has_every_write_before_it_counts_again() {
     nbd.flush().expect("the flush is done");
     drop(nbd);
     // A revert by more than this is detected.
-    std::thread::sleep(Duration::from_secs(10));
+    crate::pause(Duration::from_secs(10));
     lab.kill(1);
     wait_until_free(&lab.nodes[1].disks[0]);
     fs::write(&lab.nodes[1].disks[0], image).expect("the disk is a file");

@@ -7,6 +7,9 @@
 //!
 //! Not here: laws about the whole state of two disks (`states`) or a stale copy (`stale`), and what they all waive (`excuses`).
 
+mod excuses;
+pub(crate) mod stale;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;

@@ -4,14 +4,13 @@
 //! runner ─ seeds, reports, shrinking       mutants ─ planted bugs must be found      stories ─ told worlds      script ─ faults by bytes
 //! world, host, links ─ the queue and the engine's part: client (by nbd), operator, faults, decay act; disk, network, contents are what they act on; tap changes packets
 //! oracle ─ what was promised     laws, states, checkpoints, history (by zones) ─ what must hold     fork ─ what a disk would say after a power loss
-//! advised ─ an operator who follows `why`     stale ─ invariants about old copies     excuses ─ all that the invariants waive
+//! operator/advised ─ follows `why`     laws/stale ─ invariants about old copies     laws/excuses ─ all that the invariants waive
 //! cluster ─ the same pair under the manager
 //! protocol ─ apart from all that: every order of steps in a small model of the generations
 //! ```
 //!
 //! Not here: processes, sockets and files (`tests/e2e`).
 
-mod advised;
 mod checkpoints;
 mod client;
 mod clock;
@@ -19,7 +18,6 @@ mod cluster;
 mod contents;
 mod decay;
 mod disk;
-mod excuses;
 mod faults;
 mod fork;
 mod history;
@@ -39,7 +37,6 @@ mod protocol;
 mod rng;
 mod runner;
 mod script;
-mod stale;
 mod states;
 mod stores;
 mod stories;

@@ -3,6 +3,8 @@
 //! A *careful* operator promotes without the peer only where nothing can be lost; a reckless one does so anywhere, and both
 //! give up a side's data only in words that the oracle hears.
 
+mod advised;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use shimai::model::ids::CommandId;
@@ -11,7 +13,7 @@ use shimai::replica::event::{Command, DeviceFacts};
 use shimai::replica::mutant;
 use shimai::replica::settings::Settings;
 
-use crate::advised::Steps;
+use self::advised::Steps;
 use crate::contents::BLOCK;
 use crate::host::Node;
 use crate::machine::Facts;

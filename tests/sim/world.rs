@@ -21,13 +21,13 @@ use crate::client::Client;
 use crate::history::History;
 use crate::host::{Node, Process};
 use crate::laws::Watch;
+use crate::laws::stale::Knowledge;
 use crate::machine::{Facts, facts};
 use crate::network::Network;
 use crate::operator::Operator;
 use crate::oracle::Oracle;
 use crate::profile::{Fault, MICROSECOND, Profile, SECOND, name};
 use crate::rng::{Rng, mix};
-use crate::stale::Knowledge;
 use crate::tap::Tap;
 
 /// Lines of the timeline that are kept.
