@@ -99,6 +99,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn version_1_as_the_daemon_wrote_it_is_read() {
+        let record =
+            DiskRecord::decode(include_bytes!("../../tests/golden/data/superblock-with-label-and-record.bin")).unwrap();
+        assert_eq!(record.own, DiskVersion { id: 0x1268_df03_7742_c042, counter: 1 });
+        assert_eq!(record.peer, Some(DiskVersion { id: 0x7c29_68db_d70d_d49c, counter: 1 }));
+        assert_eq!((record.differences, record.peer_was_primary), (DifferenceState::None, false));
+    }
+
+    #[test]
     fn zeros_and_short_input_are_no_record() {
         assert_eq!(DiskRecord::decode(&[0; METADATA_BLOCK_BYTES]), None);
         assert_eq!(DiskRecord::decode(&[0; 512]), None);

@@ -124,6 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn version_1_as_the_daemon_wrote_it_is_read() {
+        let label =
+            Label::decode(include_bytes!("../../tests/golden/data/superblock-with-label-and-record.bin")).unwrap();
+        assert_eq!(label.owner, Owner::new(0x9bb1_894b_83ea_1419, "data", 0));
+        assert_eq!([label.data_store, label.metadata_store], [StoreId::default(); 2]);
+    }
+
+    #[test]
     fn a_label_has_the_documented_bytes() {
         let data_store = StoreId { kind: 1, hash: 0x0A0B_0C0D };
         let label = Label { owner: Owner::new(0x1122, "r0", 3), data_store, metadata_store: StoreId::default() };
