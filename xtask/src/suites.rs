@@ -55,7 +55,7 @@ pub(crate) const INTEROP: Suite = Suite {
     target: "interop",
     arguments: &[],
     environment: &[],
-    smoke: &["initial_sync::shimai", "failover::kernel", "protocol_C::ours", "resync_by_bitmap_after_a_cut::kernels"],
+    smoke: &["initial_sync::shimai", "failover::kernel", "protocol_C::shimai", "resync_by_bitmap_after_a_cut::kernel"],
     shares: Some(12),
 };
 
