@@ -12,9 +12,10 @@ mod residue;
 pub(super) mod rules;
 mod shorthands;
 mod status;
+pub(crate) mod tag;
 mod templates;
 pub(super) mod values;
-mod write;
+pub(crate) mod write;
 mod xml;
 
 pub use write::write;

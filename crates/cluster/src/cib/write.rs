@@ -4,9 +4,9 @@
 //! that is changed by this no longer names its template, and says all of it itself. There is no status in it; it is a configuration.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use super::rules::KINDS;
+use super::tag::Tag;
 use crate::configuration::{
     Alert, AlertKind, Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, Operation,
     Order, OrderKind, OrderSet, OrderedSet, Primitive, Role, Service, ServiceKind, ServiceSet, Worth,
@@ -27,53 +27,14 @@ const SCHEMA: &str = "pacemaker-3.9";
 /// Options that only this manager has.
 const OURS: &[&str] = &["service-lock", "quorum-disk", "quorum-ping", "quorum-exec", "policy-exec"];
 
-/// An element that is being written.
-struct Tag {
-    name: &'static str,
-    attributes: Vec<(&'static str, String)>,
-    children: Vec<Tag>,
-}
-
-impl Tag {
-    fn new(name: &'static str) -> Self {
-        Self { name, attributes: Vec::new(), children: Vec::new() }
-    }
-
-    fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
-        self.attributes.push((name, value.into()));
-        self
-    }
-
-    fn with_some(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
-        match value {
-            Some(value) => self.with(name, value),
-            None => self,
-        }
-    }
-
-    fn holding(mut self, children: impl IntoIterator<Item = Tag>) -> Self {
-        self.children.extend(children);
-        self
-    }
-
-    fn write(&self, depth: usize, text: &mut String) {
-        let _ = write!(text, "{:width$}<{}", "", self.name, width = depth * 2);
-        for (name, value) in &self.attributes {
-            let _ = write!(text, " {name}=\"{}\"", quick_xml::escape::escape(value.as_str()));
-        }
-        if self.children.is_empty() {
-            text.push_str("/>\n");
-            return;
-        }
-        text.push_str(">\n");
-        self.children.iter().for_each(|child| child.write(depth + 1, text));
-        let _ = writeln!(text, "{:width$}</{}>", "", self.name, width = depth * 2);
-    }
-}
-
 /// The whole document.
 #[must_use]
 pub fn write(configuration: &Configuration) -> String {
+    document(configuration, 1).holding([Tag::new("status")]).to_string()
+}
+
+/// The root element with the configuration section. The caller adds the status section.
+pub(crate) fn document(configuration: &Configuration, epoch: u64) -> Tag {
     let configuration = with_templates(compile(configuration), configuration);
     let properties = options::pairs(PROPERTIES, &configuration).filter(|(name, _)| !OURS.contains(name));
     let defaults = options::pairs(META, &configuration.defaults);
@@ -104,15 +65,12 @@ pub fn write(configuration: &Configuration) -> String {
     let levels = Some(levels).filter(|levels| !levels.children.is_empty());
     let alerts = Tag::new("alerts").holding(configuration.alerts.iter().map(alert));
     let alerts = Some(alerts).filter(|alerts| !alerts.children.is_empty());
-    let root = Tag::new("cib")
+    Tag::new("cib")
         .with("validate-with", SCHEMA)
         .with("admin_epoch", "0")
-        .with("epoch", "1")
+        .with("epoch", epoch.to_string())
         .with("num_updates", "0")
-        .holding([Tag::new("configuration").holding(sections).holding(levels).holding(alerts), Tag::new("status")]);
-    let mut text = String::new();
-    root.write(0, &mut text);
-    text
+        .holding([Tag::new("configuration").holding(sections).holding(levels).holding(alerts)])
 }
 
 /// Resources name their templates again, where nothing but these was compiled into them.
@@ -133,7 +91,7 @@ fn identifier(text: &str) -> String {
 }
 
 /// A set of options; none, if there are none.
-fn set(
+pub(crate) fn set(
     element: &'static str,
     id: &str,
     pairs: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
@@ -220,22 +178,27 @@ fn template(it: &Template, configuration: &Configuration) -> Tag {
 }
 
 fn primitive(id: &str, primitive: &Primitive, configuration: &Configuration) -> Tag {
-    let (class, rest) = primitive.agent.split_once(':').unwrap_or(("ocf", &primitive.agent));
-    let (provider, kind) = match rest.split_once(':').filter(|_| class == "ocf") {
-        Some((provider, kind)) => (Some(provider), kind),
-        None => (None, rest),
-    };
     let operations = primitive.operations.iter().map(|it| operation(id, it));
     let operations = Tag::new("operations").holding(operations);
     let tag = Tag::new("primitive").with("id", id);
     let tag = match &primitive.template {
         Some(template) => tag.with("template", template),
-        None => tag.with("class", class).with_some("provider", provider).with("type", kind),
+        None => with_agent(tag, &primitive.agent),
     };
     tag.holding(parameters_when(configuration, id))
         .holding(attributes("instance_attributes", id, &primitive.parameters))
         .holding(amounts(id, &primitive.needs))
         .holding(Some(operations).filter(|operations| !operations.children.is_empty()))
+}
+
+/// Adds the attributes `class`, `provider` and `type`.
+pub(crate) fn with_agent(tag: Tag, agent: &str) -> Tag {
+    let (class, rest) = agent.split_once(':').unwrap_or(("ocf", agent));
+    let (provider, kind) = match rest.split_once(':').filter(|_| class == "ocf") {
+        Some((provider, kind)) => (Some(provider), kind),
+        None => (None, rest),
+    };
+    tag.with("class", class).with_some("provider", provider).with("type", kind)
 }
 
 fn operation(owner: &str, operation: &Operation) -> Tag {

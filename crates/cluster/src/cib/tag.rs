@@ -1,0 +1,93 @@
+//! A small XML writer for the documents that Pacemaker's tools print.
+//!
+//! Agents search these documents with `grep` and `sed`, so each element is on one line and attributes keep their order.
+
+use std::fmt::{self, Write};
+
+/// An element with its attributes and children. `Display` writes it.
+pub(crate) struct Tag {
+    pub(super) name: &'static str,
+    pub(super) attributes: Vec<(&'static str, String)>,
+    pub(super) children: Vec<Tag>,
+}
+
+impl Tag {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { name, attributes: Vec::new(), children: Vec::new() }
+    }
+
+    pub(crate) fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.attributes.push((name, value.into()));
+        self
+    }
+
+    pub(crate) fn with_flag(self, name: &'static str, value: bool) -> Self {
+        self.with(name, value.to_string())
+    }
+
+    pub(crate) fn with_some(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
+        match value {
+            Some(value) => self.with(name, value),
+            None => self,
+        }
+    }
+
+    pub(crate) fn holding(mut self, children: impl IntoIterator<Item = Tag>) -> Self {
+        self.children.extend(children);
+        self
+    }
+
+    /// `None` for an element without children.
+    pub(crate) fn unless_empty(self) -> Option<Self> {
+        Some(self).filter(|tag| !tag.children.is_empty())
+    }
+
+    fn write(&self, depth: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:width$}<{}", "", self.name, width = depth * 2)?;
+        for (name, value) in &self.attributes {
+            write!(f, " {name}=\"")?;
+            write_escaped(value, f)?;
+            f.write_char('"')?;
+        }
+        if self.children.is_empty() {
+            return f.write_str("/>\n");
+        }
+        f.write_str(">\n")?;
+        self.children.iter().try_for_each(|child| child.write(depth + 1, f))?;
+        writeln!(f, "{:width$}</{}>", "", self.name, width = depth * 2)
+    }
+}
+
+impl fmt::Display for Tag {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write(0, f)
+    }
+}
+
+/// Writes an attribute value. XML 1.0 cannot represent most control characters at all, so they become U+FFFD.
+fn write_escaped(value: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    value.chars().try_for_each(|character| match character {
+        '&' => f.write_str("&amp;"),
+        '<' => f.write_str("&lt;"),
+        '>' => f.write_str("&gt;"),
+        '"' => f.write_str("&quot;"),
+        '\'' => f.write_str("&apos;"),
+        '\t' | '\n' | '\r' | '\u{7f}'..='\u{9f}' => write!(f, "&#{};", u32::from(character)),
+        '\0'..='\u{1f}' | '\u{fffe}' | '\u{ffff}' => f.write_char(char::REPLACEMENT_CHARACTER),
+        _ => f.write_char(character),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cib::Element;
+
+    #[test]
+    fn any_value_stays_one_attribute_on_one_line() {
+        let text = Tag::new("a").with("v", "\"/><b c='&\n\t\u{1b}[2J\u{9b}\0").to_string();
+        assert!(!text.trim_end().contains(char::is_control), "{text:?}");
+        let parsed = Element::parse(&text).unwrap();
+        assert_eq!(parsed.attribute("v"), Some("\"/><b c='&\n\t\u{fffd}[2J\u{9b}\u{fffd}"));
+    }
+}
