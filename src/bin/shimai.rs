@@ -15,8 +15,8 @@ fn main() -> ExitCode {
     if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
         return daemon::run_in_cgroup(words);
     }
-    if let Some(tool) = program.as_deref().and_then(cli::Tool::named) {
-        return tool.run(words);
+    if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut words)) {
+        return exit;
     }
     let first = words.next().unwrap_or_default();
     if first == "manuals"

@@ -11,8 +11,8 @@ fn main() -> ExitCode {
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
         return daemon::run_in_cgroup(words);
     }
-    if let Some(tool) = cli::Tool::named(&program) {
-        return tool.run(words);
+    if let Some(exit) = cli::run_as_tool(&program, words) {
+        return exit;
     }
     cli::parsed(std::env::args_os()).map_or_else(|exit| exit, daemon::run_invocation)
 }

@@ -69,4 +69,4 @@ mod watching;
 
 pub use dispatch::{parsed, run};
 pub use manual::write_manuals;
-pub use tools::Tool;
+pub use tools::{Tool, run_as_tool};

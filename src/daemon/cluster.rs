@@ -67,10 +67,13 @@ pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) 
     let [asked] = &request.options.words[..] else {
         return Err(Problem::Unknown { sentence: "a tool asks one thing at a time".into() });
     };
-    let asked = serde_json::from_str(asked);
-    let asked =
-        asked.map_err(|error| Problem::Unknown { sentence: format!("this is no question of a tool: {error}") })?;
-    let reply = manager(node).await?.answer_tool(asked).await;
+    let reply = match (serde_json::from_str(asked), serde_json::from_str(asked)) {
+        (Ok(request), _) => manager(node).await?.answer_tool(request).await,
+        (_, Ok(query)) => manager(node).await?.answer_query(query).await,
+        (Err(error), Err(_)) => {
+            return Err(Problem::Unknown { sentence: format!("this is no question of a tool: {error}") });
+        }
+    };
     out.say(Response::Text(serde_json::to_string(&reply).expect("replies have text for keys"))).await;
     Ok(())
 }

@@ -33,6 +33,7 @@ mod moves;
 mod nbd_ports;
 mod network;
 mod operations;
+mod pacemaker_tools;
 mod pairs;
 mod pauses;
 mod policies;

@@ -19,7 +19,7 @@ fn query(site: &Site, query: &str) -> Result<String, String> {
 }
 
 /// Writes rows one after the other while the machine dies; every committed one is there afterwards.
-fn lose_no_row(mut site: Site) {
+fn lose_no_row(mut site: Site, lose_the_server: impl FnOnce(&mut Site)) {
     until("the database answers", LONG, || query(&site, "CREATE TABLE IF NOT EXISTS book (number int PRIMARY KEY)"));
     let (mut next, mut committed) = (0, BTreeSet::new());
     let mut write = |site: &Site, more: usize| {
@@ -34,7 +34,7 @@ fn lose_no_row(mut site: Site) {
         });
     };
     write(&site, 20);
-    site.lose_the_one_that_serves();
+    lose_the_server(&mut site);
     write(&site, 20);
     let found = query(&site, "SELECT number FROM book").expect("the database answers");
     let found: BTreeSet<String> = found.lines().map(str::to_owned).collect();
@@ -46,7 +46,7 @@ fn lose_no_row(mut site: Site) {
 fn postgresql_in_ten_commands_survives_its_machine() {
     const TITLE: &str = "PostgreSQL in ten commands";
     assert_eq!(commands(section(PAGE, TITLE)).len(), 10, "as the title says");
-    lose_no_row(build(TITLE));
+    lose_no_row(build(TITLE), Site::lose_the_one_that_serves);
 }
 
 #[test]
@@ -65,5 +65,20 @@ fn the_web_cluster_of_guides_survives_its_machine() {
 
 #[test]
 fn the_postgresql_cluster_of_guides_survives_its_machine() {
-    lose_no_row(build("PostgreSQL with OCF agents"));
+    lose_no_row(build("PostgreSQL with OCF agents"), Site::lose_the_one_that_serves);
+}
+
+#[test]
+fn the_pgsql_agent_promotes_the_synchronous_standby_and_loses_no_row() {
+    let site = build("PostgreSQL with streaming replication");
+    let primary = until("one node is a synchronous standby", LONG, || {
+        let attribute =
+            |node| site.says(&format!("/run/shimai/tools/crm_attribute -N {node} -n server-data-status -Gq"));
+        match ["alpha", "bravo"].map(attribute).each_ref().map(|value| value.trim()) {
+            ["LATEST", "STREAMING|SYNC"] => Ok("alpha"),
+            ["STREAMING|SYNC", "LATEST"] => Ok("bravo"),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    lose_no_row(site, |site| site.lose(primary));
 }

@@ -54,6 +54,7 @@ const PACKAGES: &[(&str, &str)] = &[
     ("unshare", "util-linux"),
     ("corosync", "corosync"),
     ("pacemakerd", "pacemaker"),
+    ("crm_mon", "pacemaker-cli-utils"),
     ("crm_resource", "pacemaker-cli-utils"),
     ("pcs", "pcs"),
     ("shellcheck", "shellcheck"),

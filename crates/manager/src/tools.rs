@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::Manager;
 use super::desk::{DeskError, Tell};
+use super::outlook::now;
 use crate::Boxed;
-use shimai_cluster::agent::tools::{MemberLine, Reply, Request, Subject};
-use shimai_cluster::cib;
+use shimai_cluster::agent::tools::{ClusterView, MemberLine, Query, Reply, Request, Subject};
 use shimai_cluster::configuration::{Configuration, Role};
 use shimai_cluster::effective;
 use shimai_cluster::history::Report;
@@ -37,14 +37,11 @@ impl Manager {
                 Request::Cleanup { service, node } => done(self.propose(Report::Cleanup { service, node }).await),
                 Request::Ban { service, node } => {
                     let words = ["resource", "ban", &service].into_iter().chain(node.as_deref()).map(str::to_owned);
-                    let silent: Tell = Arc::new(|_| {});
-                    done(self.perform(&words.collect::<Vec<_>>(), &self.agent_here(), &silent).await.map(|_| ()))
+                    self.run_command(&words.collect::<Vec<_>>()).await
                 }
                 Request::Status { is_xml: false } => Reply::Text(self.status(&[])),
-                Request::Status { is_xml: true } => {
-                    Reply::Refused("the status as XML is not offered; `cluster status --json` has it as values".into())
-                }
-                Request::Cib => Reply::Text(cib::write(&effective::written(&self.consensus().state().borrow()))),
+                Request::Status { is_xml: true } => Reply::Text(self.with_view(|view| view.status_xml())),
+                Request::Cib => Reply::Text(self.with_view(|view| view.cib())),
                 Request::Parameter { service, name } => {
                     let written = effective::written(&self.consensus().state().borrow());
                     match effective::call_by_hand(&written, &service, "monitor", self.consensus().node()) {
@@ -56,6 +53,53 @@ impl Manager {
                 }
             }
         })
+    }
+
+    /// Replies to a tool's query.
+    pub fn answer_query(self: &Arc<Self>, query: Query) -> impl Future<Output = Reply> + Send {
+        let own = self.consensus().node();
+        let reply: Boxed<'_, Reply> = Box::pin(async move {
+            match query {
+                Query::LegacyStatusXml => Reply::Text(self.with_view(|view| view.legacy_status_xml())),
+                Query::Transition => Reply::Text(self.with_view(|view| view.transition())),
+                Query::Operations { service, node } => {
+                    Reply::Text(self.with_view(|view| view.operations(service.as_deref(), node.as_deref())))
+                }
+                Query::Capacity { node, name } => {
+                    self.with_view(|view| view.capacity(node.as_deref().unwrap_or(own), &name))
+                }
+                Query::SetCapacity { node, name, value } => {
+                    let pair = format!("{name}={}", value.unwrap_or_default());
+                    let words = ["node", "utilization", node.as_deref().unwrap_or(own), &pair];
+                    self.run_command(&words.map(str::to_owned)).await
+                }
+                Query::Utilization { service, name } => self.with_view(|view| view.utilization(&service, &name)),
+                Query::Meta { service, name } => self.with_view(|view| view.meta(&service, &name)),
+                Query::Command { words } => self.run_command(&words).await,
+                _ => Reply::Refused("this version of shimaid does not support the request".into()),
+            }
+        });
+        reply
+    }
+
+    fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+        let (state, configuration, plan) = self.plan();
+        let has_quorum = *self.consensus().has_quorum().borrow();
+        let leader = self.consensus().leadership().borrow().leader.clone().filter(|_| has_quorum);
+        read(&ClusterView::new(&state, &configuration, &plan, leader.as_deref(), now()))
+    }
+
+    /// Runs a configuration command for an agent, unless it would change nothing.
+    async fn run_command(self: &Arc<Self>, words: &[String]) -> Reply {
+        let written = effective::written(&self.consensus().state().borrow());
+        if let Ok(words::Command::Edit(change)) = words::read(&written, words)
+            && change.configuration == written
+        {
+            return Reply::Done;
+        }
+        let silent: Tell = Arc::new(|_| {});
+        let result = self.perform(words, &self.agent_here(), &silent).await;
+        result.map_or_else(|error| Reply::Refused(error.to_string()), |_| Reply::Done)
     }
 
     fn agent_here(&self) -> String {

@@ -7,7 +7,7 @@
 
 mod drbdadm;
 mod drbdsetup;
-mod manager;
+mod pacemaker;
 mod shell;
 mod wait;
 
@@ -58,7 +58,7 @@ impl Tool {
         let asked = match self {
             Self::Drbdadm => drbdadm::understood(&words),
             Self::Drbdsetup => drbdsetup::understood(&words),
-            Self::OfManager(tool) => return ExitCode::from(manager::run(tool, &words)),
+            Self::OfManager(tool) => return ExitCode::from(pacemaker::run(tool.name(), &words)),
         };
         match asked.and_then(Asked::done) {
             Ok(exit) => ExitCode::from(exit),
@@ -70,6 +70,17 @@ impl Tool {
             }
         }
     }
+}
+
+/// Runs the program as a tool of DRBD or Pacemaker, if it was started under the name of one.
+#[must_use]
+pub fn run_as_tool(program: &OsStr, words: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+    if let Some(tool) = Tool::named(program) {
+        return Some(tool.run(words));
+    }
+    let name = agent::tools::Invocation::programs().find(|name| Path::new(program).ends_with(name))?;
+    let words: Vec<String> = words.into_iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    Some(ExitCode::from(pacemaker::run(name, &words)))
 }
 
 /// What a command line means.

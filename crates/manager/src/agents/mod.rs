@@ -36,7 +36,7 @@ use thiserror::Error;
 pub use processes::{IN_CGROUP, run_in_cgroup};
 use shimai_cluster::agent::metadata::MetadataError;
 use shimai_cluster::agent::name::NameError;
-use shimai_cluster::agent::tools::Tool;
+use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{Answer, Call, Class, Metadata, Name, Native, native};
 use shimai_cluster::status::code;
 
@@ -150,7 +150,7 @@ impl Host {
     /// The folder cannot be written.
     pub fn provide_tools(&self, program: &Path) -> io::Result<()> {
         std::fs::create_dir_all(&self.tools)?;
-        for name in Tool::names().chain([IN_CGROUP]) {
+        for name in Invocation::programs().chain([IN_CGROUP]) {
             let link = self.tools.join(name);
             match std::fs::remove_file(&link) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

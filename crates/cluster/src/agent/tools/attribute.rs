@@ -1,7 +1,7 @@
 //! `crm_attribute`, `crm_master` and `attrd_updater`.
 
-use super::options::{Row, Value, read};
-use super::{Asked, Request, Style, Subject};
+use super::options::{self, Row, Value};
+use super::{Asked, Invocation, Query, Request, Style, Subject};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -20,8 +20,8 @@ enum Flag {
     All,
     /// Says where in Pacemaker's files something stands, or how soon it is written there.
     Nothing,
-    /// Has no meaning without what only Pacemaker has.
-    Unsupported,
+    Utilization,
+    Pattern,
 }
 
 const ATTRIBUTE: &[Row<Flag>] = &[
@@ -40,8 +40,8 @@ const ATTRIBUTE: &[Row<Flag>] = &[
     (Flag::Nothing, 'V', &["verbose"], Value::No),
     (Flag::Nothing, 'i', &["id", "attr-id"], Value::Yes),
     (Flag::Nothing, 's', &["set-name"], Value::Yes),
-    (Flag::Unsupported, 'z', &["utilization"], Value::No),
-    (Flag::Unsupported, 'P', &["pattern"], Value::Yes),
+    (Flag::Utilization, 'z', &["utilization"], Value::No),
+    (Flag::Pattern, 'P', &["pattern"], Value::Yes),
 ];
 
 const MASTER: &[Row<Flag>] = &[
@@ -78,27 +78,9 @@ const UPDATER: &[Row<Flag>] = &[
     (Flag::Quiet, 'q', &["quiet"], Value::No),
 ];
 
-/// The options that were given.
-struct Given(Vec<(Flag, Option<String>)>);
+type Given = options::Given<Flag>;
 
 impl Given {
-    fn read(words: &[String], table: &[Row<Flag>]) -> Result<Self, String> {
-        let given = Self(read(words, table)?);
-        if given.has(Flag::Unsupported) {
-            return Err("patterns and utilization are not supported".into());
-        }
-        Ok(given)
-    }
-
-    fn has(&self, flag: Flag) -> bool {
-        self.0.iter().any(|(given, _)| *given == flag)
-    }
-
-    /// The last one counts.
-    fn value(&self, flag: Flag) -> Option<String> {
-        self.0.iter().rev().find(|(given, _)| *given == flag).and_then(|(_, value)| value.clone())
-    }
-
     fn node(&self) -> Option<String> {
         self.value(Flag::Node)
     }
@@ -114,8 +96,14 @@ impl Given {
 }
 
 /// `crm_attribute`. Without a command it is a question.
-pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Asked, String> {
+pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Invocation, String> {
     let given = Given::read(words, ATTRIBUTE)?;
+    if given.has(Flag::Pattern) {
+        return Err("--pattern is not supported; name one attribute with --name".into());
+    }
+    if given.has(Flag::Utilization) {
+        return utilization(&given);
+    }
     let promotion = match (given.has(Flag::Promotion), given.value(Flag::Promotion).as_deref().or(instance)) {
         (false, _) => None,
         (true, Some(service)) => Some(format!("master-{service}")),
@@ -133,7 +121,18 @@ pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Aske
         Some(other) => return Err(format!("--type is nodes, status or crm_config, not {other:?}")),
     };
     let name = promotion.or_else(|| given.value(Flag::Name)).ok_or("--name is missing")?;
-    Ok(asked(&given, subject, name))
+    Ok(Invocation::Basic(asked(&given, subject, name)))
+}
+
+/// `crm_attribute --utilization`.
+fn utilization(given: &Given) -> Result<Invocation, String> {
+    let (node, name) = (given.node(), given.value(Flag::Name).ok_or("--name is missing")?);
+    if given.has(Flag::Delete) || given.has(Flag::Update) {
+        let value = given.value(Flag::Update).filter(|_| !given.has(Flag::Delete));
+        return Ok(Invocation::Query(Query::SetCapacity { node, name, value }, Style::Silent));
+    }
+    let (scope, default) = (Some("nodes").filter(|_| !given.has(Flag::Quiet)), given.value(Flag::Default));
+    Ok(Invocation::Query(Query::Capacity { node, name: name.clone() }, Style::Value { scope, name, default }))
 }
 
 /// `crm_master`. What it sets lasts for good, unless it says something else.

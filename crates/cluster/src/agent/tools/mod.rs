@@ -7,10 +7,23 @@
 //! Not here: the socket between them.
 
 mod attribute;
-mod cluster;
+mod cibadmin;
+mod invocation;
+mod monitor;
+mod node;
 mod options;
+mod resource;
+mod view;
 
 use serde::{Deserialize, Serialize};
+
+pub use cibadmin::CibSelection;
+pub use invocation::{Invocation, Query};
+pub use monitor::StatusFile;
+pub use view::ClusterView;
+
+/// The version of Pacemaker whose tools these imitate.
+const VERSION: &str = "2.1.5";
 
 /// One of the programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -250,24 +263,24 @@ impl Tool {
         TOOLS.iter().map(|(_, name)| *name)
     }
 
-    /// What a command line means, without the program's name. `instance` is the service that the caller is an agent of, from
-    /// `OCF_RESOURCE_INSTANCE`.
+    /// The name of the program.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        TOOLS.iter().find(|(tool, _)| *tool == self).expect("every tool has a row").1
+    }
+
+    /// Like [`Invocation::parse`], for the command lines that [`Asked`] can express.
     ///
     /// # Errors
-    /// What is to be printed instead.
+    /// The usage error to print.
     pub fn understand(self, words: &[String], instance: Option<&str>) -> Result<Asked, Output> {
-        let instance = instance.filter(|name| !name.is_empty());
-        let understood = match self {
-            Self::Attribute => attribute::attribute(words, instance),
-            Self::Master => attribute::master(words, instance),
-            Self::Updater => attribute::updater(words),
-            Self::Node => cluster::node(words),
-            Self::Resource => cluster::resource(words, instance),
-            Self::Monitor => cluster::monitor(words),
-            Self::Cib => cluster::cib(words),
-            Self::Daemon => cluster::daemon(words),
-        };
-        understood.map_err(|sentence| Output::failed(sentence, exit::USAGE))
+        match Invocation::parse(self.name(), words, instance)? {
+            Invocation::Basic(asked) => Ok(asked),
+            Invocation::Query(Query::LegacyStatusXml, style) => {
+                Ok(Asked::Request(Request::Status { is_xml: true }, style))
+            }
+            _ => Err(Output::failed("not supported by Tool::understand; use Invocation::parse", exit::USAGE)),
+        }
     }
 }
 
@@ -297,7 +310,7 @@ impl Style {
                 Output::text(values.iter().map(line).collect::<String>())
             }
             (Self::Members(members), Reply::Members { own, has_quorum, all }) => members.print(own, *has_quorum, all),
-            (Self::Places { service, is_plain }, Reply::Places(places)) => cluster::places(service, *is_plain, places),
+            (Self::Places { service, is_plain }, Reply::Places(places)) => resource::places(service, *is_plain, places),
             (_, reply) => Output::failed(format!("the daemon has answered something else: {reply:?}"), exit::FAILED),
         }
     }

@@ -62,3 +62,21 @@ fn next<'a>(
         Value::Perhaps => Ok(left.next_if(|word| !word.starts_with('-')).cloned()),
     }
 }
+
+/// The options of one command line.
+pub(super) struct Given<T>(Vec<(T, Option<String>)>);
+
+impl<T: Copy + PartialEq> Given<T> {
+    pub(super) fn read(words: &[String], table: &[Row<T>]) -> Result<Self, String> {
+        read(words, table).map(Self)
+    }
+
+    pub(super) fn has(&self, flag: T) -> bool {
+        self.0.iter().any(|(given, _)| *given == flag)
+    }
+
+    /// The value of the last occurrence of an option.
+    pub(super) fn value(&self, flag: T) -> Option<String> {
+        self.0.iter().rev().find(|(given, _)| *given == flag).and_then(|(_, value)| value.clone())
+    }
+}

@@ -153,3 +153,51 @@ fn the_version_is_the_second_word() {
     let Ok(Asked::Text(text)) = understood("pacemakerd -$") else { panic!() };
     assert_eq!(text.split_whitespace().take(2).collect::<Vec<_>>(), ["Pacemaker", "2.1.5"]);
 }
+
+fn parsed(line: &str) -> Result<Invocation, Output> {
+    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    Invocation::parse(&words[0], &words[1..], Some("db"))
+}
+
+#[test]
+fn changes_to_a_resource_become_configuration_commands() {
+    let cases = [
+        ("crm_resource -r vm -z -p cpu -v 2", "resource utilization vm cpu=2"),
+        ("crm_resource --resource=vm --utilization --delete-parameter=cpu", "resource utilization vm cpu="),
+        ("crm_resource -m -p target-role -v Stopped", "resource meta db target-role=Stopped"),
+        ("crm_resource -r vm -p config -v /etc/vm.xml", "resource update vm config=/etc/vm.xml"),
+        ("crm_resource -M -r vm -N bravo", "resource move vm bravo"),
+        ("crm_resource -U -r vm", "resource clear vm"),
+    ];
+    for (line, command) in cases {
+        let words = command.split(' ').map(str::to_owned).collect();
+        assert_eq!(parsed(line), Ok(Invocation::Query(Query::Command { words }, Style::Silent)), "{line}");
+    }
+}
+
+#[test]
+fn both_cluster_mon_agents_ask_for_a_file_that_is_kept_current() {
+    for line in ["crm_mon -p /p -d -i 15 -n -h /f", "crm_mon -p /p -d -i 15s --output-as=html --output-to=/f"] {
+        let interval = Some(std::time::Duration::from_secs(15));
+        let file = StatusFile { path: "/f".into(), interval, pid_file: Some("/p".into()) };
+        assert_eq!(parsed(line), Ok(Invocation::StatusFile(file)), "{line}");
+    }
+}
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..Default::default()
+    })]
+
+    #[test]
+    fn any_command_line_is_parsed_or_refused_as_a_usage_error(
+        words in proptest::collection::vec("-[a-zA-Z1$-]{0,3}|--(xpath|scope|output-as|interval)(=.{0,4})?|.{0,5}", 0..6),
+    ) {
+        for program in Invocation::programs() {
+            if let Err(output) = Invocation::parse(program, &words, None) {
+                proptest::prop_assert!(output.exit == exit::USAGE && !output.complaint.is_empty());
+            }
+        }
+    }
+}
