@@ -636,7 +636,7 @@ pub struct AbsolutePath(pub String);
 pub struct Pace {
     /// Actions that run at the same time in the whole cluster; 0: as many as the nodes can do.
     pub actions_max: usize,
-    /// Actions that run at the same time on one node; 0: all that there are.
+    /// Actions that run at the same time on one node; 0 means 32.
     pub node_actions_max: usize,
     /// How long fencing a node may take.
     pub fencing: Duration,

@@ -31,10 +31,11 @@ pub fn note(
     if configuration.options.fences {
         return None;
     }
+    let followers = volume_followers(configuration);
     let services: Vec<(&Service, Duration)> = configuration
         .services
         .iter()
-        .filter(|service| runs_once(configuration, service, date) && !follows_volume(configuration, &service.id))
+        .filter(|service| runs_once(configuration, service, date) && !followers.contains(service.id.as_str()))
         .map(|service| (service, timing.unheard() + timing.wait() + time_to_stop(service)))
         .collect();
     let mut next: Option<Instant> = None;
@@ -58,8 +59,10 @@ pub fn note(
 /// The services that nobody doubts since they wait for a volume's grant, with all that is in them.
 #[must_use]
 pub fn under_leases(configuration: &Configuration) -> BTreeSet<String> {
-    let following = configuration.services.iter().filter(|service| follows_volume(configuration, &service.id));
-    following.flat_map(|service| effective::primitives(configuration, &service.id)).collect()
+    let followers = volume_followers(configuration);
+    let following = configuration.services.iter().filter(|service| followers.contains(service.id.as_str()));
+    let inner = following.flat_map(|service| draft::all(std::slice::from_ref(service)));
+    inner.filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.clone()).collect()
 }
 
 /// Whether it is one that must not run twice.
@@ -81,32 +84,43 @@ fn time_to_stop(service: &Service) -> Duration {
     if draft::all(std::slice::from_ref(service)).iter().all(is_address) { ADDRESS_LINGER } else { SELF_STOP }
 }
 
-/// Whether it must be where a volume is promoted, itself or with others.
-fn follows_volume(configuration: &Configuration, service: &str) -> bool {
-    let volumes: BTreeSet<String> = effective::granted_volumes(configuration).into_keys().collect();
-    let has_volume = |id: &str| effective::primitives(configuration, id).iter().any(|inner| volumes.contains(inner));
-    let (mut known, mut left) = (BTreeSet::new(), vec![service.to_owned()]);
-    while let Some(id) = left.pop() {
-        if !known.insert(id.clone()) {
-            continue;
-        }
-        let ties = configuration.colocations.iter().filter(|tie| tie.score == Score::ALWAYS && tie.dependent == id);
-        let ties = ties.map(|tie| (&tie.primary, tie.primary_role));
-        let sets = configuration.colocation_sets.iter().filter(|tie| tie.score == Score::ALWAYS);
-        let sets = sets.filter(|tie| tie.sets.iter().any(|(set, _)| set.services.contains(&id)));
-        let others = sets.flat_map(|tie| &tie.sets).flat_map(|(set, role)| set.services.iter().map(|it| (it, *role)));
-        for (primary, role) in ties.chain(others) {
-            if role == Some(Role::Promoted) && has_volume(primary) {
-                return true;
-            }
-            left.push(primary.clone());
+/// The services that mandatory colocations bind to a promoted volume, directly or through other services.
+///
+/// Every member computes this at each change of the configuration, between lease renewals. Each constraint is visited once.
+fn volume_followers(configuration: &Configuration) -> BTreeSet<&str> {
+    let volumes = effective::granted_volumes(configuration);
+    let has_volume =
+        |it: &&Service| draft::all(std::slice::from_ref(*it)).iter().any(|it| volumes.contains_key(&it.id));
+    let holders: BTreeSet<&str> =
+        draft::all(&configuration.services).into_iter().filter(has_volume).map(|it| it.id.as_str()).collect();
+
+    // For each constraint, its dependents, and its primaries with their roles. In a set every member is both.
+    let colocations = configuration.colocations.iter().filter(|it| it.score == Score::ALWAYS);
+    let colocations = colocations.map(|it| (vec![it.dependent.as_str()], vec![(it.primary.as_str(), it.primary_role)]));
+    let sets = configuration.colocation_sets.iter().filter(|it| it.score == Score::ALWAYS).map(|it| {
+        let members = it.sets.iter().flat_map(|(set, role)| set.services.iter().map(|id| (id.as_str(), *role)));
+        (members.clone().map(|(id, _)| id).collect(), members.collect())
+    });
+    let (mut dependents, mut by_primary, mut reached) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new(), Vec::new());
+    for (number, (bound, primaries)) in colocations.chain(sets).enumerate() {
+        dependents.push(bound);
+        for (primary, role) in primaries {
+            by_primary.entry(primary).or_default().push(number);
+            reached.extend((role == Some(Role::Promoted) && holders.contains(primary)).then_some(number));
         }
     }
-    false
+    let mut followers = BTreeSet::new();
+    while let Some(number) = reached.pop() {
+        for dependent in std::mem::take(&mut dependents[number]) {
+            followers.insert(dependent);
+            reached.extend(by_primary.remove(dependent).unwrap_or_default());
+        }
+    }
+    followers
 }
 
 /// Whether the last that is known of a service is that it runs, or may.
-fn is_active(records: &[Record]) -> bool {
+pub(super) fn is_active(records: &[Record]) -> bool {
     let last = records.iter().rev().find(|record| record.interval.is_zero());
     last.is_some_and(|record| {
         let has_left = matches!(record.operation.as_str(), "stop" | "migrate_to") && record.code == code::OK;
@@ -180,6 +194,21 @@ mod tests {
         assert!(status.nodes["a"].doubtful.contains("web"));
         let plan = schedule(&configuration, &status, Moment(0));
         assert!(!plan.actions.iter().any(|action| action.to_string().starts_with("stop")), "{:?}", plan.actions);
+    }
+
+    #[test]
+    fn long_chain_of_colocations_follows_a_volume_only_from_the_link_that_names_it() {
+        let mut configuration = lost("resource create data volume promotable\nresource create x0 Dummy\n").0;
+        let model = configuration.services.pop().expect("x0 is the last resource");
+        for number in 0..990 {
+            let (id, primary) = (format!("x{number}"), format!("x{}", number.max(1) - 1));
+            configuration.services.push(Service { id: id.clone(), ..model.clone() });
+            configuration.colocations.push(crate::configuration::Colocation::new("", id, primary, Score::ALWAYS));
+        }
+        assert_eq!(under_leases(&configuration), BTreeSet::new());
+        let link = &mut configuration.colocations[500];
+        (link.primary, link.primary_role) = ("data-clone".into(), Some(Role::Promoted));
+        assert_eq!(under_leases(&configuration), (500..990).map(|number| format!("x{number}")).collect());
     }
 
     #[test]

@@ -23,6 +23,7 @@ pub mod fencing;
 pub mod forecast;
 pub mod grants;
 pub mod history;
+pub mod limits;
 pub mod overview;
 pub mod picture;
 pub mod plan;

@@ -11,22 +11,20 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::planning::{ComputedPlan, PlanRequest, Planning};
 use super::policy::Consultation;
 use super::{Action, Contact, Controller, Level, Reign};
-use crate::configuration::Configuration;
 use crate::execution::inquiry::InFlight;
-use crate::execution::round::{self, End, Limits};
+use crate::execution::round::{self, End};
 use crate::execution::{Demand, Inquiry, Round, Wish, node};
 use crate::fencing::unfencing;
 use crate::grants::{Leader, LeaderAction, LeaderEvent};
 use crate::history::Report;
 use crate::overview::Work;
 use crate::plan::{Plan, Task};
-use crate::schedule;
 use crate::state::{ClusterState, Entry, MemberKind, Revision};
-use crate::status::Status;
 use crate::words::Change;
-use crate::{domain, doubt, effective};
+use crate::{domain, effective};
 use shimai_model::time::Instant;
 
 /// How often plans are made although nothing has happened: failures are forgotten after a while.
@@ -41,6 +39,10 @@ const GRANT_PATIENCE: Duration = Duration::from_secs(10);
 /// How long plans wait for a node that lets itself in. Afterwards they take it for one in standby, and move away what runs there.
 const UNFENCING_PATIENCE: Duration = Duration::from_secs(5);
 
+/// Outdated plans that are discarded in a row. The next one starts its first actions anyway, so that changes that come faster than
+/// the scheduler runs cannot prevent a failover.
+const DISCARDED_PLANS_MAX: u32 = 2;
+
 /// A time as leader.
 pub(super) struct Lead {
     reign: Reign,
@@ -49,6 +51,10 @@ pub(super) struct Lead {
     inquiry: Inquiry,
     rounds: u64,
     round: Option<Round>,
+    planning: Planning,
+    /// Whether the plan that is being computed is only the periodic review.
+    is_reviewing: bool,
+    discarded_plans: u32,
     /// Something has changed since the last plan.
     is_stale: bool,
     /// The last plan fences somebody, and this node must not.
@@ -94,7 +100,11 @@ impl Lead {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.round.is_none() && !self.is_stale
+        self.round.is_none() && !self.is_stale && !self.is_planning_a_change()
+    }
+
+    fn is_planning_a_change(&self) -> bool {
+        !matches!(self.planning, Planning::Idle) && (self.is_stale || !self.is_reviewing)
     }
 
     pub(super) fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
@@ -127,6 +137,9 @@ impl Controller {
             // Nodes listen to the latest round, and a leader that has started again may lead on in the same term.
             rounds: self.incarnation.counter << 40 | reign.number << 20,
             round: None,
+            planning: Planning::Idle,
+            is_reviewing: false,
+            discarded_plans: 0,
             is_stale: true,
             is_vetoed: false,
             doubt_ends: None,
@@ -169,6 +182,7 @@ impl Controller {
             None if !self.sight.has_quorum => idle("a majority does not confirm that this node leads".into()),
             None if !busy.is_empty() => idle(format!("it is not known yet what {} has under way", busy.join(", "))),
             None if !judged.is_empty() => idle(format!("{} comes or goes, and not all know it yet", judged.join(", "))),
+            None if lead.is_planning_a_change() => idle("the scheduler is running".into()),
             None if lead.is_vetoed => idle(format!(
                 "a node is to be fenced, and {} must not: `shimai quorum status` there says why",
                 self.node
@@ -239,6 +253,7 @@ impl Controller {
         self.ask_what_is_under_way();
         self.take_turns();
         self.tell_round(round::Event::Tick);
+        self.collect_plan();
         self.end_round();
         self.make_plan();
     }
@@ -322,51 +337,85 @@ impl Controller {
     fn make_plan(&mut self) {
         let (now, is_vetoed) = (self.now, self.sight.is_vetoed);
         let Some(lead) = &mut self.lead else { return };
+        if !matches!(lead.planning, Planning::Idle) {
+            return;
+        }
         lead.is_stale |= lead.is_vetoed && !is_vetoed;
-        lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         lead.is_stale |= lead.doubt_ends.take_if(|end| *end <= now).is_some();
+        lead.is_reviewing = !lead.is_stale;
+        lead.is_stale |= now.since(lead.reviewed) >= REVIEW;
         let is_busy = lead.round.is_some() || !lead.inquiry.is_over() || !lead.judging.is_empty();
         let is_joining = now.since(lead.joined) < UNFENCING_PATIENCE && unfencing::is_under_way(&self.state.status);
         let is_busy = is_busy || is_joining || lead.policy.is_awaited(now, self.state.revision());
         if is_busy || !lead.is_stale || !self.sight.has_quorum {
             return;
         }
-        (lead.is_stale, lead.reviewed) = (false, now);
-        let configuration = effective::configuration(&self.state);
-        let mut status = effective::status(&self.state, true);
-        let date = self.date;
+        (lead.is_stale, lead.doubt_ends) = (false, None);
         let heard =
             self.state.members.keys().map(|name| (name.clone(), lead.heard(self.sight.contacts.get(name)))).collect();
-        lead.doubt_ends = doubt::note(&configuration, &mut status, &heard, (now, date), self.timing);
-        let plan = schedule(&configuration, &status, date);
-        lead.is_vetoed = is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
+        let (state, date, timing) = (Arc::clone(&self.state), self.date, self.timing);
+        let request = PlanRequest { state, reign: lead.reign, round: lead.rounds + 1, heard, now, date, timing };
+        if self.plans_in_background {
+            lead.planning = Planning::Requested(request);
+        } else {
+            self.use_plan(request.compute());
+        }
+    }
+
+    /// The plan that the caller has to compute, if one is due. Call this after each [`Event::Look`](super::Event::Look).
+    pub fn take_plan_request(&mut self) -> Option<PlanRequest> {
+        let planning = &mut self.lead.as_mut()?.planning;
+        match std::mem::replace(planning, Planning::Running) {
+            Planning::Requested(request) => Some(request),
+            other => {
+                *planning = other;
+                None
+            }
+        }
+    }
+
+    /// Accepts the result of a [`PlanRequest`]. It takes effect at the next [`Event::Look`](super::Event::Look).
+    pub fn on_plan_computed(&mut self, computed: ComputedPlan) {
+        if let Some(lead) = self.lead.as_mut().filter(|lead| lead.reign == computed.request.reign) {
+            lead.planning = Planning::Done(Box::new(computed));
+        }
+    }
+
+    /// Uses or discards a plan that was computed in the background.
+    fn collect_plan(&mut self) {
+        let Some(lead) = self.lead.as_mut().filter(|lead| matches!(lead.planning, Planning::Done(_))) else { return };
+        let Planning::Done(computed) = std::mem::take(&mut lead.planning) else { return };
+        let is_usable =
+            self.sight.has_quorum && lead.judging.is_empty() && computed.request.has_same_nodes(&self.state);
+        let is_outdated = lead.is_stale;
+        if !is_usable || (is_outdated && lead.discarded_plans < DISCARDED_PLANS_MAX) {
+            (lead.is_stale, lead.discarded_plans) = (true, lead.discarded_plans + u32::from(is_usable));
+            return;
+        }
+        lead.discarded_plans = 0;
+        self.use_plan(*computed);
+        if is_outdated {
+            self.on_change("the cluster state");
+        }
+    }
+
+    fn use_plan(&mut self, ComputedPlan { request, status, plan, doubt_ends, settled, round }: ComputedPlan) {
+        let Some(lead) = &mut self.lead else { return };
+        (lead.reviewed, lead.doubt_ends) = (self.now, doubt_ends);
+        lead.is_vetoed = self.sight.is_vetoed && plan.actions.iter().any(|action| action.task == Task::Fence);
         if lead.is_vetoed {
             return;
         }
         if self.consult(&status, &plan) {
             return self.on_change("what policy-exec wants");
         }
-        // Who has moved as an operator wanted is free again.
-        let settled = domain::settle(&effective::written(&self.state), &status, date, &plan);
-        settled.into_iter().for_each(|change| self.configure(change));
-        if !plan.actions.is_empty() {
-            self.begin_round(&plan, configuration, status);
+        // A change that is based on an older revision would undo the newer one.
+        if let Some(change) = settled.filter(|_| request.state.revision() == self.state.revision()) {
+            self.configure(change);
         }
-    }
-
-    fn begin_round(&mut self, plan: &Plan, configuration: Configuration, status: Status) {
-        let Some(lead) = &mut self.lead else { return };
-        let limit = |count: usize| (count > 0).then_some(count);
-        let limits =
-            Limits { cluster: limit(configuration.pace.actions_max), node: limit(configuration.pace.node_actions_max) };
-        lead.rounds += 1;
-        self.actions.push(Action::Log(Level::Info, format!("plan {}: {}", lead.rounds & 0xf_ffff, in_words(plan))));
-        let mut planned = (*self.state).clone();
-        if let Some(revision) = planned.revisions.last_mut() {
-            Arc::make_mut(revision).configuration = configuration;
-        }
-        planned.status = status;
-        lead.round = Some(Round::new(lead.reign.id, lead.rounds, plan, &planned, self.date, limits));
+        let Some(lead) = self.lead.as_mut().filter(|_| round.is_some()) else { return };
+        (lead.rounds, lead.round) = (request.round, round);
+        self.log(Level::Info, format!("plan {}: {}", request.round & 0xf_ffff, in_words(&plan)));
         self.tell_round(round::Event::Tick);
     }
 

@@ -16,6 +16,7 @@ mod alone;
 mod event;
 mod lead;
 mod orders;
+mod planning;
 mod policy;
 mod seat;
 pub mod volumes;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 pub use alone::Rest;
 pub use event::{Action, Contact, Declined, Event, Force, Level, Reign, Sight};
+pub use planning::{ComputedPlan, PlanRequest};
 pub use seat::FORCE_PATIENCE;
 
 use super::agent::{Answer, Call, Class, Native};
@@ -74,6 +76,7 @@ pub struct Controller {
     seats: BTreeMap<String, seat::Seat>,
     orders: orders::Orders,
     lead: Option<Lead>,
+    plans_in_background: bool,
     alone: alone::Alone,
     /// Where actions go while an event is handled.
     actions: Vec<Action>,
@@ -105,9 +108,17 @@ impl Controller {
             seats: BTreeMap::new(),
             orders: orders::Orders::default(),
             lead: None,
+            plans_in_background: false,
             alone: alone::Alone::default(),
             actions: Vec::new(),
         }
+    }
+
+    /// Makes the caller run the scheduler, through [`take_plan_request`](Self::take_plan_request) and
+    /// [`on_plan_computed`](Self::on_plan_computed). Otherwise it runs inside [`handle`](Self::handle).
+    #[must_use]
+    pub fn with_background_planning(self) -> Self {
+        Self { plans_in_background: true, ..self }
     }
 
     /// Follows an event. `state` is what this member has applied; that and `now` were read after whatever the event tells of. The

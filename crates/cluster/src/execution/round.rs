@@ -318,7 +318,7 @@ impl Round {
     /// Begins what can begin.
     fn begin(&mut self, now: Instant, actions: &mut Vec<Action>) {
         // What is done by a fencing is over at once, and others may have waited for it.
-        let mut has_changed = self.halt.is_none();
+        let (mut has_changed, mut load) = (self.halt.is_none(), self.load());
         while has_changed {
             has_changed = false;
             for index in 0..self.steps.len() {
@@ -328,7 +328,9 @@ impl Round {
                 if self.steps[index].errand == Errand::ByFencing {
                     self.steps[index].state = State::Over;
                     has_changed = true;
-                } else if self.has_room_for(index) {
+                } else if self.has_room_for(index, &load) {
+                    let step = &self.steps[index];
+                    *load.entry(step.doing.action.node.clone()).or_default() += usize::from(step.counts());
                     self.steps[index].state = State::Runs { since: now, asked: now };
                     actions.extend(self.order(index));
                 }
@@ -341,17 +343,20 @@ impl Round {
         self.steps[index].needs.iter().all(|need| is_met(&self.steps[*need]))
     }
 
-    fn has_room_for(&self, index: usize) -> bool {
+    fn has_room_for(&self, index: usize, load: &BTreeMap<String, usize>) -> bool {
         let step = &self.steps[index];
-        let (on_node, in_all) = self.load(&step.doing.action.node);
+        let (on_node, in_all) = (load.get(&step.doing.action.node).copied().unwrap_or(0), load.values().sum());
         let fits = |load: usize, limit: Option<usize>| limit.is_none_or(|limit| load < limit.max(1));
         !step.counts() || (fits(in_all, self.limits.cluster) && fits(on_node, self.limits.node))
     }
 
-    /// How much runs on a node, and in all.
-    fn load(&self, node: &str) -> (usize, usize) {
-        let running = self.steps.iter().filter(|step| step.is_running() && step.counts());
-        (running.clone().filter(|step| step.doing.action.node == node).count(), running.count())
+    /// The number of running steps on each node that the limits apply to.
+    fn load(&self) -> BTreeMap<String, usize> {
+        let mut load = BTreeMap::new();
+        for step in self.steps.iter().filter(|step| step.is_running() && step.counts()) {
+            *load.entry(step.doing.action.node.clone()).or_default() += 1;
+        }
+        load
     }
 
     fn order(&self, index: usize) -> Option<Action> {

@@ -14,7 +14,7 @@ use crate::configuration::{
 };
 
 /// More services than that are no cluster of a few machines, and every decision looks at all pairs of them.
-const SERVICES_MAX: usize = 1000;
+pub(super) const SERVICES_MAX: usize = 1000;
 
 /// What does not make sense.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -260,27 +260,32 @@ fn neighbours(order: &OrderSet) -> Vec<(&str, &str)> {
     found
 }
 
+/// Depth-first search without recursion: a chain can be as long as there are resources.
 fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
-    fn walk<'a>(
-        at: &'a str,
-        after: &BTreeMap<&'a str, Vec<&'a str>>,
-        path: &mut Vec<&'a str>,
-        done: &mut BTreeSet<&'a str>,
-    ) -> Result<(), Fault> {
-        if let Some(begin) = path.iter().position(|id| *id == at) {
-            return Err(Fault::Circle(path[begin..].iter().chain([&at]).map(|id| (*id).to_owned()).collect()));
+    let successors = |id: &str| after.get(id).map_or(&[][..], Vec::as_slice).iter();
+    let mut done = BTreeSet::new();
+    for first in after.keys() {
+        let (mut path, mut on_path) = (vec![(*first, successors(first))], BTreeSet::from([*first]));
+        while let Some((at, rest)) = path.last_mut() {
+            match rest.next() {
+                Some(next) if on_path.contains(next) => {
+                    let ids = path.iter().map(|(id, _)| *id).skip_while(|id| id != next);
+                    return Err(Fault::Circle(ids.chain([*next]).map(str::to_owned).collect()));
+                }
+                Some(next) if done.contains(next) => {}
+                Some(next) => {
+                    on_path.insert(*next);
+                    path.push((*next, successors(next)));
+                }
+                None => {
+                    on_path.remove(*at);
+                    done.insert(*at);
+                    path.pop();
+                }
+            }
         }
-        if done.contains(at) {
-            return Ok(());
-        }
-        path.push(at);
-        after.get(at).into_iter().flatten().try_for_each(|next| walk(next, after, path, done))?;
-        path.pop();
-        done.insert(at);
-        Ok(())
     }
-    let (mut path, mut done) = (Vec::new(), BTreeSet::new());
-    after.keys().try_for_each(|id| walk(id, after, &mut path, &mut done))
+    Ok(())
 }
 
 /// Puts back secrets that were hidden when the configuration was shown.

@@ -188,7 +188,7 @@ impl Draft {
     /// The name of something new.
     pub(super) fn fresh(&self, word: Word<'_>) -> Result<String, WordError> {
         word.value("a name", is_name(word.text).then_some(()), "letters, digits, _ - and ., and a letter comes first")?;
-        match self.names().get(word.text) {
+        match names(&self.configuration).into_iter().find(|name| *name == word.text) {
             Some(_) if find(&self.configuration.services, word.text).is_some() => Err(word.taken("a resource")),
             Some(_) if self.configuration.template(word.text).is_some() => Err(word.taken("a template")),
             Some(_) => Err(word.taken("something")),
@@ -199,11 +199,6 @@ impl Draft {
     /// A name that nothing has: this one, or with a number after it.
     pub(super) fn unused(&self, wish: &str) -> String {
         unused_name(&self.configuration, wish)
-    }
-
-    /// Names of all that has one. They stand side by side in a CIB, so they have to differ.
-    fn names(&self) -> BTreeSet<&str> {
-        names(&self.configuration).into_iter().collect()
     }
 
     /// Takes a service out of where it stands, and away what would be left empty.
@@ -314,7 +309,7 @@ pub(super) fn constraints(configuration: &Configuration) -> impl Iterator<Item =
     locations.chain(rules).chain(colocations).chain(colocation_sets).chain(orders).chain(order_sets)
 }
 
-/// Names of all that has one, nodes apart.
+/// Names of all that has one, nodes apart. They stand side by side in a CIB, so they have to differ.
 pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
     let services = all(&configuration.services).into_iter().map(|it| it.id.as_str());
     let templates = configuration.templates.iter().map(|it| it.id.as_str());
@@ -327,7 +322,7 @@ pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
 
 /// A name that nothing has: this one, or with a number after it.
 pub(crate) fn unused_name(configuration: &Configuration, wish: &str) -> String {
-    let names: BTreeSet<&str> = names(configuration).into_iter().collect();
+    let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(wish)).collect();
     let numbered = (1..).map(|number| format!("{wish}-{number}"));
     let mut all = std::iter::once(wish.to_owned()).chain(numbered);
     all.find(|name| !names.contains(name.as_str())).expect("there are more numbers than names")

@@ -53,6 +53,7 @@ use std::collections::BTreeSet;
 use super::agent::catalogue::Catalogue;
 use super::configuration::Configuration;
 use super::history::Report;
+use super::limits::{CONSTRAINTS_MAX, constraint_count};
 use draft::Draft;
 
 /// What stands for a secret where a configuration is shown. Said back, it means what it was.
@@ -169,10 +170,20 @@ fn follow_all(before: &Configuration, mut draft: Draft, text: &str) -> Result<Ch
 }
 
 fn follow_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
+    let constraints_max = CONSTRAINTS_MAX.max(constraint_count(&draft.configuration));
     for (line, words) in commands {
         let fault = |source: LineFault| LineError { line: *line, source };
         if !matches!(table::follow(draft, words).map_err(|error| fault(error.into()))?, Outcome::Changed(_)) {
             return Err(fault(LineFault::NoChange));
+        }
+        // Each line takes longer than the one before, so a long file is refused without reading all of it.
+        let (services, constraints) = (draft.configuration.services.len(), constraint_count(&draft.configuration));
+        if services > 2 * check::SERVICES_MAX {
+            return Err(fault(WordError::from(Fault::Services(services)).into()));
+        }
+        if constraints > constraints_max {
+            let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
+            return Err(fault(WordError::Value { at: 0, name, value: constraints.to_string(), allowed }.into()));
         }
     }
     Ok(())

@@ -122,7 +122,7 @@ pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     pace.fencing "stonith-timeout" [] "1min" "Time limit for fencing a node.";
     pace.fencing_attempts_max "stonith-max-attempts" [] "10" "Number of attempts to fence a node before the scheduler runs again.";
     pace.actions_max "batch-limit" [] "0" "Maximum number of concurrent actions in the cluster; 0 means as many as the nodes allow.";
-    pace.node_actions_max "node-action-limit" [] "0" "Maximum number of concurrent actions on one node; 0 means no limit.";
+    pace.node_actions_max "node-action-limit" [] "0" "Maximum number of concurrent actions on one node; 0 means 32.";
 };
 
 /// Options that Pacemaker's clusters have and nobody sets here, and why.

@@ -1,0 +1,187 @@
+//! The expensive part of making a plan, as a value that can be computed on another thread.
+//!
+//! Scheduling a large configuration takes longer than a lease lasts, and the controller renews leases. So the daemon takes a
+//! [`PlanRequest`] from the controller, computes it elsewhere, and returns the [`ComputedPlan`].
+//!
+//! Not here: when a plan is requested, and whether its result is still usable (`lead`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Reign;
+use crate::execution::Round;
+use crate::execution::round::Limits;
+use crate::grants::Timing;
+use crate::plan::Plan;
+use crate::state::ClusterState;
+use crate::status::{Moment, Status};
+use crate::words::Change;
+use crate::{domain, doubt, effective, schedule};
+use shimai_model::time::Instant;
+
+/// Concurrent actions on one node if `node-action-limit` is 0. Without a limit, probing a thousand resources would fill the queues
+/// that heartbeats and lease renewals use too.
+const NODE_ACTIONS_DEFAULT: usize = 32;
+
+/// Everything that the scheduler needs for one plan.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PlanRequest {
+    pub(super) state: Arc<ClusterState>,
+    pub(super) reign: Reign,
+    /// The number that the plan's transition gets.
+    pub(super) round: u64,
+    /// When each member was last heard.
+    pub(super) heard: BTreeMap<String, Instant>,
+    pub(super) now: Instant,
+    pub(super) date: Moment,
+    pub(super) timing: Timing,
+}
+
+/// The result of [`PlanRequest::compute`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ComputedPlan {
+    pub(super) request: PlanRequest,
+    pub(super) status: Status,
+    pub(super) plan: Plan,
+    /// When the next self-stop grace period of a lost node ends.
+    pub(super) doubt_ends: Option<Instant>,
+    /// The change that removes the constraints of finished moves.
+    pub(super) settled: Option<Change>,
+    /// `None` if the plan has no actions.
+    pub(super) round: Option<Round>,
+}
+
+/// The progress of a plan that is computed outside the controller.
+#[derive(Debug, Default)]
+pub(super) enum Planning {
+    #[default]
+    Idle,
+    Requested(PlanRequest),
+    Running,
+    Done(Box<ComputedPlan>),
+}
+
+impl PlanRequest {
+    /// Runs the scheduler.
+    #[must_use]
+    pub fn compute(self) -> ComputedPlan {
+        let configuration = effective::configuration(&self.state);
+        let mut status = effective::status(&self.state, true);
+        let doubt_ends = doubt::note(&configuration, &mut status, &self.heard, (self.now, self.date), self.timing);
+        let plan = schedule(&configuration, &status, self.date);
+        let settled = domain::settle(&effective::written(&self.state), &status, self.date, &plan);
+        let round = (!plan.actions.is_empty()).then(|| {
+            let limit = |count: usize| (count > 0).then_some(count);
+            let node = limit(configuration.pace.node_actions_max).or(Some(NODE_ACTIONS_DEFAULT));
+            let limits = Limits { cluster: limit(configuration.pace.actions_max), node };
+            let mut planned = ClusterState { status: status.clone(), ..(*self.state).clone() };
+            if let Some(revision) = planned.revisions.last_mut() {
+                Arc::make_mut(revision).configuration = configuration;
+            }
+            Round::new(self.reign.id, self.round, &plan, &planned, self.date, limits)
+        });
+        ComputedPlan { request: self, status, plan, doubt_ends, settled, round }
+    }
+
+    /// Whether no node has joined, left, restarted or been fenced between this request and `state`.
+    pub(super) fn has_same_nodes(&self, state: &ClusterState) -> bool {
+        let nodes = |state: &ClusterState| -> Vec<_> {
+            state.status.nodes.iter().map(|(name, it)| (name.clone(), it.is_member, it.is_expected, it.joins)).collect()
+        };
+        self.state.members == state.members && nodes(&self.state) == nodes(state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::{Action, Controller, Event, Sight};
+    use crate::history::Report;
+    use crate::overview::Work;
+    use crate::state::{Entry, Incarnation, LeaderId};
+
+    /// A leader of the nodes `a` and `b` that plans in the background.
+    struct Leader {
+        controller: Controller,
+        state: Arc<ClusterState>,
+    }
+
+    impl Leader {
+        fn new(text: &str) -> Self {
+            let state = Arc::new(effective::tests::state(&format!("property set stonith-enabled=false\n{text}")));
+            let controller = Controller::new("a".into(), Incarnation::default(), Timing::ORDINARY, true);
+            let mut leader = Self { controller: controller.with_background_planning(), state };
+            leader.elect(1);
+            leader
+        }
+
+        fn elect(&mut self, number: u64) {
+            self.handle(Event::Reign(Some(Reign { number, id: LeaderId::default(), since: Instant::default() })));
+            for node in ["a", "b"] {
+                self.handle(Event::InFlight { node: node.into(), in_flight: Vec::new() });
+            }
+        }
+
+        /// Handles an event, and counts the operations that are sent to nodes.
+        fn handle(&mut self, event: Event<'_>) -> usize {
+            let mut actions = Vec::new();
+            for event in [event, Event::Look(Sight { has_quorum: true, ..Sight::default() })] {
+                self.controller.handle((Instant::default(), Moment(0)), &self.state, event, &mut actions);
+            }
+            actions.iter().filter(|action| matches!(action, Action::Demand { .. })).count()
+        }
+
+        fn apply(&mut self, report: Report) {
+            let entry = Entry::Report(report);
+            Arc::make_mut(&mut self.state).apply(LeaderId::default(), &entry).unwrap();
+            self.handle(Event::Followed { entry: &entry, is_news: true });
+        }
+
+        /// Computes the requested plan while `meanwhile` happens, and counts the operations that the result starts.
+        fn plan(&mut self, meanwhile: impl FnOnce(&mut Self)) -> usize {
+            let request = self.controller.take_plan_request().expect("a plan is requested");
+            meanwhile(self);
+            self.controller.on_plan_computed(request.compute());
+            self.handle(Event::Look(Sight { has_quorum: true, ..Sight::default() }))
+        }
+    }
+
+    const WEB: &str = "resource create web Dummy";
+
+    fn set_attribute(leader: &mut Leader) {
+        leader.apply(Report::Attribute { node: "a".into(), name: "load".into(), value: Some("1".into()) });
+    }
+
+    #[test]
+    fn plan_starts_only_when_its_result_is_returned() {
+        let started = Leader::new(WEB).plan(|leader| {
+            assert!(leader.controller.take_plan_request().is_none());
+            assert_ne!(leader.controller.work(), Work::default());
+        });
+        assert_eq!(started, 2);
+    }
+
+    #[test]
+    fn outdated_plan_is_discarded_but_constant_changes_do_not_block_all_actions() {
+        let mut leader = Leader::new(WEB);
+        assert_eq!([(); 3].map(|()| leader.plan(set_attribute)), [0, 0, 2]);
+    }
+
+    #[test]
+    fn plan_is_never_used_after_a_node_has_rejoined_or_the_term_has_changed() {
+        let mut leader = Leader::new(WEB);
+        for _ in 0..5 {
+            assert_eq!(leader.plan(|it| it.apply(Report::Joined { node: "b".into(), daemon: None, at: None })), 0);
+        }
+        assert_eq!(leader.plan(|leader| leader.elect(2)), 0);
+        assert_eq!(leader.plan(|_| {}), 2);
+    }
+
+    #[test]
+    fn probes_of_many_resources_are_limited_on_each_node() {
+        let lines: Vec<String> = (0..50).map(|number| format!("resource create x{number} Dummy")).collect();
+        assert_eq!(Leader::new(&lines.join("\n")).plan(|_| {}), 2 * NODE_ACTIONS_DEFAULT);
+    }
+}
