@@ -23,6 +23,7 @@ use shimai_cluster::configuration::Configuration;
 use shimai_cluster::domain;
 use shimai_cluster::effective;
 use shimai_cluster::history::Report;
+use shimai_cluster::limits;
 use shimai_cluster::picture;
 use shimai_cluster::state::{Entry, Refusal, Revision};
 use shimai_cluster::timeline::Happening;
@@ -180,11 +181,13 @@ impl Manager {
     }
 
     async fn write(&self, from: u64, change: &Change, words: &[String], by: &str) -> Result<(), DeskError> {
+        limits::check_change(self.consensus.latest().configuration(), &change.configuration)
+            .map_err(|excess| DeskError::Unfit(excess.to_string()))?;
         let revision = Revision {
             number: 0,
             at: now(),
             by: by.to_owned(),
-            sentence: words::without_secret_words(words).join(" "),
+            sentence: limits::abridged(words::without_secret_words(words).join(" ")),
             configuration: change.configuration.clone(),
         };
         self.consensus.propose(Entry::Configure { from, revision }).await??;

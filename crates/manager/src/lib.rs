@@ -36,7 +36,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinHandle;
 
 use agents::Host;
 pub use agents::device::Device;
@@ -45,13 +44,12 @@ pub use desk::{DeskError, Tell};
 use fencing::agents::Agents;
 use fencing::service::Service;
 pub use member::message::ROLLOUT;
-use member::{Ask, Member, Surroundings};
+use member::{Ask, ControllerThread, Member, Surroundings};
 use shimai_cluster::controller::FORCE_PATIENCE;
 use shimai_cluster::controller::volumes::{Order, Word};
 use shimai_cluster::grants::{Grantee, Timing};
 use shimai_cluster::quorum::Readiness;
 use shimai_cluster::state::ClusterState;
-use shimai_io::alarm::Alarm;
 use shimai_io::urgent::UrgentThread;
 
 /// The future of an entry point of this crate.
@@ -100,7 +98,7 @@ pub struct Manager {
     fencing: Service,
     asks: mpsc::UnboundedSender<Ask>,
     readiness: watch::Receiver<Readiness>,
-    work: JoinHandle<()>,
+    work: ControllerThread,
     /// Where `consensus` runs: no plan, agent or question of an operator makes a heartbeat late.
     _thread: UrgentThread,
 }
@@ -143,9 +141,10 @@ impl Manager {
                 fencing: (fencing.clone(), reports),
                 asks: asked,
                 readiness: told,
-                alarm: Alarm::new().map_err(StartError::Thread)?,
             };
-            let work = tokio::spawn(Member::run(consensus.clone(), calls, entries, words, surroundings));
+            let shared = consensus.clone();
+            let run = move |alarm| Member::run(shared, calls, entries, words, surroundings, alarm);
+            let work = ControllerThread::start(run).map_err(StartError::Thread)?;
             Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
         })
     }
@@ -194,7 +193,7 @@ impl Manager {
 
     /// Ends it as it stands: what runs here goes on, and others see a node that is lost.
     pub async fn stop(&self) {
-        self.work.abort();
+        self.work.stop();
         self.consensus.clone().stop().await;
     }
 }

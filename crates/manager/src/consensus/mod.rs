@@ -12,11 +12,13 @@
 
 mod ballots;
 mod election;
+mod lost_peer;
 mod network;
 mod reception;
 mod reign;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod voters;
 
 use std::collections::BTreeMap;
@@ -298,6 +300,8 @@ pub(super) struct Inner {
     since: Option<Instant>,
     /// Whether it neither sends nor takes anything that others could build on.
     is_aside: Arc<AtomicBool>,
+    /// The member that last reported the loss of its store, and when.
+    lost_store: Mutex<Option<(String, Instant)>>,
     pub(super) ways: Ways,
 }
 
@@ -309,6 +313,7 @@ pub(super) struct Ways {
     reigns: Arc<AtomicU64>,
     has_quorum: watch::Sender<bool>,
     is_superseded: watch::Sender<bool>,
+    store_failure: watch::Sender<Option<String>>,
     calls: mpsc::Sender<Call>,
     pub(super) invitations: Arc<Invitations>,
 }
@@ -333,6 +338,7 @@ impl Consensus {
             reigns: Arc::default(),
             has_quorum: watch::Sender::new(false),
             is_superseded: watch::Sender::new(false),
+            store_failure: watch::Sender::default(),
             calls,
             invitations: Arc::default(),
         };
@@ -343,7 +349,7 @@ impl Consensus {
 
     /// Ends everything, and lets go of the folder.
     pub async fn stop(self) {
-        self.end().await;
+        self.end().await.machine.close();
     }
 
     async fn end(&self) -> Arc<Inner> {
@@ -546,11 +552,7 @@ impl Consensus {
     /// The member that has one half of the votes, if this one has the other: neither has decided anything alone, or can.
     #[must_use]
     pub fn other_half(&self) -> Option<String> {
-        let inner = self.inner();
-        let membership = Arc::clone(&inner.raft.metrics().borrow().membership_config);
-        let other = ballots::other_half(membership.membership().get_joint_config(), inner.number)?;
-        let state = inner.state.borrow();
-        state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
+        self.inner().other_half()
     }
 
     /// Whether such an entry is stored here and not followed yet. Others may have followed it.
@@ -569,7 +571,16 @@ impl Consensus {
     /// Why nothing is followed here any more: a disk that fails or is full, or another start of this member.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.inner().raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string)
+        let inner = self.inner();
+        let of_store = inner.ways.store_failure.borrow().clone();
+        of_store.or_else(|| inner.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string))
+    }
+
+    /// The cause, once this member's store has failed. The member has then closed its connections, and takes part again only
+    /// after it is stopped and started.
+    #[must_use]
+    pub fn store_failure(&self) -> watch::Receiver<Option<String>> {
+        self.inner().ways.store_failure.subscribe()
     }
 }
 
@@ -626,6 +637,7 @@ impl Part {
             has_spoken: Notify::new(),
             since,
             is_aside,
+            lost_store: Mutex::default(),
             ways,
         });
         let mut tasks = JoinSet::new();
@@ -636,6 +648,9 @@ impl Part {
         tasks.spawn(Arc::clone(&inner).beat_while_leading(alarm));
         tasks.spawn(Arc::clone(&inner).keep_voters());
         tasks.spawn(Arc::clone(&inner).announce());
+        tasks.spawn(Arc::clone(&inner).withdraw_on_failure());
+        tasks.spawn(Arc::clone(&inner).trim_history());
+        tasks.spawn(Arc::clone(&inner).compact_log());
         Ok(Self { inner, tasks })
     }
 }
@@ -739,6 +754,13 @@ impl Inner {
     /// Whether a member answers at one of its addresses.
     pub(super) fn reaches(&self, node: &str) -> bool {
         self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
+    }
+
+    fn other_half(&self) -> Option<String> {
+        let membership = Arc::clone(&self.raft.metrics().borrow().membership_config);
+        let other = ballots::other_half(membership.membership().get_joint_config(), self.number)?;
+        let state = self.state.borrow();
+        state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
     }
 
     fn has_ended(&self) -> bool {

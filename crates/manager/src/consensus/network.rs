@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::{AnyError, EmptyNode, LogId, Vote};
+use openraft::{AnyError, EmptyNode, EntryPayload, LogId, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use super::{Timing, ballots, lane_for};
 use crate::store::{LogStore, Types};
 use crate::transport::{CallError, Transport};
-use shimai_cluster::state::Member;
+use shimai_cluster::state::{Entry, Member};
 use shimai_io::clock;
 
 /// What raft sends by.
@@ -106,6 +106,19 @@ impl Way {
         encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_unheard })
     }
 
+    /// Sends entries. A configuration is encoded on another thread, so that heartbeats and lease renewals do not wait for it.
+    async fn send_entries(self, request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<u64>, Failure> {
+        let mut payloads = request.entries.iter().map(|entry| &entry.payload);
+        let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(Entry::Configure { .. }))) {
+            let way = self.clone();
+            let encoded = tokio::task::spawn_blocking(move || way.encode_append::<Infallible>(request)).await;
+            encoded.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))?
+        } else {
+            self.encode_append(request)?
+        };
+        self.ask("append", body, FLIGHT_MAX).await
+    }
+
     /// Whose ballot this is.
     fn node(&self) -> Option<String> {
         let members = self.network.members.borrow();
@@ -184,8 +197,7 @@ impl RaftNetwork<Types> for Way {
         let is_same = |flight: &Flight| (flight.vote, flight.before, flight.last) == (vote, before, last);
         let is_repeated = self.flight.as_ref().is_some_and(is_same);
         if !is_repeated {
-            let (body, way) = (self.encode_append(request)?, self.clone());
-            let answer = tokio::spawn(async move { way.ask("append", body, FLIGHT_MAX).await });
+            let answer = tokio::spawn(self.clone().send_entries(request));
             self.flight = Some(Flight { vote, before, last, answer });
         }
         let (sign, way) = (self.encode_append(sign)?, self.clone());

@@ -8,7 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::{Call, Inner, network};
+use super::{Call, Inner, URGENT_MAX, network};
+use crate::store::from_json;
 use crate::transport::{Caller, Question};
 use shimai_io::clock;
 
@@ -37,9 +38,9 @@ impl Inner {
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
-                let network::Append { request, has_majority, is_unheard } = decode(body)?;
                 // A slow disk does not make the leader's word newer.
                 let came = clock::now();
+                let network::Append { request, has_majority, is_unheard } = decode_large(body).await?;
                 let answer = self.raft.append_entries(request).await.map_err(words)?;
                 if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && !is_unheard {
                     self.hear_leader(node, has_majority, came);
@@ -51,7 +52,7 @@ impl Inner {
                 let piece = network::decode_snapshot(body).ok_or("it is not understood")?;
                 encode(&self.raft.install_snapshot(piece).await.map_err(words)?)
             }
-            (Caller::Member(_), "propose") => encode(&self.propose_here(decode(body)?).await),
+            (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(words)?),
             (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(words)?),
             _ => Err(format!("{topic:?} is not for {caller:?}")),
@@ -61,6 +62,17 @@ impl Inner {
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     serde_json::from_slice(body).map_err(|error| format!("it is not understood: {error}"))
+}
+
+/// Decodes a message that can contain a configuration. A long one is decoded on another thread, so that heartbeats and lease
+/// renewals do not wait for it.
+async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, String> {
+    let parse = |body: &[u8]| from_json(body).map_err(|error| format!("it is not understood: {error}"));
+    if body.len() <= URGENT_MAX {
+        return parse(body);
+    }
+    let body = body.to_vec();
+    tokio::task::spawn_blocking(move || parse(&body)).await.map_err(words)?
 }
 
 fn encode(answer: &impl Serialize) -> Result<Vec<u8>, String> {

@@ -279,14 +279,14 @@ fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
     let mut nodes = cluster(&TRIO);
     leader_of(&nodes);
     nodes[2].stop();
-    let log = nodes[2].folder.path().join("log");
-    let backup = std::fs::read(&log).unwrap();
+    let files = ["log", "log-end"].map(|name| nodes[2].folder.path().join(name));
+    let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     nodes[2].start();
     let start = nodes[2].run().incarnation();
     nodes[0].wait("knows of the start", |consensus| consensus.state().borrow().members["c"].incarnation == Some(start));
     nodes[2].stop();
-    // Into the same file, so that only the others can tell.
-    std::fs::write(&log, backup).unwrap();
+    // Into the same files, so that only the others can tell.
+    backup.into_iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
     nodes[2].start();
     for node in &nodes[..2] {
         node.wait("turns the old store away", |consensus| {

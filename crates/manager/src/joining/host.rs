@@ -167,6 +167,10 @@ impl Inner {
         if node == self.node || self.reaches(node) {
             return Err(AdmissionError::Alive(node.to_owned()));
         }
+        if comeback.lost_in == Some(self.charter) && self.note_lost_store(node) {
+            // This member is about to become the only voter, and admits the other one at its next attempt.
+            return Err(ProposeError::NoLeader.into());
+        }
         let member = self.state.borrow().members.get(node).cloned();
         let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
         let addresses: Vec<SocketAddr> = comeback.addresses.clone().unwrap_or(member.addresses);

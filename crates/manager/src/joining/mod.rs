@@ -98,6 +98,9 @@ pub(super) struct Application {
 pub(super) struct Comeback {
     pub(super) addresses: Option<Vec<SocketAddr>>,
     pub(super) charter: Option<Charter>,
+    /// The epoch in which the member last took part, if its store is lost or damaged and the epoch is certain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lost_in: Option<Charter>,
 }
 
 /// What makes a member of either.
@@ -196,7 +199,8 @@ fn rejoin_boxed<'a>(
             old => old.ok(),
         };
         let tls = TlsSettings::new(&identity)?;
-        let comeback = Comeback { addresses, charter: old.as_ref().map(|head| head.charter) };
+        let lost_in = Store::epoch_of_lost_store(folder);
+        let comeback = Comeback { addresses, charter: lost_in.or(old.as_ref().map(|head| head.charter)), lost_in };
         let welcome = ask(through, &(tls.client, identity::any_member()), "return", &comeback).await?;
         let own =
             welcome.members.iter().find(|(_, member)| member.number == welcome.number).map(|(node, _)| node.clone());

@@ -21,6 +21,7 @@ use shimai_cluster::grants::{Grantee, Mark, Means, Pair, PairAction, PairEvent, 
 use shimai_cluster::quorum::Readiness;
 use shimai_cluster::state::{Charter, Entry, MemberKind};
 use shimai_io::clock;
+use shimai_io::random::random_u64;
 use shimai_model::time::Instant;
 
 /// How long who has less to lose spares its peer: longer than most power switches need. `priority-fencing-delay` says another time.
@@ -59,6 +60,8 @@ pub(super) struct Duel {
     is_told: bool,
     /// Whom the machine wants to be dead, and the number of that wish.
     victim: Option<(u64, Grantee)>,
+    /// Whether this node is becoming the only voter because the other one has lost its store.
+    is_replacing_peer: bool,
     /// Operators who have buried the other one, and wait until this one has gone on.
     mourners: Vec<oneshot::Sender<Result<(), String>>>,
 }
@@ -78,6 +81,7 @@ impl Duel {
             heard: None,
             is_told: false,
             victim: None,
+            is_replacing_peer: false,
             mourners: Vec::new(),
         }
     }
@@ -119,12 +123,31 @@ impl Member {
             self.ask_for_switches(vec![self.node.clone(), other.clone()]);
         }
         self.duel.ending.take_if(|at| now.since(*at) >= LOOK_AGAIN);
+        self.replace_peer_without_store(now);
         self.duel.means = self.means();
         self.freeze_or_thaw(now);
         self.watch_other(now);
         self.tell_pair(PairEvent::Tick);
         let found = Readiness { means: self.duel.ready, disk: self.disk_trouble(now), veto: self.veto.why.clone() };
         self.readiness.send_replace(found);
+    }
+
+    /// A member whose store has failed hears nobody, and must not fence or outvote a peer that is healthy.
+    fn has_store_failed(&self) -> bool {
+        self.consensus.store_failure().borrow().is_some()
+    }
+
+    /// Becomes the only voter if the other one has lost its store and no tie-breaker is about to decide.
+    fn replace_peer_without_store(&mut self, now: Instant) {
+        if self.duel.ready.is_some() || self.is_vetoed() {
+            return;
+        }
+        let Some(peer) = self.consensus.peer_without_store() else { return };
+        let Ok(random) = random_u64() else { return };
+        tracing::warn!("{peer} has lost its cluster store; this node becomes the only voter so that {peer} can rejoin");
+        self.duel.is_replacing_peer = true;
+        self.consensus.stand_aside(true);
+        self.go_alone(Charter { number: self.consensus.charter().number + 1, random }, None, now);
     }
 
     fn quorum_disk(&self) -> Option<&AbsolutePath> {
@@ -134,7 +157,10 @@ impl Member {
     /// Both must use the same: who shoots and who claims could both go on, and so could two who claim different disks. What the other one
     /// has followed is stored here, though it may not be followed yet.
     fn means(&self) -> Option<Means> {
-        self.duel.other.as_ref().filter(|_| self.duel.ending.is_none())?;
+        self.duel
+            .other
+            .as_ref()
+            .filter(|_| self.duel.ending.is_none() && !self.duel.is_replacing_peer && !self.has_store_failed())?;
         let disk = self.quorum_disk();
         let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
         match disk {
@@ -177,7 +203,7 @@ impl Member {
         let longer = now + self.timing.lease();
         self.duel.frozen_until = match self.duel.frozen_until {
             _ if self.duel.means == Some(Means::Fencing) => Some(longer),
-            Some(until) if self.duel.ending.is_none() && is_alone() => {
+            Some(until) if self.duel.ending.is_none() && is_alone() && !self.has_store_failed() => {
                 Some(if self.has_quorum { until } else { longer })
             }
             _ => None,
@@ -212,7 +238,7 @@ impl Member {
             is_leading: self.has_quorum && self.controller.is_leading(),
             charter: self.consensus.charter(),
             means: self.duel.means,
-            is_vetoed: self.is_vetoed(),
+            is_vetoed: self.is_vetoed() || self.has_store_failed(),
         };
         let (now, mut actions) = (clock::now(), Vec::new());
         self.duel.pair.handle(now, view, event, &mut actions);
@@ -301,7 +327,7 @@ impl Member {
     pub(super) fn on_alone(&mut self) {
         tracing::warn!("this node is the only voter from now on, in history {}", self.consensus.charter().number);
         (self.duel.heard, self.duel.is_told) = (None, false);
-        (self.duel.other, self.duel.means) = (None, None);
+        (self.duel.other, self.duel.means, self.duel.is_replacing_peer) = (None, None, false);
         self.tell_pair(PairEvent::Rewritten);
         for mourner in self.duel.mourners.drain(..) {
             let _ = mourner.send(Ok(()));

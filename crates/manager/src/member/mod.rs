@@ -19,6 +19,7 @@ mod hands;
 pub(crate) mod message;
 mod news;
 mod perform;
+mod thread;
 mod veto;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::Errand;
 use super::address::Addresses;
@@ -35,7 +36,7 @@ use super::consensus::{Call, Consensus, Followed, Leadership};
 use super::fencing::service::Service;
 use super::fencing::watcher::Watcher;
 use shimai_cluster::controller::volumes::Word;
-use shimai_cluster::controller::{self, Contact, Controller, LOOK, Reign, Rest, Sight};
+use shimai_cluster::controller::{self, ComputedPlan, Contact, Controller, LOOK, Reign, Rest, Sight};
 use shimai_cluster::execution;
 use shimai_cluster::fencing::report as fencing;
 use shimai_cluster::grants::{Grantee, Mark, Renewal, Timing};
@@ -45,12 +46,19 @@ use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_model::time::Instant;
+pub(super) use thread::ControllerThread;
+
+/// Results of operations that are proposed at the same time. Raft writes proposals one by one, and the confirmation of a lease
+/// waits in the same queue.
+const RESULTS_IN_FLIGHT_MAX: usize = 4;
 
 /// What comes back from a task.
 #[derive(Debug)]
 enum Event {
     /// What the controller has asked for has ended.
     Controller(Box<controller::Event<'static>>),
+    /// The scheduler has finished.
+    Planned(Box<ComputedPlan>),
     /// What it has insisted on is in the log.
     Written(Box<Entry>),
     /// Whether each of two voters can have the other's power cut.
@@ -96,7 +104,6 @@ pub(super) struct Surroundings {
     pub(super) asks: mpsc::UnboundedReceiver<Ask>,
     /// Where they read how the tie-breakers do.
     pub(super) readiness: watch::Sender<Readiness>,
-    pub(super) alarm: Alarm,
 }
 
 /// The task.
@@ -105,6 +112,10 @@ pub(super) struct Member {
     node: String,
     state: Arc<ClusterState>,
     events: mpsc::UnboundedSender<Event>,
+    /// Steps of lease renewals, which must not queue behind other events.
+    lease_events: mpsc::UnboundedSender<controller::Event<'static>>,
+    /// Limits the results of operations that are proposed at the same time.
+    result_slots: Arc<Semaphore>,
     errands: mpsc::UnboundedSender<Errand>,
     rollouts: mpsc::UnboundedSender<Call>,
     host: Arc<Host>,
@@ -143,18 +154,12 @@ impl Member {
         mut entries: mpsc::UnboundedReceiver<Followed>,
         mut words: mpsc::UnboundedReceiver<Word>,
         surroundings: Surroundings,
+        mut alarm: Alarm,
     ) {
-        let Surroundings {
-            timing,
-            host,
-            errands,
-            rollouts,
-            fencing: (fencing, mut reports),
-            mut asks,
-            readiness,
-            mut alarm,
-        } = surroundings;
+        let Surroundings { timing, host, errands, rollouts, fencing: (fencing, mut reports), mut asks, readiness } =
+            surroundings;
         let (events, mut inbox) = mpsc::unbounded_channel();
+        let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
         let is_untouched = !host.run.join(hands::TOUCHED).exists();
@@ -162,10 +167,12 @@ impl Member {
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
             state: seen(&mut states),
-            controller: Controller::new(node.clone(), incarnation, timing, is_untouched),
+            controller: Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning(),
             consensus,
             node,
             events,
+            lease_events,
+            result_slots: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT_MAX)),
             errands,
             rollouts,
             host: Arc::new(host),
@@ -198,6 +205,10 @@ impl Member {
                     member.state = Arc::clone(&states.borrow_and_update());
                     member.on_event(event);
                 }
+                Some(event) = lease_inbox.recv() => {
+                    member.state = Arc::clone(&states.borrow_and_update());
+                    member.tell_controller(event);
+                }
                 followed = entries.recv() => match followed {
                     Some(followed) => {
                         // An entry is judged by the state that it has led to.
@@ -228,6 +239,7 @@ impl Member {
         self.settle_admission();
         self.prolong();
         self.tell_controller(controller::Event::Look(self.sight()));
+        self.start_planning();
         self.stand_guard();
         self.tell_guard();
         self.tell_of_happenings();
@@ -256,6 +268,7 @@ impl Member {
         match event {
             Event::Controller(event) => self.tell_controller(*event),
             Event::Written(entry) => self.tell_controller(controller::Event::Written(&entry)),
+            Event::Planned(plan) => self.controller.on_plan_computed(*plan),
             Event::CaughtUp => self.on_caught_up(),
             Event::Switches { is_possible } => self.on_switches(is_possible),
             Event::Marked { disk, found } => self.on_marked(&disk, found),
@@ -362,7 +375,12 @@ impl Member {
     /// Has an entry followed, whoever leads, and does not let go before that is certain. It must do no harm if it is followed twice.
     fn insist(&self, entry: Entry, after: impl FnOnce() -> Option<Event> + Send + 'static) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
+        let slots = matches!(entry, Entry::Report(Report::Operation { .. })).then(|| Arc::clone(&self.result_slots));
         tokio::spawn(async move {
+            let _slot = match &slots {
+                Some(slots) => slots.acquire().await.ok(),
+                None => None,
+            };
             while let Err(error) = consensus.propose(entry.clone()).await {
                 tracing::debug!("not followed yet: {error}");
                 if tokio::time::timeout(LOOK, events.closed()).await.is_ok() {

@@ -88,10 +88,10 @@ impl Member {
     }
 
     fn confirm(&self, round: u64) {
-        let (consensus, events, patience) = (self.consensus.clone(), self.events.clone(), self.timing.renewal());
+        let (consensus, events, patience) = (self.consensus.clone(), self.lease_events.clone(), self.timing.renewal());
         self.consensus.runtime().spawn(async move {
             let is_confirmed = consensus.confirm(patience).await.is_ok();
-            let _ = events.send(Event::Controller(Box::new(controller::Event::Confirmed { round, is_confirmed })));
+            let _ = events.send(controller::Event::Confirmed { round, is_confirmed });
         });
     }
 
@@ -99,9 +99,9 @@ impl Member {
         self.consensus.leadership().borrow().leader.clone()
     }
 
-    /// The controller hears it when it has said all else.
+    /// Queues a step of a lease renewal for the controller.
     fn come_back(&self, event: controller::Event<'static>) {
-        let _ = self.events.send(Event::Controller(Box::new(event)));
+        let _ = self.lease_events.send(event);
     }
 
     fn renew(&self, renewal: Renewal) {
@@ -110,10 +110,18 @@ impl Member {
         }
         let Some(leader) = self.leader() else { return };
         let (consensus, body, patience) = (self.consensus.clone(), message::encode(&renewal), self.timing.lease());
-        self.come_back_with(async move {
+        let events = self.lease_events.clone();
+        self.consensus.runtime().spawn(async move {
             let answer = consensus.call(&leader, message::RENEW, body, patience).await.ok()?;
-            message::decode(&answer).ok().map(controller::Event::Renewed)
+            events.send(controller::Event::Renewed(message::decode(&answer).ok()?)).ok()
         });
+    }
+
+    /// Runs the scheduler on another thread, if the controller wants a plan.
+    pub(super) fn start_planning(&mut self) {
+        let Some(request) = self.controller.take_plan_request() else { return };
+        let events = self.events.clone();
+        tokio::task::spawn_blocking(move || drop(events.send(Event::Planned(Box::new(request.compute())))));
     }
 
     fn answer_holder(&mut self, node: &str, answer: grants::Answer) {

@@ -4,10 +4,52 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use nix::fcntl::{Flock, FlockArg};
+use serde::{Deserialize, Serialize};
+
+/// Identifies one file on one machine, so that a copy can be recognized. The creation time stands in for the file system,
+/// whose device number can change at the next boot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Binding {
+    machine: String,
+    inode: u64,
+    born: Option<(u64, u32)>,
+}
+
+impl Binding {
+    pub(super) fn of(file: &File) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+        // Many containers have no machine ID. The inode and the creation time still identify the file.
+        let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
+        Ok(Self { machine, inode: metadata.ino(), born: born.map(|born| (born.as_secs(), born.subsec_nanos())) })
+    }
+
+    /// Explains why `found` is not the file that this binding was made for.
+    pub(super) fn difference(&self, found: &Self) -> Option<String> {
+        if self.machine != found.machine {
+            return Some(format!("it was written on the machine {}, and this is {}", self.machine, found.machine));
+        }
+        let is_another = self.inode != found.inode || self.born.zip(found.born).is_some_and(|(old, new)| old != new);
+        is_another.then(|| "it is not the file that was written, but a copy".to_owned())
+    }
+}
+
+/// The inode, size and modification time of a file. It changes when another process removes, replaces or writes the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp(u64, u64, i64, i64);
+
+impl Stamp {
+    /// `None` if the file is missing or cannot be examined.
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let found = fs::metadata(path).ok()?;
+        Some(Self(found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
+    }
+}
 
 /// The right to use a folder, until it is dropped or its process ends.
 #[derive(Debug)]
@@ -59,8 +101,12 @@ pub(crate) fn put_in_place(file: &File, path: &Path) -> io::Result<()> {
 /// The file system's.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = begin(path)?;
-    file.write_all(bytes)?;
-    put_in_place(&file, path)
+    file.write_all(bytes).and_then(|()| put_in_place(&file, path)).inspect_err(|_| abandon(path))
+}
+
+/// Removes the file that [`begin`] created, so that a failed attempt does not keep a disk full.
+pub(super) fn abandon(path: &Path) {
+    let _ = fs::remove_file(beside(path));
 }
 
 /// Removes a file for good. That there is none is no error.

@@ -9,14 +9,16 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
+use nix::fcntl::{FallocateFlags, fallocate};
 use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::{StoreError, Types, folder, record};
+use super::end_mark::{EndMark, Found, Position};
+use super::folder::{Binding, Stamp};
+use super::{StoreError, Types, folder, from_json, record};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
 /// Of the format.
@@ -24,6 +26,14 @@ const VERSION: u32 = 1;
 
 /// A file that is shorter is not worth a new one.
 const RENEWED_AT: u64 = 1 << 20;
+
+/// Space that is kept allocated past the end of the file: over a thousand ordinary entries, so that a member keeps voting while
+/// its disk is full. It is not part of the file's length.
+const RESERVE_BYTES: u64 = 1 << 20;
+
+/// A log of this length is compacted however few entries it has. Each change of the configuration is an entry with the whole
+/// configuration, and all entries are in memory.
+const LARGE_AT: u64 = 8 << 20;
 
 /// A log may not be longer: it is read as a whole.
 const LOG_BYTES_MAX: u64 = 4 << 30;
@@ -51,15 +61,6 @@ pub(crate) struct Head {
     /// Who was there when it joined: whom to listen to until the log tells.
     pub(crate) members: BTreeMap<String, Member>,
     binding: Option<Binding>,
-}
-
-/// What a copy of the file does not have. The file system is known by the moment at which it made the file: its own number
-/// may be another one after the next boot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Binding {
-    machine: String,
-    inode: u64,
-    born: Option<(u64, u32)>,
 }
 
 /// What happens to a log.
@@ -134,14 +135,22 @@ impl Log {
     }
 }
 
-/// The file.
+/// The log file.
 #[derive(Debug)]
 pub(super) struct Journal {
     path: PathBuf,
     file: File,
+    /// CRC-32C of the first record, by which the end mark names this file.
+    id: u32,
     end: u64,
     /// Where it ended when it was new.
     base: u64,
+    /// The offset up to which space was last reserved.
+    reserved: u64,
+    has_torn_tail: bool,
+    /// `None` before [`Journal::activate`].
+    mark: Option<EndMark>,
+    stamp: Option<Stamp>,
     is_broken: bool,
 }
 
@@ -150,11 +159,12 @@ impl Journal {
     pub(super) fn create(path: &Path, head: Head, changes: Vec<Change>) -> Result<(Self, Log), StoreError> {
         let mut log = Log::new(head);
         changes.into_iter().for_each(|change| log.follow(change));
-        let journal = Self::write(path, &mut log).map_err(StoreError::at(path, "write"))?;
+        let journal = Self::write_beside(path, &mut log).map_err(StoreError::at(path, "write"))?;
+        folder::put_in_place(&journal.file, path).map_err(StoreError::at(path, "write"))?;
         Ok((journal, log))
     }
 
-    /// Reads what is there, and cuts off what a crash has left half written.
+    /// Reads all complete records. The file is not changed.
     pub(super) fn open(path: &Path) -> Result<(Self, Log), StoreError> {
         let fail = |action| StoreError::at(path, action);
         let file = match File::options().read(true).write(true).open(path) {
@@ -177,19 +187,51 @@ impl Journal {
         if log.head.version != VERSION {
             return Err(damaged(format!("its format is {}, and this program knows {VERSION}", log.head.version)));
         }
-        let found = binding(&file).map_err(fail("read"))?;
+        let found = Binding::of(&file).map_err(fail("read"))?;
         if let Some(what) = log.head.binding.as_ref().and_then(|binding| binding.difference(&found)) {
             return Err(StoreError::Copied { path: path.display().to_string(), what });
         }
         for payload in changes {
-            let changes: Vec<Change> = serde_json::from_slice(payload).map_err(unreadable)?;
+            let changes: Vec<Change> = from_json(payload).map_err(unreadable)?;
             changes.into_iter().for_each(|change| log.follow(change));
         }
         let end = records.end as u64;
-        if end != size {
-            file.set_len(end).and_then(|()| file.sync_all()).map_err(fail("cut the end of"))?;
+        Ok((Self { has_torn_tail: end != size, ..Self::new(path, file, crc32c::crc32c(head), end) }, log))
+    }
+
+    /// Fails if records are missing that were durable once.
+    pub(super) fn check_length(&self) -> Result<(), StoreError> {
+        let damaged = |what: String| Err(StoreError::Damaged { path: self.path.display().to_string(), what });
+        match EndMark::read(&self.path).map_err(StoreError::at(&self.path, "check the length of"))? {
+            Found::Valid(Position { log, end, .. }) if log == self.id && end > self.end => {
+                damaged(format!("it ends at byte {}, but {end} bytes were written", self.end))
+            }
+            Found::Damaged if self.has_torn_tail => {
+                damaged("its last record is incomplete, and the file that records its length is damaged".into())
+            }
+            Found::Valid(_) | Found::Damaged | Found::Absent => Ok(()),
         }
-        Ok((Self { path: path.to_owned(), file, end, base: 0, is_broken: false }, log))
+    }
+
+    /// Prepares the file for appending: removes a torn record, sets the end mark and reserves space.
+    pub(super) fn activate(&mut self, charter: Charter) -> io::Result<()> {
+        if self.has_torn_tail {
+            self.file.set_len(self.end)?;
+        }
+        if let Ok(Found::Valid(Position { log, end, .. })) = EndMark::read(&self.path)
+            && log == self.id
+            && end < self.end
+        {
+            // After a failed fsync, Linux keeps the data in clean pages that never reach the disk. Writing it again dirties them.
+            let mut unmarked = vec![0; usize::try_from(self.end - end).map_err(io::Error::other)?];
+            self.file.read_exact_at(&mut unmarked, end)?;
+            self.file.write_all_at(&unmarked, end)?;
+        }
+        self.file.sync_all()?;
+        self.mark = Some(EndMark::open(&self.path, Position { log: self.id, end: self.end, charter })?);
+        self.reserve();
+        self.stamp = Stamp::of(&self.path);
+        Ok(())
     }
 
     /// Makes changes durable.
@@ -198,21 +240,57 @@ impl Journal {
             return Err(io::Error::other("an earlier write failed; what the disk has is known after a restart"));
         }
         let bytes = record::encode(&serde_json::to_vec(changes)?);
-        let written = self.file.write_all_at(&bytes, self.end).and_then(|()| self.file.sync_data());
-        self.is_broken = written.is_err();
-        written?;
+        self.is_broken = true;
+        self.file.write_all_at(&bytes, self.end)?;
+        self.file.sync_data()?;
         self.end += bytes.len() as u64;
+        if let Some(mark) = &mut self.mark {
+            let newest = |old, change: &Change| if let Change::Charter(new) = change { *new } else { old };
+            let charter = changes.iter().fold(mark.position().charter, newest);
+            mark.set(Position { log: self.id, end: self.end, charter })?;
+        }
+        self.is_broken = false;
+        self.reserve();
+        self.stamp = Stamp::of(&self.path);
         Ok(())
     }
 
-    /// Begins a new file if most of this one is past.
+    /// Whether the log should be compacted because of its size.
+    pub(super) fn is_large(&self) -> bool {
+        self.end >= LARGE_AT.max(2 * self.base)
+    }
+
+    /// Whether most of the file may be obsolete.
+    pub(super) fn is_renewal_due(&self) -> bool {
+        !self.is_broken && self.end >= RENEWED_AT.max(2 * self.base)
+    }
+
+    /// Begins a new file if most of this one is obsolete. If there is no room for it, this one stays in use.
     pub(super) fn renew(&mut self, log: &mut Log) -> io::Result<()> {
-        if self.is_broken || self.end < RENEWED_AT.max(2 * self.base) {
+        if !self.is_renewal_due() {
             return Ok(());
         }
-        let path = self.path.clone();
-        *self = Self::write(&path, log).inspect_err(|_| self.is_broken = true)?;
-        Ok(())
+        match Self::write_beside(&self.path, log) {
+            Ok(new) => self.switch_to(new, log.head.charter),
+            Err(error) => {
+                tracing::warn!("cannot compact {}: {error}", self.path.display());
+                self.base = self.end;
+                Ok(())
+            }
+        }
+    }
+
+    /// Whether another process has removed or changed the log or its end mark.
+    pub(super) fn needs_repair(&self) -> bool {
+        let is_intact = |mark: &EndMark| mark.is_intact() && self.stamp == Stamp::of(&self.path);
+        !self.is_broken && self.mark.as_ref().is_some_and(|mark| !is_intact(mark))
+    }
+
+    /// Replaces the file with the log in memory, which has everything that was acknowledged.
+    pub(super) fn repair(&mut self, log: &mut Log) -> io::Result<()> {
+        self.is_broken = true;
+        let new = Self::write_beside(&self.path, log)?;
+        self.switch_to(new, log.head.charter)
     }
 
     /// Nothing is written any more.
@@ -220,35 +298,42 @@ impl Journal {
         self.is_broken = true;
     }
 
-    fn write(path: &Path, log: &mut Log) -> io::Result<Self> {
+    fn new(path: &Path, file: File, id: u32, end: u64) -> Self {
+        let (path, mark, stamp) = (path.to_owned(), None, None);
+        Self { path, file, id, end, base: 0, reserved: 0, has_torn_tail: false, mark, stamp, is_broken: false }
+    }
+
+    /// Writes the whole log durably under a temporary name.
+    fn write_beside(path: &Path, log: &mut Log) -> io::Result<Self> {
         let file = folder::begin(path)?;
-        log.head.binding = Some(binding(&file)?);
-        let mut bytes = record::encode(&serde_json::to_vec(&log.head)?);
+        log.head.binding = Some(Binding::of(&file)?);
+        let head = serde_json::to_vec(&log.head)?;
+        let mut bytes = record::encode(&head);
         bytes.extend(record::encode(&serde_json::to_vec(&log.changes())?));
-        file.write_all_at(&bytes, 0)?;
-        folder::put_in_place(&file, path)?;
+        file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).inspect_err(|_| folder::abandon(path))?;
         let end = bytes.len() as u64;
-        Ok(Self { path: path.to_owned(), file, end, base: end, is_broken: false })
+        Ok(Self { base: end, ..Self::new(path, file, crc32c::crc32c(&head), end) })
     }
-}
 
-impl Binding {
-    /// In words, why another file, or this one elsewhere, is not it.
-    fn difference(&self, found: &Self) -> Option<String> {
-        if self.machine != found.machine {
-            return Some(format!("it was written on the machine {}, and this is {}", self.machine, found.machine));
+    fn switch_to(&mut self, new: Self, charter: Charter) -> io::Result<()> {
+        self.is_broken = true;
+        folder::put_in_place(&new.file, &self.path)?;
+        // Closing the old file frees its space for the reserve of the new one.
+        *self = new;
+        self.activate(charter).inspect_err(|_| self.is_broken = true)
+    }
+
+    /// Allocates space past the end once half of the reserve is used. A file system that is full, or cannot preallocate, is no
+    /// error as long as appending works.
+    fn reserve(&mut self) {
+        if self.reserved >= self.end + RESERVE_BYTES / 2 {
+            return;
         }
-        let is_another = self.inode != found.inode || self.born.zip(found.born).is_some_and(|(old, new)| old != new);
-        is_another.then(|| "it is not the file that was written, but a copy".to_owned())
+        let (Ok(offset), Ok(length)) = (self.end.try_into(), RESERVE_BYTES.try_into()) else { return };
+        if fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, offset, length).is_ok() {
+            self.reserved = self.end + RESERVE_BYTES;
+        }
     }
-}
-
-fn binding(file: &File) -> io::Result<Binding> {
-    let metadata = file.metadata()?;
-    let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
-    // Without one, as in many containers, the file itself has to do.
-    let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
-    Ok(Binding { machine, inode: metadata.ino(), born: born.map(|born| (born.as_secs(), born.subsec_nanos())) })
 }
 
 #[cfg(test)]

@@ -4,18 +4,23 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
 };
 
-use super::journal::{Change, LogEntry};
-use super::{Shared, Types, held};
+use super::journal::{Change, Journal, LogEntry};
+use super::{Shared, Types, create_folder, held, lock_folder};
+use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
 
 /// What is sent to a member at once, in bytes. Small, since a heartbeat waits for it.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// A configuration with more resources and constraints than this is sent in a batch of its own, without being measured.
+const ELEMENTS_MEASURED_MAX: usize = 100;
 
 /// A handle; all of them are one log.
 #[derive(Clone, Debug)]
@@ -52,12 +57,56 @@ impl LogStore {
         let written = tokio::task::spawn_blocking(move || {
             let is_purge = matches!(changes[..], [Change::Purge(_)]);
             let mut journal = held(&shared.journal);
+            shared.repair(&mut journal)?;
             journal.append(&changes)?;
             let mut log = held(&shared.log);
             changes.into_iter().for_each(|change| log.follow(change));
-            if is_purge { journal.renew(&mut log) } else { Ok(()) }
+            // Readers on Raft's thread must not wait while the file is rewritten.
+            let copy = (is_purge && journal.is_renewal_due()).then(|| log.clone());
+            drop(log);
+            copy.map_or(Ok(()), |mut copy| journal.renew(&mut copy))?;
+            shared.is_large.store(journal.is_large(), Ordering::Relaxed);
+            Ok(())
         });
         written.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+
+    /// Whether the log should be compacted because of its size.
+    pub(crate) fn is_large(&self) -> bool {
+        self.0.is_large.load(Ordering::Relaxed)
+    }
+
+    /// Rewrites the log from memory if another process has removed or changed it. Blocks.
+    pub(crate) fn repair(&self) -> io::Result<()> {
+        self.0.repair(&mut held(&self.0.journal))
+    }
+}
+
+impl Shared {
+    fn repair(&self, journal: &mut Journal) -> io::Result<()> {
+        if !journal.needs_repair() {
+            return Ok(());
+        }
+        tracing::warn!("the cluster log in {} was removed or changed; rewriting it from memory", self.folder.display());
+        create_folder(&self.folder)?;
+        // The lock may be on a directory that was removed.
+        let mut lock = held(&self.lock);
+        *lock = None;
+        *lock = Some(lock_folder(&self.folder)?);
+        let mut copy = held(&self.log).clone();
+        journal.repair(&mut copy)
+    }
+}
+
+/// The size with which an entry counts towards a batch.
+fn batch_bytes(entry: &LogEntry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(Entry::Configure { revision, .. })
+            if element_count(&revision.configuration) > ELEMENTS_MEASURED_MAX =>
+        {
+            BATCH_BYTES_MAX
+        }
+        _ => serde_json::to_vec(entry).map_or(0, |text| text.len()),
     }
 }
 
@@ -85,7 +134,7 @@ impl RaftLogReader<Types> for LogStore {
         for (_, entry) in log.entries.range(start..end.max(start)) {
             // One is sent in any case; how long it is matters only if there are more.
             if end - start > 1 {
-                bytes += serde_json::to_vec(entry).map_or(0, |text| text.len());
+                bytes += batch_bytes(entry);
             }
             if bytes > BATCH_BYTES_MAX && !batch.is_empty() {
                 break;

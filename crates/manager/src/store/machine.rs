@@ -3,21 +3,26 @@
 //! The state itself is in memory: after a start it is built again from the last picture and the entries behind it that are known to be
 //! agreed. Whoever wants to know it is told after each batch of entries.
 
+use std::collections::BTreeSet;
 use std::io::{self, Cursor};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
     EmptyNode, EntryPayload, ErrorSubject, ErrorVerb, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
     StorageError, StoredMembership,
 };
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
-use super::{StoreError, Types, held, record, replace};
+use super::snapshot::{Image, SnapshotFile};
+use super::{StoreError, Types, from_json, held};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
+
+/// The pause before a snapshot that could not be written is tried again.
+const SAVE_RETRY: Duration = Duration::from_secs(2);
 
 /// An entry that was followed, and whether it has changed anything.
 #[derive(Clone, Debug)]
@@ -48,25 +53,6 @@ impl Listeners {
     }
 }
 
-/// A state as text, and what it is the state of.
-type Picture = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
-
-/// What a picture begins with.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct Caption {
-    /// Whose it is: a member that was taken in anew has another number, and nothing to do with older pictures.
-    number: u64,
-    meta: SnapshotMeta<u64, EmptyNode>,
-}
-
-/// The one file that has a picture. A picture may be finished after a later one has come from the leader.
-#[derive(Clone, Debug)]
-struct Gallery {
-    path: PathBuf,
-    number: u64,
-    latest: Arc<Mutex<Option<LogId<u64>>>>,
-}
-
 /// How far the state is.
 #[derive(Clone, Debug, Default)]
 struct Place {
@@ -82,30 +68,32 @@ pub(crate) struct Machine {
     /// The index of the last entry that the state has followed; told after the state.
     index: watch::Sender<Option<u64>>,
     listeners: Listeners,
-    gallery: Gallery,
+    file: Arc<SnapshotFile>,
 }
 
 impl Machine {
     /// The state as the last picture has it. The log begins after `purged`, so there must be one as late as that.
     pub(super) fn open(folder: &Path, number: u64, purged: Option<LogId<u64>>) -> Result<Self, StoreError> {
-        let path = folder.join("snapshot");
-        let gallery = Gallery { path: path.clone(), number, latest: Arc::default() };
+        let file = Arc::new(SnapshotFile::new(folder, number));
         let machine = Self {
             place: Arc::default(),
             state: watch::Sender::default(),
             index: watch::Sender::default(),
             listeners: Listeners::default(),
-            gallery: gallery.clone(),
+            file: Arc::clone(&file),
         };
-        let damaged = |what: String| StoreError::Damaged { path: path.display().to_string(), what };
-        let picture = gallery.read().map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => damaged(error.to_string()),
-            _ => StoreError::at(&path, "read")(error),
-        })?;
-        if let Some((meta, data)) = picture {
-            *held(&gallery.latest) = meta.last_log_id;
-            let state = serde_json::from_slice(&data).map_err(|error| damaged(error.to_string()))?;
-            machine.show(&meta, state);
+        let damaged = |what: String| StoreError::Damaged { path: file.path.display().to_string(), what };
+        let image = match file.load() {
+            Ok(image) => image,
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => {
+                return Err(StoreError::at(&file.path, "read")(error));
+            }
+            // The log still has every entry.
+            Err(_) if purged.is_none() => None,
+            Err(error) => return Err(damaged(error.to_string())),
+        };
+        if let Some((meta, data)) = image.as_deref() {
+            machine.show(meta, from_json(data).map_err(|error| damaged(error.to_string()))?);
         }
         if machine.place().last < purged {
             return Err(damaged("the log goes on after a later state".into()));
@@ -128,6 +116,21 @@ impl Machine {
         self.index.subscribe()
     }
 
+    /// Removes old revisions of the configuration from the history. No log entry's result depends on them.
+    pub(crate) fn drop_revisions(&self, numbers: &BTreeSet<u64>) {
+        self.state.send_modify(|state| Arc::make_mut(state).revisions.retain(|it| !numbers.contains(&it.number)));
+    }
+
+    /// Rewrites the snapshot from memory if another process has removed or changed it. Blocks.
+    pub(crate) fn repair(&self) -> io::Result<()> {
+        self.file.repair()
+    }
+
+    /// Refuses all further writes.
+    pub(crate) fn close(&self) {
+        self.file.close();
+    }
+
     fn place(&self) -> Place {
         held(&self.place).clone()
     }
@@ -142,35 +145,6 @@ impl Machine {
     fn show(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
         let place = Place { last: meta.last_log_id, membership: meta.last_membership.clone() };
         self.tell(place, Arc::new(state));
-    }
-}
-
-impl Gallery {
-    fn read(&self) -> io::Result<Option<Picture>> {
-        let bytes = match std::fs::read(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
-        let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
-        let records = record::decode(&bytes).map_err(|damage| invalid(&damage.to_string()))?;
-        // It was whole when it got its name.
-        let [caption, data] = records.payloads[..] else { return Err(invalid("it is not whole")) };
-        let caption: Caption = serde_json::from_slice(caption)?;
-        Ok((caption.number == self.number).then(|| (caption.meta, data.to_vec())))
-    }
-
-    /// Keeps a picture, unless there is a later one.
-    fn keep(&self, meta: &SnapshotMeta<u64, EmptyNode>, data: &[u8]) -> io::Result<()> {
-        let mut latest = held(&self.latest);
-        if *latest > meta.last_log_id {
-            return Ok(());
-        }
-        let caption = Caption { number: self.number, meta: meta.clone() };
-        let mut bytes = record::encode(&serde_json::to_vec(&caption)?);
-        bytes.extend(record::encode(data));
-        replace(&self.path, &bytes)?;
-        *latest = meta.last_log_id;
-        Ok(())
     }
 }
 
@@ -191,20 +165,33 @@ async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 
 pub(crate) struct Painter {
     meta: SnapshotMeta<u64, EmptyNode>,
     state: Arc<ClusterState>,
-    gallery: Gallery,
+    file: Arc<SnapshotFile>,
 }
 
 impl RaftSnapshotBuilder<Types> for Painter {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
-        let (meta, state, gallery) = (self.meta.clone(), Arc::clone(&self.state), self.gallery.clone());
-        let work = move || {
-            let data = serde_json::to_vec(&*state)?;
-            gallery.keep(&meta, &data)?;
-            Ok(data)
-        };
-        let data = aside(work).await.map_err(failed(ErrorVerb::Write))?;
-        Ok(Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(data)) })
+        let state = Arc::clone(&self.state);
+        let data = aside(move || Ok(serde_json::to_vec(&*state)?)).await.map_err(failed(ErrorVerb::Write))?;
+        let image = Arc::new((self.meta.clone(), data));
+        // An error would stop Raft. The log is not purged before this returns, so waiting for free space loses nothing.
+        for attempt in 0_u64.. {
+            let (file, image) = (Arc::clone(&self.file), Arc::clone(&image));
+            match aside(move || file.save(&image)).await {
+                Ok(()) => break,
+                Err(error) if self.file.is_closed() => return Err(failed(ErrorVerb::Write)(error)),
+                Err(error) if attempt == 0 => {
+                    tracing::warn!("cannot write {}, and will keep trying: {error}", self.file.path.display());
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(SAVE_RETRY).await;
+        }
+        Ok(snapshot_of(&image))
     }
+}
+
+fn snapshot_of((meta, data): &Image) -> Snapshot<Types> {
+    Snapshot { meta: meta.clone(), snapshot: Box::new(Cursor::new(data.clone())) }
 }
 
 impl RaftStateMachine<Types> for Machine {
@@ -250,7 +237,7 @@ impl RaftStateMachine<Types> for Machine {
         let Place { last, membership } = self.place();
         let snapshot_id = last.map_or_else(|| "0".to_owned(), |last| last.to_string());
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership, snapshot_id };
-        Painter { meta, state: Arc::clone(&self.state.borrow()), gallery: self.gallery.clone() }
+        Painter { meta, state: Arc::clone(&self.state.borrow()), file: Arc::clone(&self.file) }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
@@ -262,11 +249,10 @@ impl RaftStateMachine<Types> for Machine {
         meta: &SnapshotMeta<u64, EmptyNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        let (kept, gallery) = (meta.clone(), self.gallery.clone());
+        let (image, file) = (Arc::new((meta.clone(), snapshot.into_inner())), Arc::clone(&self.file));
         let work = move || {
-            let data = snapshot.into_inner();
-            let state = serde_json::from_slice(&data)?;
-            gallery.keep(&kept, &data)?;
+            let state = from_json(&image.1)?;
+            file.save(&image)?;
             Ok(state)
         };
         let state = aside(work).await.map_err(failed(ErrorVerb::Write))?;
@@ -275,8 +261,6 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
-        let gallery = self.gallery.clone();
-        let picture = aside(move || gallery.read()).await.map_err(failed(ErrorVerb::Read))?;
-        Ok(picture.map(|(meta, data)| Snapshot { meta, snapshot: Box::new(Cursor::new(data)) }))
+        Ok(self.file.latest().as_deref().map(snapshot_of))
     }
 }

@@ -1,25 +1,31 @@
 //! What a member remembers of the cluster's log, safe against crashes, full disks and restored backups.
 //!
-//! In its folder are `log` (votes, entries, what is known to be agreed: see `journal`) and `snapshot` (the state up to some entry). A
-//! store may never go back to what it was: a member that has forgotten a promise can undo what the others have agreed on.
-//! So a store that is damaged, or is not where it was written, is refused; its member asks to be taken in anew.
+//! The directory holds `log` (votes, entries and the commit position), `log-end` (the log's length) and `snapshot` (the state up
+//! to some entry). A store must never go back in time: a member that has forgotten a vote or an entry can undo what the others
+//! have committed. While the daemon runs, files that are removed or changed are rewritten from memory. At the start, a store that
+//! is damaged, cut short or copied is refused, and its member rejoins under a new number.
 
+mod end_mark;
 mod folder;
 mod journal;
 mod log;
 mod machine;
 mod record;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vote};
+use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+use end_mark::{EndMark, Found as Mark};
 pub(crate) use folder::{FolderLock, create as create_folder, lock as lock_folder, remove, replace};
 pub(crate) use journal::Head;
 use journal::{Change, Journal, Log, LogEntry};
@@ -111,6 +117,9 @@ pub(crate) struct Store {
 /// What the parts that raft owns share.
 #[derive(Debug)]
 struct Shared {
+    folder: PathBuf,
+    /// [`Journal::is_large`], for readers that must not wait for a write.
+    is_large: AtomicBool,
     /// Taken before `log`, and for as long as a write takes.
     journal: Mutex<Journal>,
     log: Mutex<Log>,
@@ -140,7 +149,17 @@ impl Store {
     /// There is none, or it cannot be read.
     pub(crate) fn head(folder: &Path) -> Result<Head, StoreError> {
         let _lock = claim(folder)?;
-        Ok(Journal::open(&folder.join("log"))?.1.head)
+        Ok(read_log(folder)?.1.head)
+    }
+
+    /// The voter-set epoch in which this member last took part, if its store is lost or damaged and the epoch is certain.
+    pub(crate) fn epoch_of_lost_store(folder: &Path) -> Option<Charter> {
+        let _lock = claim(folder).ok()?;
+        let opened = read_log(folder).and_then(|(_, log)| Machine::open(folder, log.head.number, log.purged));
+        match (opened, EndMark::read(&folder.join("log"))) {
+            (Err(StoreError::Damaged { .. } | StoreError::Missing { .. }), Ok(Mark::Valid(mark))) => Some(mark.charter),
+            _ => None,
+        }
     }
 
     /// Opens a store for a daemon that starts, and counts the start.
@@ -149,10 +168,12 @@ impl Store {
     /// It must not be used.
     pub(crate) fn open(folder: &Path, cluster: &str) -> Result<Self, StoreError> {
         let (lock, path) = (claim(folder)?, folder.join("log"));
-        let (mut journal, mut log) = Journal::open(&path)?;
+        let (mut journal, mut log) = read_log(folder)?;
         if log.head.cluster != cluster {
             return Err(StoreError::Foreign { path: path.display().to_string() });
         }
+        let machine = Machine::open(folder, log.head.number, log.purged)?;
+        journal.activate(log.head.charter).map_err(StoreError::at(&path, "write"))?;
         let counter = log.head.starts.last().map_or(0, |start| start.counter) + 1;
         let random = random_u64().map_err(StoreError::at(&path, "find a random number for"))?;
         let start = vec![Change::Start(Incarnation { counter, random })];
@@ -164,8 +185,7 @@ impl Store {
             true => Vote { committed: false, ..vote },
             false => vote,
         });
-        let machine = Machine::open(folder, log.head.number, log.purged)?;
-        Ok(Self::new(lock, journal, log, machine))
+        Ok(Self::new(folder, lock, journal, log, machine))
     }
 
     /// Opens a store again for a daemon that goes on, with the state that it has, and makes its member the only voter of a new history.
@@ -181,7 +201,8 @@ impl Store {
         machine: Machine,
     ) -> Result<Self, StoreError> {
         let (lock, path) = (claim(folder)?, folder.join("log"));
-        let (mut journal, mut log) = Journal::open(&path)?;
+        let (mut journal, mut log) = read_log(folder)?;
+        journal.activate(log.head.charter).map_err(StoreError::at(&path, "write"))?;
         if log.head.charter != charter {
             let last = log.last();
             let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
@@ -192,12 +213,18 @@ impl Store {
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
             changes.into_iter().for_each(|change| log.follow(change));
         }
-        Ok(Self::new(lock, journal, log, machine))
+        Ok(Self::new(folder, lock, journal, log, machine))
     }
 
-    fn new(lock: FolderLock, journal: Journal, log: Log, machine: Machine) -> Self {
+    fn new(folder: &Path, lock: FolderLock, journal: Journal, log: Log, machine: Machine) -> Self {
         let head = log.head.clone();
-        let shared = Shared { journal: Mutex::new(journal), log: Mutex::new(log), lock: Mutex::new(Some(lock)) };
+        let shared = Shared {
+            folder: folder.to_owned(),
+            is_large: journal.is_large().into(),
+            journal: Mutex::new(journal),
+            log: Mutex::new(log),
+            lock: Mutex::new(Some(lock)),
+        };
         Self { log: LogStore::new(Arc::new(shared)), machine, head }
     }
 }
@@ -211,6 +238,22 @@ fn alone(number: u64, term: u64, index: u64, entries: Vec<Entry>) -> Vec<Change>
     let append = |(index, payload)| Change::Append(LogEntry { log_id: LogId::new(leader, index), payload });
     let vote = Change::Vote(Vote::new(term + 1, number));
     std::iter::once(vote).chain((index..).zip(payloads).map(append)).collect()
+}
+
+/// Reads a log that has every record that was ever durable.
+fn read_log(folder: &Path) -> Result<(Journal, Log), StoreError> {
+    let (journal, log) = Journal::open(&folder.join("log"))?;
+    journal.check_length()?;
+    Ok((journal, log))
+}
+
+/// Parses JSON that a member has written, without a limit on nesting. Release 0.1.0 accepts rules that nest deeper than
+/// `serde_json` parses by default, and a stored configuration must always load.
+pub(crate) fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    parser.disable_recursion_limit();
+    let value = T::deserialize(&mut parser)?;
+    parser.end().map(|()| value)
 }
 
 fn claim(folder: &Path) -> Result<FolderLock, StoreError> {

@@ -18,7 +18,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"smRC");
 const HEADER_SIZE: usize = 16;
 
 /// What disks write whole.
-const SECTOR_SIZE: usize = 512;
+pub(super) const SECTOR_SIZE: usize = 512;
 
 /// A record that was whole once, and is not as it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

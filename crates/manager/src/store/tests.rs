@@ -166,3 +166,120 @@ fn who_led_before_a_restart_has_to_be_elected_again() {
         log.close();
     }
 }
+
+fn is_damaged(folder: &Path) -> bool {
+    matches!(Store::head(folder), Err(StoreError::Damaged { .. }))
+}
+
+#[test]
+fn log_that_lost_durable_records_is_refused_and_its_epoch_stays_known() {
+    let (folder, path, steps) = history();
+    let whole = fs::read(&path).unwrap();
+    assert!(!is_damaged(folder.path()));
+    assert_eq!(Store::epoch_of_lost_store(voted().path()), None, "an intact store is not lost");
+    for cut in 0..whole.len() - 16 {
+        fs::write(&path, &whole[..cut]).unwrap();
+        assert!(is_damaged(folder.path()), "cut at {cut}");
+    }
+    let mut zeroed = whole.clone();
+    zeroed[usize::try_from(steps[1].0).unwrap()..].fill(0);
+    fs::write(&path, zeroed).unwrap();
+    assert!(is_damaged(folder.path()));
+    let epoch = Some(Charter { number: 2, random: 5 });
+    assert_eq!(Store::epoch_of_lost_store(folder.path()), epoch);
+    fs::remove_file(&path).unwrap();
+    assert_eq!(Store::epoch_of_lost_store(folder.path()), epoch);
+
+    let copy = tempfile::tempdir().unwrap();
+    fs::copy(folder.path().join("log-end"), copy.path().join("log-end")).unwrap();
+    assert_eq!(Store::epoch_of_lost_store(copy.path()), None, "a copy of the mark may be old");
+}
+
+/// A closed store with one vote.
+fn voted() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    Store::create(folder.path(), head(), Vec::new()).unwrap();
+    run(Store::open(folder.path(), "cluster").unwrap().log.save_vote(&Vote::new(7, 2))).unwrap();
+    folder
+}
+
+fn stored_vote(folder: &Path) -> Option<Vote<u64>> {
+    run(Store::open(folder, "cluster").unwrap().log.read_vote()).unwrap()
+}
+
+fn append_bytes(path: &Path, bytes: &[u8]) {
+    std::io::Write::write_all(&mut fs::File::options().append(true).open(path).unwrap(), bytes).unwrap();
+}
+
+#[test]
+fn records_past_the_end_mark_are_kept_if_complete_and_dropped_if_torn() {
+    let folder = voted();
+    // As after a crash between the two writes, or after release 0.1.0 has used the store.
+    let vote = record::encode(&serde_json::to_vec(&[Change::Vote(Vote::new(8, 2))]).unwrap());
+    append_bytes(&folder.path().join("log"), &vote[..20]);
+    assert_eq!(stored_vote(folder.path()), Some(Vote::new(7, 2)));
+    append_bytes(&folder.path().join("log"), &vote);
+    assert_eq!(stored_vote(folder.path()), Some(Vote::new(8, 2)));
+}
+
+#[test]
+fn damaged_end_mark_is_replaced_unless_the_log_is_incomplete_too() {
+    let folder = voted();
+    let (log, mark) = (folder.path().join("log"), folder.path().join("log-end"));
+    fs::remove_file(&mark).unwrap();
+    assert_eq!(stored_vote(folder.path()), Some(Vote::new(7, 2)));
+    fs::write(&mark, "x").unwrap();
+    assert_eq!(stored_vote(folder.path()), Some(Vote::new(7, 2)));
+    fs::write(&mark, "x").unwrap();
+    append_bytes(&log, b"smRC");
+    assert!(is_damaged(folder.path()) && is_damaged(folder.path()));
+}
+
+#[test]
+fn open_log_has_space_reserved_past_its_end() {
+    let folder = voted();
+    let file = fs::metadata(folder.path().join("log")).unwrap();
+    assert!(std::os::unix::fs::MetadataExt::blocks(&file) * 512 >= file.len() + (512 << 10), "{file:?}");
+}
+
+#[test]
+fn open_store_is_rewritten_from_memory_after_its_files_are_removed_or_cut() {
+    use openraft::RaftSnapshotBuilder;
+    use openraft::storage::RaftStateMachine;
+    let faults: [fn(&Path); 4] = [
+        |folder| fs::remove_dir_all(folder).unwrap(),
+        |folder| fs::write(folder.join("log"), "smRC").unwrap(),
+        |folder| fs::remove_file(folder.join("log-end")).unwrap(),
+        |folder| fs::write(folder.join("snapshot"), "").unwrap(),
+    ];
+    for fault in faults {
+        let folder = voted();
+        let mut store = Store::open(folder.path(), "cluster").unwrap();
+        run(async {
+            store.log.blocking_append([entry(1, 0), entry(1, 1)]).await.unwrap();
+            store.machine.apply([entry(1, 0)]).await.unwrap();
+            store.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+            store.log.purge(log_id(1, 0)).await.unwrap();
+            fault(folder.path());
+            store.log.blocking_append([entry(1, 2)]).await.unwrap();
+        });
+        store.machine.repair().unwrap();
+        assert!(matches!(Store::open(folder.path(), "cluster"), Err(StoreError::InUse { .. })));
+        store.log.close();
+        assert_eq!(stored_vote(folder.path()), Some(Vote::new(7, 2)));
+        assert_eq!(look(folder.path()).unwrap().entries, [entry(1, 1), entry(1, 2)]);
+    }
+}
+
+#[test]
+fn stored_rule_that_nests_deeper_than_the_json_default_loads() {
+    use shimai_cluster::configuration::Configuration;
+    let rule = "( defined a or defined b and ".repeat(32) + "defined c" + &" )".repeat(32);
+    let text = format!("resource create x Dummy\nconstraint location x rule score=1 {rule}");
+    let configuration = shimai_cluster::words::load(&Configuration::default(), &text).unwrap().configuration;
+    let (at, by, sentence) = (shimai_cluster::status::Moment(0), String::new(), String::new());
+    let revision = shimai_cluster::state::Revision { number: 0, at, by, sentence, configuration };
+    let folder = tempfile::tempdir().unwrap();
+    Store::create(folder.path(), head(), vec![Entry::Configure { from: 0, revision }]).unwrap();
+    assert_eq!(look(folder.path()).unwrap().entries.len(), 2);
+}

@@ -1,0 +1,106 @@
+//! The file `snapshot`: the cluster state up to some log entry.
+//!
+//! The latest snapshot is also kept in memory. It is sent to other members from there, and the file is rewritten from there if
+//! another process removes or changes it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use openraft::{EmptyNode, SnapshotMeta};
+use serde::{Deserialize, Serialize};
+
+use super::folder::Stamp;
+use super::{held, record, replace};
+
+/// A serialized state, and the log position that it belongs to.
+pub(super) type Image = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
+
+/// The first record of the file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Header {
+    /// The member's number. A member that has rejoined has a new one, and ignores older snapshots.
+    number: u64,
+    meta: SnapshotMeta<u64, EmptyNode>,
+}
+
+/// The snapshot file of one member.
+#[derive(Debug)]
+pub(super) struct SnapshotFile {
+    pub(super) path: PathBuf,
+    number: u64,
+    /// Taken before `latest`, and for as long as a write takes.
+    writer: Mutex<Writer>,
+    latest: Mutex<Option<Arc<Image>>>,
+}
+
+#[derive(Debug, Default)]
+struct Writer {
+    stamp: Option<Stamp>,
+    is_closed: bool,
+}
+
+impl SnapshotFile {
+    pub(super) fn new(folder: &Path, number: u64) -> Self {
+        Self { path: folder.join("snapshot"), number, writer: Mutex::default(), latest: Mutex::default() }
+    }
+
+    /// Reads the file. Damage is reported as [`io::ErrorKind::InvalidData`].
+    pub(super) fn load(&self) -> io::Result<Option<Arc<Image>>> {
+        held(&self.writer).stamp = Stamp::of(&self.path);
+        let bytes = match std::fs::read(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            bytes => bytes?,
+        };
+        let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
+        let records = record::decode(&bytes).map_err(|damage| invalid(&damage.to_string()))?;
+        // The file was complete before it was renamed, so a missing record is damage.
+        let [header, data] = records.payloads[..] else { return Err(invalid("it is not whole")) };
+        let header: Header = serde_json::from_slice(header)?;
+        *held(&self.latest) = (header.number == self.number).then(|| Arc::new((header.meta, data.to_vec())));
+        Ok(self.latest())
+    }
+
+    pub(super) fn latest(&self) -> Option<Arc<Image>> {
+        held(&self.latest).clone()
+    }
+
+    /// Stores a snapshot, unless a later one has arrived from the leader meanwhile.
+    pub(super) fn save(&self, image: &Arc<Image>) -> io::Result<()> {
+        let mut writer = held(&self.writer);
+        if self.latest().is_some_and(|latest| latest.0.last_log_id > image.0.last_log_id) {
+            return Ok(());
+        }
+        self.write(&mut writer, image)?;
+        *held(&self.latest) = Some(Arc::clone(image));
+        Ok(())
+    }
+
+    /// Rewrites the file if another process has removed or changed it.
+    pub(super) fn repair(&self) -> io::Result<()> {
+        let mut writer = held(&self.writer);
+        let Some(latest) = self.latest().filter(|_| writer.stamp != Stamp::of(&self.path)) else { return Ok(()) };
+        tracing::warn!("{} was removed or changed; rewriting it from memory", self.path.display());
+        self.write(&mut writer, &latest)
+    }
+
+    /// Waits for a write in progress and refuses later ones, which could overwrite the snapshot of the next store.
+    pub(super) fn close(&self) {
+        held(&self.writer).is_closed = true;
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        held(&self.writer).is_closed
+    }
+
+    fn write(&self, writer: &mut Writer, (meta, data): &Image) -> io::Result<()> {
+        if writer.is_closed {
+            return Err(io::Error::other("the cluster store is closed"));
+        }
+        let mut bytes = record::encode(&serde_json::to_vec(&Header { number: self.number, meta: meta.clone() })?);
+        bytes.extend(record::encode(data));
+        replace(&self.path, &bytes)?;
+        writer.stamp = Stamp::of(&self.path);
+        Ok(())
+    }
+}
