@@ -143,7 +143,7 @@ pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
 fn absence(node: &Node) -> String {
     let unknown =
         "the manager of this node does not run, or waits for a majority to take it in anew; the daemon's log says why";
-    alone::warning(node).unwrap_or_else(|| unknown.to_owned())
+    alone::warning(node).or_else(|| node.recovery.trouble()).unwrap_or_else(|| unknown.to_owned())
 }
 
 async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) -> Result<String, Problem> {

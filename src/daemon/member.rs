@@ -1,39 +1,28 @@
-//! This node's life as a member: its manager begins with the daemon, and begins anew when its store does not count any more.
+//! Starts and stops this node's cluster manager.
 //!
-//! ```text
-//! start ─▶ takes part ─▶ left behind, or found forgetful ─▶ all stops here ─┐
-//!   │  ▲                                                                    │
-//!   │  └─ a majority takes it in, with an empty log and no vote yet ◀───────┤
-//!   └─▶ the store is damaged, or a copy ────────────────────────────────────┘
-//! ```
-//!
-//! Not here: what people type (`cluster`).
+//! Not here: the commands (`cluster`), restarting the manager after its store has failed (`member_recovery`).
 
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::unbounded_channel;
 
+use super::member_recovery::{self, Stage};
 use super::node::{Ending, Node};
 use super::problem::Problem;
 use super::server::Out;
-use super::{operate, rollout, tenure};
+use super::{member_backup, operate, rollout, tenure};
 use crate::cluster::grants::Timing;
-use crate::cluster::timeline::words;
 use crate::cluster::words::Hazard;
-use crate::io::{date::date, files, stack};
+use crate::io::{files, stack};
 use crate::manager::agents::Host;
 use crate::manager::consensus::{self, StartError};
-use crate::manager::joining::{self, StoreError};
+use crate::manager::joining::StoreError;
 use crate::manager::{Manager, Settings};
-
-/// How long to wait before others are asked again to let this node come back.
-const AGAIN: Duration = Duration::from_secs(2);
 
 /// What the member has to know without its log.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -50,7 +39,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    const FILE: &str = "listen.json";
+    pub(super) const FILE: &str = "listen.json";
 
     pub(super) fn read(node: &Node) -> Result<Self, Problem> {
         let path = folder(node).join(Self::FILE);
@@ -73,37 +62,60 @@ pub(super) fn folder(node: &Node) -> PathBuf {
     node.state_dir().join("cluster")
 }
 
-/// Whether this node belongs to a cluster.
+/// Whether this node belongs to a cluster. One whose log is missing still does, and rejoins.
 pub(super) fn is_one(node: &Node) -> bool {
-    folder(node).join("log").exists()
+    let exists = |name: &str| match std::fs::metadata(folder(node).join(name)) {
+        Ok(_) => true,
+        Err(error) => error.raw_os_error() == Some(nix::errno::Errno::EIO as i32),
+    };
+    // Both files of the store are written after a join has succeeded, and so are the other members' addresses.
+    exists("log") || exists("log-end") || Notes::read(node).is_ok_and(|notes| !notes.others.is_empty())
 }
 
-/// Comes before the member's store, which makes a member: whatever interrupts us, a member finds its notes. Who is one already keeps them.
+/// Writes the notes before `cluster init` or `join` creates the store, so that an interrupted member finds them.
 pub(super) fn prepare(node: &Node, listen: &[SocketAddr], is_tight: bool) -> Result<(), Problem> {
     refuse_replicated_store(node)?;
-    if is_one(node) { Ok(()) } else { Notes { listen: listen.to_vec(), is_tight, ..Notes::default() }.write(node) }
-}
-
-/// Begins the manager, if this node belongs to a cluster.
-pub(super) async fn begin(node: &Arc<Node>) -> Result<(), Problem> {
-    if is_one(node) {
-        let (node, manager) = (Arc::clone(node), start(node).await?.as_ref().map(Arc::downgrade));
-        tokio::spawn(async move {
-            if let Err(problem) = take_part(&node, manager).await {
-                tracing::error!("this node takes no part in its cluster: {problem}");
-            }
-        });
+    let folder = folder(node);
+    if folder.join("log").exists() {
+        return Ok(());
     }
-    Ok(())
+    if is_one(node) && ["member.key", "member.pem", "authority.pem"].iter().all(|name| folder.join(name).exists()) {
+        let sentence =
+            "this node belongs to a cluster, and is waiting to get its log back from the other members".into();
+        return Err(Problem::Cluster { sentence, is_usage: false, next: Some("status".into()) });
+    }
+    node.recovery.next_turn();
+    for name in [member_backup::FILE, "log-end"] {
+        // If the directory is not writable, writing the notes reports it.
+        let _ = std::fs::remove_file(folder.join(name));
+    }
+    Notes { listen: listen.to_vec(), is_tight, ..Notes::default() }.write(node)
 }
 
-/// `None`: its store must not be used.
-async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
+/// Starts the manager, if this node belongs to a cluster. If its store cannot be used, it is started when that changes.
+pub(super) async fn begin(node: &Arc<Node>) -> Result<(), Problem> {
+    if !is_one(node) {
+        return Ok(());
+    }
+    let turn = node.recovery.next_turn();
+    // A failure here shows again when the manager starts.
+    let _ = member_recovery::repair_files(node, turn, false);
+    let stage = start(node).await?;
+    let result = if let Stage::Unusable(why) = &stage { Err(failed(why.clone())) } else { Ok(()) };
+    tokio::spawn(member_recovery::supervise(Arc::clone(node), turn, stage));
+    result
+}
+
+/// Tries once to start the manager. An error is a refusal that has nothing to do with the state of the store.
+pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
     // Who asks meanwhile waits, and is not told that there is no manager.
     let mut place = node.manager.write().await;
     let folder = folder(node);
     refuse_replicated_store(node)?;
-    let Notes { listen, is_tight, alone, .. } = Notes::read(node)?;
+    let Notes { listen, is_tight, alone, .. } = match Notes::read(node) {
+        Ok(notes) => notes,
+        Err(problem) => return Ok(Stage::Unusable(problem.to_string())),
+    };
     if !alone.is_empty() || *node.ending.borrow() != Ending::No {
         return Err(failed("a volume is served here past the cluster, or the daemon ends".into()));
     }
@@ -134,67 +146,37 @@ async fn start(node: &Arc<Node>) -> Result<Option<Arc<Manager>>, Problem> {
     };
     let settings = Settings { folder, listen, patience, timing, host };
     let manager = match Manager::start(settings, errands, words, rollouts).await {
+        Ok(manager) => Arc::new(manager),
+        Err(StartError::Store(StoreError::Missing { path })) => {
+            return Ok(Stage::Damaged(format!("{path} is missing")));
+        }
         Err(StartError::Store(error @ (StoreError::Damaged { .. } | StoreError::Copied { .. }))) => {
-            tracing::error!("{error}");
-            return Ok(None);
+            return Ok(Stage::Damaged(error.to_string()));
         }
-        started => started.map_err(|error| failed(error.to_string()))?,
+        Err(error @ (StartError::Store(_) | StartError::Identity(_) | StartError::Log(_))) => {
+            return Ok(Stage::Unusable(error.to_string()));
+        }
+        Err(error) => return Err(failed(error.to_string())),
     };
-    tokio::spawn(tenure::follow(Arc::clone(node), orders, heard));
+    // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
+    let (runtime, orders) = (tokio::runtime::Handle::current(), tenure::follow(Arc::clone(node), orders, heard));
+    let thread = std::thread::Builder::new().name("volume-orders".to_owned()).spawn(move || runtime.block_on(orders));
+    if let Err(source) = thread {
+        manager.stop().await;
+        return Err(Problem::System { action: "start a thread for the cluster manager".into(), source });
+    }
     tokio::spawn(rollout::follow(Arc::downgrade(node), asked));
-    let manager = Arc::new(manager);
-    *place = Some(Arc::clone(&manager));
-    Ok(Some(manager))
+    Ok(Stage::Running(Arc::downgrade(place.insert(manager))))
 }
 
-/// Ends when somebody ends the manager.
-async fn take_part(node: &Arc<Node>, mut manager: Option<Weak<Manager>>) -> Result<(), Problem> {
-    loop {
-        if let Some(manager) = manager {
-            let Some(manager) = until_superseded(node, &manager).await else { return Ok(()) };
-            tracing::warn!("the cluster has gone on without this node's log, so it begins anew");
-            if manager.retire().await {
-                manager.stand_down().await;
-            }
-            drop(manager);
-            end(node).await?;
-        }
-        while let Err(error) = joining::rejoin(&folder(node), &Notes::read(node)?.others, None).await {
-            tracing::warn!("this node cannot take part in its cluster yet: {error}");
-            tokio::time::sleep(AGAIN).await;
-        }
-        manager = start(node).await?.as_ref().map(Arc::downgrade);
-    }
-}
-
-/// Notes meanwhile where the others are, and logs what happens. `None`: the manager has ended.
-async fn until_superseded(node: &Node, manager: &Weak<Manager>) -> Option<Arc<Manager>> {
-    let ways = |manager: Arc<Manager>| (manager.consensus().is_superseded(), manager.consensus().state());
-    let (mut superseded, mut state) = manager.upgrade().map(ways)?;
-    let mut noted = Vec::new();
-    let mut told = state.borrow().timeline.last();
-    loop {
-        let latest = Arc::clone(&state.borrow_and_update());
-        for it in latest.timeline.after(std::mem::replace(&mut told, latest.timeline.last())) {
-            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it));
-        }
-        let others = latest.members.iter().filter(|(name, _)| *name != node.name());
-        let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();
-        if others != noted {
-            noted.clone_from(&others);
-            if let Err(problem) = Notes::read(node).and_then(|notes| Notes { others, ..notes }.write(node)) {
-                tracing::warn!("it is not noted where the other members are: {problem}");
-            }
-        }
-        tokio::select! {
-            is_over = superseded.wait_for(|is_superseded| *is_superseded) => return is_over.ok().and(manager.upgrade()),
-            changed = state.changed() => changed.ok()?,
-        }
-    }
-}
-
-/// Ends the manager, and brings down the volumes that it has looked after: they would wait for it.
+/// Stops the manager for good, and brings down its volumes.
 pub(super) async fn end(node: &Arc<Node>) -> Result<(), Problem> {
+    node.recovery.next_turn();
+    stop(node).await
+}
+
+/// Stops the manager, and brings down its volumes, which would otherwise wait for it.
+pub(super) async fn stop(node: &Arc<Node>) -> Result<(), Problem> {
     let manager = node.manager.write().await.take();
     if let Some(manager) = manager {
         manager.stop().await;

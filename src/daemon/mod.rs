@@ -33,6 +33,8 @@ mod life;
 mod log_filter;
 mod lookout;
 mod member;
+mod member_backup;
+mod member_recovery;
 mod nbd_ports;
 mod node;
 mod node_ids;

@@ -23,6 +23,7 @@ use super::certificates::Certificates;
 use super::files;
 use super::life::Lives;
 use super::lookout::Lookout;
+use super::member_recovery::Recovery;
 use super::nbd_ports::{self, NbdPorts};
 use super::node_ids;
 use super::problem::Problem;
@@ -53,6 +54,8 @@ pub(super) struct Node {
     managed: Mutex<BTreeMap<String, Charge>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
+    /// What restarts the manager after its store has failed.
+    pub(super) recovery: Recovery,
     /// Whose turn it is to bring which resource up or down.
     pub(super) lives: Lives,
     pub(super) lookout: Lookout,
@@ -95,6 +98,7 @@ impl Node {
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
             manager: Arc::default(),
+            recovery: Recovery::default(),
             lives: Lives::default(),
             lookout: Lookout::default(),
             nbd_ports: NbdPorts::default(),

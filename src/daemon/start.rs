@@ -103,7 +103,11 @@ fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
 fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
     let advice = || format!("the state directory {} cannot be used; give another one by --state-dir", path.display());
     DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(advice)?;
-    access(path, AccessFlags::W_OK | AccessFlags::X_OK).with_context(advice)
+    match access(path, AccessFlags::W_OK | AccessFlags::X_OK) {
+        // A member reports this in its status, and starts its manager when the directory is writable again.
+        Err(nix::errno::Errno::EROFS) if path.join("cluster").exists() => Ok(()),
+        usable => usable.with_context(advice),
+    }
 }
 
 /// Whose parent ends is told to end too, in order.
@@ -140,6 +144,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("control")
+        .thread_stack_size(crate::cluster::limits::STACK_BYTES)
         .enable_all()
         .build()
         .context("cannot start the control threads")?;

@@ -1,0 +1,232 @@
+//! Keeps this node a member when its cluster store fails, is damaged, or no longer counts.
+//!
+//! ```text
+//!            ┌─────────── the store opens ◀────────────┐
+//!            ▼                                         │
+//!         Running ── a write fails; services stop ──▶ Unusable ── it turns out to be damaged ──▶ Damaged
+//!            │                                         ▲                                            │
+//!            └── superseded; services stop ──▶ rejoin ─┴──────────────── rejoin ◀───────────────────┘
+//! ```
+//!
+//! A rejoin gives the member a new number and an empty log, so no vote or entry that it has forgotten is counted.
+//!
+//! Not here: starting and stopping the manager (`member`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use super::member::{self, Notes, folder};
+use super::member_backup::Backup;
+use super::node::{Ending, Node};
+use crate::cluster::timeline::words;
+use crate::io::{date::date, files};
+use crate::manager::{Manager, joining};
+
+/// The pause before the store, or a rejoin, is tried again.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// How often the credentials are compared with their copy while the manager runs.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Free space that a rejoin needs: enough for a new store and its first entries.
+const PROBE_BYTES: usize = 128 << 10;
+
+/// The result of an attempt to start the manager.
+#[derive(Debug)]
+pub(super) enum Stage {
+    Running(Weak<Manager>),
+    /// The store cannot be read or written for this reason. Its contents may be intact.
+    Unusable(String),
+    /// The store has lost data, or is a copy.
+    Damaged(String),
+}
+
+/// The state of the task that supervises the manager.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// Held while the member's files are restored.
+    supervisor: Mutex<Supervisor>,
+    trouble: Mutex<Option<String>>,
+}
+
+#[derive(Debug, Default)]
+struct Supervisor {
+    /// Counts how often the manager was started or stopped on request. A task with an older number ends.
+    turn: u64,
+    backup: Option<Backup>,
+}
+
+impl Recovery {
+    /// Why the manager does not run, if it is waiting for its store.
+    pub(super) fn trouble(&self) -> Option<String> {
+        held(&self.trouble).clone()
+    }
+
+    /// Ends the current supervisor, and returns the number of the next one.
+    pub(super) fn next_turn(&self) -> u64 {
+        let mut supervisor = held(&self.supervisor);
+        *supervisor = Supervisor { turn: supervisor.turn + 1, backup: None };
+        *held(&self.trouble) = None;
+        supervisor.turn
+    }
+
+    /// Logs the trouble if it is new.
+    fn report(&self, trouble: String) {
+        if held(&self.trouble).replace(trouble.clone()).as_ref() != Some(&trouble) {
+            tracing::error!("{trouble}");
+        }
+    }
+}
+
+/// Restores damaged credentials from their copy, and updates the copy. A first copy is made only of files that the manager has
+/// accepted.
+pub(super) fn repair_files(node: &Node, turn: u64, are_accepted: bool) -> io::Result<()> {
+    let mut supervisor = held(&node.recovery.supervisor);
+    if supervisor.turn != turn {
+        return Ok(());
+    }
+    let folder = folder(node);
+    let stored = Backup::load(&folder);
+    match supervisor.backup.as_ref().or(stored.as_ref()) {
+        Some(backup) => backup.restore(&folder)?,
+        None if are_accepted => {}
+        None => return Ok(()),
+    }
+    let current = supervisor.backup.insert(Backup::take(&folder)?);
+    if stored.as_ref() == Some(current) { Ok(()) } else { current.save(&folder) }
+}
+
+/// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
+pub(super) async fn supervise(node: Arc<Node>, turn: u64, mut stage: Stage) {
+    let is_wanted = || held(&node.recovery.supervisor).turn == turn && *node.ending.borrow() == Ending::No;
+    while is_wanted() {
+        match stage {
+            Stage::Running(manager) => {
+                *held(&node.recovery.trouble) = None;
+                let Some(manager) = watch(&node, turn, &manager).await else { return };
+                let is_superseded = withdraw(&node, manager).await;
+                while is_superseded && is_wanted() && !rejoin(&node, "the cluster has gone on without it").await {}
+            }
+            Stage::Unusable(why) => {
+                node.recovery.report(unusable(&why));
+                tokio::time::sleep(RETRY).await;
+            }
+            Stage::Damaged(why) => _ = rejoin(&node, &why).await,
+        }
+        // A failure here shows again when the manager starts.
+        let shared = Arc::clone(&node);
+        let _ = tokio::task::spawn_blocking(move || repair_files(&shared, turn, false)).await;
+        if !is_wanted() {
+            return;
+        }
+        stage = member::start(&node).await.unwrap_or_else(|problem| Stage::Unusable(problem.to_string()));
+    }
+}
+
+fn unusable(why: &str) -> String {
+    format!("this node has no vote and runs no services until its state directory works again: {why}")
+}
+
+/// Stops all services and the manager. Returns whether the store must be replaced.
+async fn withdraw(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
+    let is_superseded = *manager.consensus().is_superseded().borrow();
+    match manager.consensus().failure().filter(|_| !is_superseded) {
+        Some(why) => node.recovery.report(unusable(&why)),
+        None => tracing::warn!("the cluster has gone on without this node's log, so it begins anew"),
+    }
+    if manager.retire().await {
+        manager.stand_down().await;
+    }
+    drop(manager);
+    if let Err(problem) = member::stop(node).await {
+        tracing::error!("cannot bring down the cluster's volumes on this node: {problem}");
+    }
+    is_superseded
+}
+
+/// Asks the other members for a new store, and pauses if that fails. Returns whether it worked.
+async fn rejoin(node: &Node, reason: &str) -> bool {
+    let attempt = async {
+        let (folder, others) = (folder(node), Notes::read(node).map_err(|problem| problem.to_string())?.others);
+        if others.is_empty() {
+            return Err(
+                "no other member is known; run `shimai cluster destroy --force`, and create or join a cluster".into()
+            );
+        }
+        // Each rejoin changes the voters, so none is requested before the new store can be written.
+        let probe = folder.join("probe");
+        let writable =
+            files::replace_privately(&probe, &vec![0; PROBE_BYTES]).and_then(|()| std::fs::remove_file(&probe));
+        writable.map_err(|error| format!("{}: {error}", folder.display()))?;
+        joining::rejoin(&folder, &others, None).await.map_err(|error| error.to_string())
+    };
+    let Err(error) = attempt.await else {
+        tracing::warn!("this node has rejoined its cluster with an empty store: {reason}");
+        return true;
+    };
+    node.recovery
+        .report(format!("this node has no vote and runs no services until it has rejoined: {reason}; {error}"));
+    tokio::time::sleep(RETRY).await;
+    false
+}
+
+/// Watches a running manager: logs its timeline, and keeps the member's files current. Returns the manager when its store has
+/// failed or no longer counts, and `None` when the manager was stopped.
+async fn watch(node: &Arc<Node>, turn: u64, manager: &Weak<Manager>) -> Option<Arc<Manager>> {
+    let receivers = |it: Arc<Manager>| {
+        let consensus = it.consensus();
+        (consensus.is_superseded(), consensus.store_failure(), consensus.state())
+    };
+    let (mut superseded, mut failure, mut state) = manager.upgrade().map(receivers)?;
+    let mut told = state.borrow().timeline.last();
+    let (mut noted, mut next_check, mut has_warned) = (Vec::new(), tokio::time::Instant::now(), false);
+    loop {
+        let latest = Arc::clone(&state.borrow_and_update());
+        for it in latest.timeline.after(std::mem::replace(&mut told, latest.timeline.last())) {
+            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it));
+        }
+        let others = latest.members.iter().filter(|(name, _)| *name != node.name());
+        let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();
+        drop(latest);
+        if others != noted || tokio::time::Instant::now() >= next_check {
+            next_check = tokio::time::Instant::now() + CHECK_INTERVAL;
+            noted.clone_from(&others);
+            let node = Arc::clone(node);
+            let updated = tokio::task::spawn_blocking(move || update_files(&node, turn, others)).await.ok()?;
+            if let Some(why) = updated.as_ref().err().filter(|_| !has_warned) {
+                tracing::warn!("cannot update this member's files, and will keep trying: {why}");
+            }
+            has_warned = updated.is_err();
+        }
+        tokio::select! {
+            is_over = superseded.wait_for(|is_superseded| *is_superseded) => return is_over.ok().and(manager.upgrade()),
+            has_failed = failure.wait_for(Option::is_some) => return has_failed.ok().and(manager.upgrade()),
+            changed = state.changed() => changed.ok()?,
+            () = tokio::time::sleep_until(next_check) => {}
+        }
+    }
+}
+
+/// Repairs the member's files, and records the addresses of the other members.
+fn update_files(node: &Node, turn: u64, others: Vec<SocketAddr>) -> Result<(), String> {
+    let repair = || repair_files(node, turn, true).map_err(|error| format!("{}: {error}", folder(node).display()));
+    repair()?;
+    let supervisor = held(&node.recovery.supervisor);
+    // A new store knows no members before it has received the log.
+    if supervisor.turn != turn || others.is_empty() {
+        return Ok(());
+    }
+    let notes = Notes::read(node).map_err(|problem| problem.to_string())?;
+    if notes.others == others {
+        return Ok(());
+    }
+    Notes { others, ..notes }.write(node).map_err(|problem| problem.to_string())?;
+    drop(supervisor);
+    repair()
+}
+
+fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
