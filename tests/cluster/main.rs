@@ -45,6 +45,8 @@ mod recipes;
 mod rollouts;
 mod services;
 mod site;
+mod store_faults;
+mod stores;
 mod tenures;
 mod tiebreakers;
 mod topologies;

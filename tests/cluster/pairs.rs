@@ -7,7 +7,11 @@ use std::path::Path;
 
 /// A pair that serves the volume on alpha, and has agreed on what it does when one of them is lost.
 pub(crate) fn pair() -> Lab {
-    let mut lab = Lab::apart();
+    begin_pair(Lab::apart())
+}
+
+/// The same, from nodes that do not run yet.
+pub(crate) fn begin_pair(mut lab: Lab) -> Lab {
     let agents = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").display().to_string();
     for side in 0..2 {
         lab.nodes[side].environment.push(("SHIMAI_FENCE_AGENTS", agents.clone()));

@@ -4,10 +4,11 @@ use crate::harness::load::Dice;
 use crate::harness::network::inside;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, PATIENCE, telling};
-use crate::pairs::pair;
+use crate::pairs::begin_pair;
 use crate::rack::variable;
 use crate::services::Diary;
-use crate::tiebreakers::with_disk;
+use crate::store_faults::{StateDirectories, damage_store, exhaust_reserve, wait_for_votes};
+use crate::tiebreakers::begin_with_disk;
 use std::process::Child;
 use std::time::Duration;
 
@@ -76,8 +77,28 @@ fn wait_for_services(lab: &mut Lab, service: &Diary) {
     });
 }
 
-/// Goes on for `SHIMAI_CLUSTER_ROUNDS` rounds, each with so many misfortunes that overlap. Of a pair only its two members suffer.
-fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
+/// Fills or damages the state directory of one member.
+fn strike_store(lab: &mut Lab, directories: &StateDirectories, members: usize, dice: &mut Dice) {
+    wait_for_votes(lab, members);
+    let side = dice.below(members as u64) as usize;
+    match dice.below(3) {
+        0 => {
+            directories.fill(side);
+            exhaust_reserve(lab, (side + 1) % members);
+            crate::pause(Duration::from_millis(dice.below(TROUBLE_MS)));
+            directories.free(side);
+        }
+        kind => damage_store(lab, side, kind == 1, dice),
+    }
+}
+
+/// Goes on for `SHIMAI_CLUSTER_ROUNDS` rounds, each with so many faults that overlap. One round in three has a fault of a state
+/// directory instead. Of a pair only its two members suffer.
+fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
+    let lab = Lab::apart();
+    let directories = StateDirectories::mount(&lab);
+    let mut lab = begin(lab);
+    let members = if lab.is_running(ARBITER) { 3 } else { 2 };
     let seed = variable("SHIMAI_CLUSTER_SEED", 50) + story;
     let mut dice = Dice::new(seed);
     let service = Diary::begin(&lab);
@@ -87,7 +108,11 @@ fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
     for round in 0..variable("SHIMAI_CLUSTER_ROUNDS", 3) {
         println!("round {round}");
         let (mut still, typed) = (Vec::new(), operate(&lab, &mut dice));
-        for _ in 0..misfortunes {
+        let is_of_store = (round + story) % 3 == 2;
+        if is_of_store {
+            strike_store(&mut lab, &directories, members, &mut dice);
+        }
+        for _ in 0..if is_of_store { 0 } else { misfortunes } {
             strike(&mut lab, &mut dice, &mut still);
             crate::pause(Duration::from_millis(dice.below(TROUBLE_MS)));
         }
@@ -115,6 +140,7 @@ fn suffer(mut lab: Lab, story: u64, misfortunes: u64) {
         }
         lab.recover(&writer);
         wait_for_services(&mut lab, &service);
+        wait_for_votes(&lab, members);
     }
     println!("{} writes were answered", writer.acknowledged());
     lab.end(writer, witnesses);
@@ -131,12 +157,12 @@ macro_rules! stories {
 }
 
 stories! {
-    whatever_happens_the_laws_hold: Lab::new(), 0, 1;
-    whatever_happens_the_laws_hold_in_a_second_cluster: Lab::new(), 1, 1;
-    whatever_happens_the_laws_hold_in_a_third_cluster: Lab::new(), 2, 1;
-    whatever_happens_the_laws_hold_in_a_fourth_cluster: Lab::new(), 3, 1;
-    whatever_happens_the_laws_hold_in_a_fifth_cluster: Lab::new(), 4, 1;
-    whatever_happens_at_once_the_laws_hold: Lab::new(), 5, 2;
-    whatever_happens_to_two_without_a_third_the_laws_hold: pair(), 6, 1;
-    whatever_happens_to_two_with_a_quorum_disk_the_laws_hold: with_disk(), 7, 1;
+    whatever_happens_the_laws_hold: Lab::begun, 0, 1;
+    whatever_happens_the_laws_hold_in_a_second_cluster: Lab::begun, 1, 1;
+    whatever_happens_the_laws_hold_in_a_third_cluster: Lab::begun, 2, 1;
+    whatever_happens_the_laws_hold_in_a_fourth_cluster: Lab::begun, 3, 1;
+    whatever_happens_the_laws_hold_in_a_fifth_cluster: Lab::begun, 4, 1;
+    whatever_happens_at_once_the_laws_hold: Lab::begun, 5, 2;
+    whatever_happens_to_two_without_a_third_the_laws_hold: begin_pair, 6, 1;
+    whatever_happens_to_two_with_a_quorum_disk_the_laws_hold: begin_with_disk, 7, 1;
 }

@@ -7,7 +7,11 @@ use std::fs;
 
 /// Two that serve the volume on alpha.
 pub(crate) fn with_disk() -> Lab {
-    let lab = Lab::apart();
+    begin_with_disk(Lab::apart())
+}
+
+/// The same, from nodes that do not run yet.
+pub(crate) fn begin_with_disk(lab: Lab) -> Lab {
     let disk = lab.scratch().join("shared").display().to_string();
     let lab =
         lab.begun_as_two(&[&format!("quorum prepare {disk} alpha bravo"), &format!("property set quorum-disk={disk}")]);

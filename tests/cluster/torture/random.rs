@@ -2,6 +2,7 @@
 //! promised, and with equal disks; nobody does more for it than to start daemons and attach disks.
 //!
 //! Each fault comes once, then at random until `SHIMAI_TORTURE_SECONDS` are over, in `SHIMAI_TORTURE_CLUSTERS` clusters at a time.
+//! With `SHIMAI_TORTURE_FAULTS` the clusters go on until they have had that many faults together.
 
 use crate::faketime;
 use crate::harness::clients::fio_verify;
@@ -16,10 +17,13 @@ use crate::rack::client::Client;
 use crate::rack::disk::{Disk, Health};
 use crate::rack::faults::{self, FAULTS, Fault};
 use crate::rack::variable;
+use crate::store_faults::{StateDirectories, damage_store, exhaust_reserve, wait_for_votes};
 use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const REST: Duration = Duration::from_millis(3);
 
@@ -27,8 +31,18 @@ const REST: Duration = Duration::from_millis(3);
 const WRITING: &[&str] = &["--rw=randwrite", "--do_verify=0", "--end_fsync=1"];
 const VERIFYING: &[&str] = &["--rw=read", "--verify_fatal=1"];
 
+/// A fault of a machine, a link or a data disk, or one of a state directory.
+#[derive(Clone, Copy, Debug)]
+enum AnyFault {
+    Rack(Fault),
+    StateDirectoryFull,
+    StoreDamagedWhileRunning,
+    StoreDamagedAtStart,
+}
+
 struct Rack {
     disks: [Disk; 2],
+    directories: StateDirectories,
     lab: Lab,
     /// Nothing of its is under way while somebody else has it.
     client: Arc<Mutex<Client>>,
@@ -58,27 +72,41 @@ impl Rack {
         let mut lab = Lab::apart();
         lab.nodes[..2].iter_mut().for_each(faults::give_calendar);
         let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
+        let directories = StateDirectories::mount(&lab);
         let (client, sockets) = (Arc::default(), [0, 1].map(|side: usize| lab.nodes[side].nbd_socket()));
         let worker = Arc::downgrade(&client);
         std::thread::spawn(move || keep_working(&worker, &sockets, Dice::new(!seed)));
-        Self { disks, lab: lab.begun(), client, dice: Dice::new(seed), sectors_undone: 0 }
+        Self { disks, directories, lab: lab.begun(), client, dice: Dice::new(seed), sectors_undone: 0 }
     }
 
-    fn suffer(&mut self, seed: u64, fault: Fault) {
-        let (side, primary) = (self.dice.below(2) as usize, self.lab.serving());
+    fn suffer(&mut self, seed: u64, fault: AnyFault) {
+        let sides = if matches!(fault, AnyFault::Rack(_)) { 2 } else { 3 };
+        let (side, primary) = (self.dice.below(sides) as usize, self.lab.serving());
         let length = faults::draw_length(&mut self.dice);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
         // It does not connect a second time, so it works where the Primary has to stay; elsewhere before and after.
-        let is_unnoticed = matches!(fault, Fault::Disk(_) | Fault::PowerLoss | Fault::Kill) && side != primary;
+        let is_unnoticed =
+            matches!(fault, AnyFault::Rack(Fault::Disk(_) | Fault::PowerLoss | Fault::Kill)) && side != primary;
         let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
         let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
         let pattern = (!is_unnoticed).then(|| self.dice.below(1 << 32));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, WRITING));
         pause(Duration::from_millis(self.dice.below(400)));
-        self.strike(fault, side, length);
+        match fault {
+            AnyFault::Rack(fault) => self.strike(fault, side, length),
+            AnyFault::StateDirectoryFull => {
+                self.directories.fill(side);
+                exhaust_reserve(&self.lab, (side + 1) % 3);
+                pause(length);
+                self.directories.free(side);
+            }
+            AnyFault::StoreDamagedWhileRunning => damage_store(&mut self.lab, side, false, &mut self.dice),
+            AnyFault::StoreDamagedAtStart => damage_store(&mut self.lab, side, true, &mut self.dice),
+        }
         faketime::sweep();
         self.lab.recover_while(|| held(&self.client).acknowledged);
+        wait_for_votes(&self.lab, 3);
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, VERIFYING));
         let mut client = held(&self.client);
@@ -141,20 +169,36 @@ impl Rack {
     }
 }
 
-fn torture(seed: u64, length: Duration) {
-    let mut rack = Rack::new(seed);
-    let faults = faults::inflict(&FAULTS, seed, length, |fault| rack.suffer(seed, fault));
-    let writes = held(&rack.client).acknowledged;
-    println!("TOTAL seed {seed}: {faults}, {writes} writes, {} sectors undone", rack.sectors_undone);
+/// `begun` counts the faults of all clusters.
+fn torture(seed: u64, length: Duration, begun: &AtomicU64) {
+    let of_store = [AnyFault::StateDirectoryFull, AnyFault::StoreDamagedWhileRunning, AnyFault::StoreDamagedAtStart];
+    let all: Vec<AnyFault> = FAULTS.into_iter().map(AnyFault::Rack).chain(of_store).collect();
+    let (mut rack, mut dice, started) = (Rack::new(seed), Dice::new(seed << 32), Instant::now());
+    wait_for_votes(&rack.lab, 3);
+    let goal = variable("SHIMAI_TORTURE_FAULTS", 0);
+    let more = std::iter::repeat_with(|| all[dice.below(all.len() as u64) as usize]);
+    let more = more.take_while(|_| started.elapsed() < length || begun.load(Ordering::Relaxed) < goal);
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for fault in all.iter().copied().chain(more) {
+        begun.fetch_add(1, Ordering::Relaxed);
+        rack.suffer(seed, fault);
+        *counts.entry(format!("{fault:?}")).or_default() += 1;
+    }
+    let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
+    let (writes, undone) = (held(&rack.client).acknowledged, rack.sectors_undone);
+    println!("TOTAL seed {seed}: {seconds} s, {faults} faults {counts:?}, {writes} writes, {undone} sectors undone");
 }
 
 #[test]
 fn nothing_that_was_promised_is_lost_whatever_happens_to_disks_and_machines() {
     let (first, length) = (variable("SHIMAI_CLUSTER_SEED", 1), variable("SHIMAI_TORTURE_SECONDS", 0));
+    let begun = &AtomicU64::new(0);
     std::thread::scope(|scope| {
         for seed in first..first + variable("SHIMAI_TORTURE_CLUSTERS", 1) {
             let thread = std::thread::Builder::new().name(format!("torture-{seed}"));
-            thread.spawn_scoped(scope, move || torture(seed, Duration::from_secs(length))).expect("there are threads");
+            thread
+                .spawn_scoped(scope, move || torture(seed, Duration::from_secs(length), begun))
+                .expect("there are threads");
         }
     });
 }
