@@ -1,6 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{curves, lines, watching};
+use crate::bench::{configuration, curves, lines, watching};
 use crate::run::Scope;
 use crate::suites::Suite;
 use crate::tiers::{self, BUT_UNITS, ECOSYSTEM_PACKAGES};
@@ -312,7 +312,7 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next seven steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next eight steps measure", &["build", "--release", "--locked", "--bins"]),
     function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", lines::peers),
     function("threads", "the back end without io_uring, beside the same servers", lines::threads),
     function("replication", "what a peer adds, and what options do", lines::replication),
@@ -320,6 +320,7 @@ pub(crate) const BENCH: &[Step] = &[
     function("scale", "many clients, many volumes, large volumes", curves::scale),
     function("activity-log", "what al-extents buys, and what it costs", curves::activity_log),
     function("watching", "what health checks and scrapes cost", watching::watching),
+    function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];

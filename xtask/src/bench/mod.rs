@@ -3,6 +3,7 @@
 //! The sides of a line take turns, in both orders. A ratio is the median of the rounds' ratios. A goal that is missed is said so, and
 //! fails nothing: machines are shared.
 
+pub(crate) mod configuration;
 pub(crate) mod curves;
 mod floor;
 pub(crate) mod lines;
