@@ -31,8 +31,9 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     }
     let only_looks = request.verb.only_looks();
     let is_prose = is_prose(&request);
-    let deadline =
-        arguments.common.deadline(request.verb.waits() && !request.options.now || differences::waits(&request));
+    let waits = request.verb.waits() && !request.options.now || differences::waits(&request);
+    let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::words::is_wait_option(word));
+    let deadline = arguments.common.deadline(waits || has_own_timeout);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
     let deadline = deadline.map(|limit| limit.saturating_add(trial));
     let everything = if request.verb == Verb::Cluster { "shimai" } else { "all" };

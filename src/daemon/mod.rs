@@ -56,6 +56,7 @@ mod tenure;
 mod tests;
 mod trial;
 mod verbs;
+mod volume_definitions;
 
 pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};
 pub use arguments::{Arguments, Invocation, TlsMode};

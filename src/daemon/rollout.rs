@@ -188,6 +188,10 @@ pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<
             tokio::spawn(async move { nbd_ports::answer(&node, call).await });
             continue;
         }
+        if let Some(resource) = super::volume_definitions::asked(&call.body) {
+            tokio::task::spawn_blocking(move || call.answer(super::volume_definitions::reply(&node, &resource)));
+            continue;
+        }
         let Ok(question) = serde_json::from_slice::<Question>(&call.body) else {
             call.refuse("this version does not understand it");
             continue;

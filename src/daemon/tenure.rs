@@ -100,7 +100,12 @@ async fn start(node: Arc<Node>, name: String, charge: Charge) -> Result<(), Prob
 async fn stop(node: Arc<Node>, name: String) -> Result<(), Problem> {
     let out = Out::unread();
     let _turn = node.lives.turn(&name, Verb::Down, &out).await;
-    operate::bring_down(&node, &name, &out).await.inspect(|()| node.discharge(&name))
+    // A resource that is not up is stopped, whether or not the files define it.
+    if node.find(&name).is_some() {
+        operate::bring_down(&node, &name, &out).await?;
+    }
+    node.discharge(&name);
+    Ok(())
 }
 
 /// None of a resource that is down.

@@ -45,13 +45,15 @@ pub fn diskless(resource: &str) -> String {
 /// The configuration that plans are made from.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {
-    compiled(&written(state))
+    let mut configuration = compiled(&written(state));
+    crate::volume_definitions::ban_undefined(&mut configuration, &state.status);
+    configuration
 }
 
 /// The same for a configuration as people know it, which need not be in force yet.
 #[must_use]
 pub fn compiled(written: &Configuration) -> Configuration {
-    let mut configuration = domain::compile(written);
+    let mut configuration = crate::volume_users::with_implied(domain::compile(written));
     configuration.services.iter_mut().for_each(keep_copies);
     // A device that does not work keeps nobody else's from its work.
     configuration.options.fences_at_once = true;
@@ -92,6 +94,9 @@ pub fn written(state: &ClusterState) -> Configuration {
 pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     let mut status = state.status.clone();
     status.has_quorum = has_quorum;
+    if let Some(configuration) = state.configuration() {
+        crate::misconfiguration::mark(configuration, &mut status);
+    }
     // Who was only just taken in, and has never started, has nothing that would have to be ended.
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();

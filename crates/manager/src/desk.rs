@@ -128,7 +128,7 @@ impl Manager {
             for _ in 0..TRIES {
                 let state = self.consensus.state().borrow().clone();
                 let written = effective::written(&state);
-                let change = match words::read(&written, words)? {
+                let mut change = match words::read(&written, words)? {
                     Command::Show(text) => return Ok(text),
                     Command::Edit(change) => self.advised(&written, *change, words).await?,
                     Command::Wish(wish) => match self.wish(wish, by, tell).await? {
@@ -141,10 +141,20 @@ impl Manager {
                 {
                     return Err(DeskError::Unfit(objection));
                 }
+                words::review(&written, &mut change).map_err(DeskError::Unfit)?;
+                // A rollback restores what was accepted before, and has no --force.
+                let is_forced =
+                    words.iter().any(|it| it == "--force") || words.iter().take(2).eq(["config", "rollback"]);
+                self.check_volumes(&written, &mut change, is_forced).await?;
+                let wait = words::Wait::of(words, || (written.clone(), self.plan().2));
                 match self.write(state.revision(), &change, words, by).await {
-                    Err(DeskError::Refused(Refusal::Revision { .. })) => {}
-                    written => return written.map(|()| said(&change)),
+                    Err(DeskError::Refused(Refusal::Revision { .. })) => continue,
+                    written => written?,
                 }
+                if let Some(wait) = wait {
+                    change.hints.extend(self.wait_until_idle(&wait, state.revision(), tell).await?);
+                }
+                return Ok(said(&change));
             }
             Err(DeskError::Busy)
         })
@@ -190,9 +200,9 @@ impl Manager {
             sentence: limits::abridged(words::without_secret_words(words).join(" ")),
             configuration: change.configuration.clone(),
         };
-        self.consensus.propose(Entry::Configure { from, revision }).await??;
+        self.commit_revision(from, revision).await?;
         for report in &change.reports {
-            self.consensus.propose(Entry::Report(report.clone())).await??;
+            self.commit(Entry::Report(report.clone())).await?;
         }
         Ok(())
     }
@@ -202,6 +212,7 @@ impl Manager {
         let (written, status) = (effective::written(&state), effective::status(&state, true));
         let said = |text: String| Ok(Outcome::Said(text));
         match wish {
+            Wish::Status { words } if words == [words::NODE_LIST] => said(self.node_list()),
             Wish::Status { words } => said(self.status(&words)),
             Wish::Why { service } => said(self.why(&service).unwrap_or_default()),
             Wish::Votes { is_explained } => said(self.votes(is_explained)),
@@ -243,7 +254,7 @@ impl Manager {
                 let all = if services.is_empty() { vec![None] } else { services.into_iter().map(Some).collect() };
                 for service in all {
                     let node = node.clone();
-                    self.consensus.propose(Entry::Report(Report::Cleanup { service, node })).await??;
+                    self.commit(Entry::Report(Report::Cleanup { service, node })).await?;
                 }
                 said("failures are forgotten, and the services looked at anew".into())
             }
@@ -292,6 +303,16 @@ impl Manager {
         }
     }
 
+    /// `node list`.
+    fn node_list(&self) -> String {
+        let ((state, configuration, plan), missing) = (self.plan(), self.missing());
+        let table = words::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
+        match *self.consensus.has_quorum().borrow() {
+            true => table,
+            false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
+        }
+    }
+
     /// Calls an agent here, whatever the plan says, and shows what it answers.
     async fn call_by_hand(&self, all: &Configuration, service: &str, operation: &str) -> Result<String, DeskError> {
         let call = effective::call_by_hand(all, service, operation, self.consensus.node());
@@ -316,7 +337,7 @@ impl Manager {
         if !electorate.has_majority() {
             return Err(DeskError::Unfit(format!("bring back who is missing first; else:\n{}", electorate.status())));
         }
-        self.consensus.propose(Entry::Votes { node, votes }).await??;
+        self.commit(Entry::Votes { node, votes }).await?;
         Ok(format!("In a moment:\n{}", electorate.explain()))
     }
 

@@ -20,6 +20,7 @@ mod member;
 mod outlook;
 mod power;
 pub mod program;
+mod proposals;
 mod pulse;
 mod restart;
 #[cfg(test)]
@@ -29,6 +30,8 @@ mod store;
 mod survey;
 mod tools;
 mod transport;
+mod volumes;
+mod waiting;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -51,6 +54,7 @@ use shimai_cluster::grants::{Grantee, Timing};
 use shimai_cluster::quorum::Readiness;
 use shimai_cluster::state::ClusterState;
 use shimai_io::urgent::UrgentThread;
+pub use volumes::DEFINITION_QUESTION;
 
 /// The future of an entry point of this crate.
 ///

@@ -192,7 +192,7 @@ impl Controller {
         self.alone.has_acted |= !plan.actions.is_empty();
         state.status = status;
         let leader = LeaderId { term: u64::MAX, member: 0 };
-        let executor = Executor::new(self.node.clone(), self.incarnation);
+        let executor = self.executor.successor();
         (executor, Round::new(leader, 1, &plan, &state, date, Limits::default()))
     }
 

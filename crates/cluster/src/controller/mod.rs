@@ -229,7 +229,7 @@ impl Controller {
             return;
         }
         if let Some(configuration) = self.state.configuration() {
-            self.under_leases = doubt::under_leases(configuration);
+            self.under_leases = doubt::under_leases(&crate::effective::compiled(configuration));
             let cares = cares(configuration, &self.state.status, &self.node);
             self.tell_executor(node::Event::Cares { revision: self.state.revision(), cares });
         }
@@ -239,6 +239,9 @@ impl Controller {
     fn on_entry(&mut self, entry: &Entry, is_news: bool) {
         if let Entry::Report(report) = entry {
             self.tell_executor(node::Event::Recorded(report));
+            if let Some(configuration) = self.state.configuration() {
+                self.executor.forget_deleted(configuration, report);
+            }
         }
         match entry {
             _ if !is_news => {}

@@ -32,7 +32,7 @@ pub(super) use window::slide;
 /// What to do now: [`schedule`] for a configuration with all that is said in rgmanager's words.
 #[must_use]
 pub fn plan(configuration: &Configuration, status: &Status, now: Moment) -> Plan {
-    schedule(&compile(configuration), status, now)
+    schedule(&crate::volume_users::with_implied(compile(configuration)), status, now)
 }
 
 /// Some nodes, and how services are bound to them.

@@ -10,6 +10,7 @@ use crate::cib::values::duration;
 use crate::configuration::{Configuration, OnFail, Operation, Primitive, Role, ServiceKind};
 use crate::digest;
 use crate::history::Report;
+use crate::misconfiguration::is_rejection;
 use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
 use crate::status::{Moment, Told, code};
@@ -89,6 +90,11 @@ impl<'a> Errands<'a> {
             .next()
     }
 
+    fn has_rejected_probe(&self, node: &str, service: &str) -> bool {
+        let last = self.state.status.nodes.get(node).and_then(|node| node.history.get(service)?.last());
+        last.is_some_and(|it| it.operation == "monitor" && it.interval.is_zero() && is_rejection(it.code))
+    }
+
     pub(super) fn of_action(&self, action: &Action) -> Errand {
         if action.task == Task::Fence {
             return Errand::Fence;
@@ -98,6 +104,10 @@ impl<'a> Errands<'a> {
         }
         let (node, service) = (action.node.clone(), action.service.clone());
         match action.task {
+            // Forgetting failures keeps a probe, whose result may have been due to parameters that have changed since.
+            Task::Forgive if self.has_rejected_probe(&node, &service) => {
+                return Errand::Log(Report::Cleanup { service: Some(service), node: Some(node) });
+            }
             Task::Forgive => return Errand::Log(Report::Forgiven { node, service }),
             Task::Forget => return Errand::Log(Report::Cleanup { service: Some(service), node: Some(node) }),
             Task::Shutdown => return Errand::Release,

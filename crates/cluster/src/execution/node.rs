@@ -12,6 +12,7 @@
 //! Invariants: a service runs one call at a time, calls have growing numbers, results of a service are reported one after the other
 //! in that order, and a demand is followed once, however often it comes.
 
+mod activity;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::inquiry::InFlight;
 use super::{Care, Demand, Key, Ticket, Wish};
 use crate::agent::{Answer, Call};
+use crate::configuration::Configuration;
+use crate::dependencies::Resources;
 use crate::history::Report;
 use crate::state::{Incarnation, LeaderId};
 use crate::status::Moment;
@@ -117,6 +120,26 @@ impl Executor {
             revision: 0,
             cares: BTreeMap::new(),
             services: BTreeMap::new(),
+        }
+    }
+
+    /// An idle executor for the same node that knows what this one has started, and with which parameters.
+    pub(crate) fn successor(&self) -> Self {
+        let services = self.services.iter().map(|(name, service)| (name.clone(), service.successor())).collect();
+        Self { services, ..Self::new(self.node.clone(), self.incarnation) }
+    }
+
+    /// After a cleanup, forgets that deleted resources ran here, so that their names can be used again.
+    pub(crate) fn forget_deleted(&mut self, configuration: &Configuration, report: &Report) {
+        let Report::Cleanup { service: cleaned, node } = report else { return };
+        if node.as_ref().is_some_and(|node| *node != self.node) {
+            return;
+        }
+        let resources = Resources::of(configuration);
+        for (name, service) in &mut self.services {
+            if cleaned.as_ref().is_none_or(|cleaned| cleaned == name) && resources.root(name).is_none() {
+                service.forget_start();
+            }
         }
     }
 

@@ -13,6 +13,7 @@
 
 mod status;
 mod steps;
+mod stop_order;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -164,7 +165,7 @@ impl Round {
     /// Begins nothing yet. `number` must be greater than that of the leader's last round, `state` and `date` are what the plan was made from.
     #[must_use]
     pub fn new(leader: LeaderId, number: u64, plan: &Plan, state: &ClusterState, date: Moment, limits: Limits) -> Self {
-        let drafts = steps::draft(plan, &Errands::new(state, plan, date));
+        let drafts = steps::draft(plan, state, &Errands::new(state, plan, date));
         let steps = drafts.into_iter().map(|draft| Step {
             delay: plan.fencing_delays.get(&draft.doing.action.node).copied().unwrap_or_default(),
             doing: draft.doing,

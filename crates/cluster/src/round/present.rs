@@ -200,6 +200,7 @@ impl Round<'_> {
 
     fn fail(&mut self, part: PartIndex, node: NodeIndex, record: &Record, verdict: Verdict, replay: &mut Replay) {
         let on_fail = self.on_fail(part, record);
+        let on_fail = crate::misconfiguration::recovery(on_fail, &self[node].attributes, self[part].name(), record);
         if on_fail == OnFail::Ignore {
             self[part].is_forgiven = true;
             return replay.succeed(record, record.expected, None);

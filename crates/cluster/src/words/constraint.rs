@@ -245,14 +245,19 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
 /// `constraint list`, as the commands that make them.
 pub(super) fn show(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     phrase.flag("--full");
-    Ok(Outcome::Text(render::constraints(&draft.configuration, None).join("\n")))
+    Ok(listed(draft, None))
+}
+
+fn listed(draft: &Draft, only: Option<&str>) -> Outcome {
+    let implied = super::implied::lines(&draft.configuration, only);
+    Outcome::Text([render::constraints(&draft.configuration, only), implied].concat().join("\n"))
 }
 
 /// `constraint ref RESOURCE`
 pub(super) fn references(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let id = phrase.next("a resource")?;
     draft.service(id)?;
-    Ok(Outcome::Text(render::constraints(&draft.configuration, Some(id.text)).join("\n")))
+    Ok(listed(draft, Some(id.text)))
 }
 
 /// What `move`, `ban` and `clear` speak of: a member moves with its group.

@@ -165,10 +165,12 @@ pub const VERBS: &[Verb] = verbs! {
     "constraint remove" "NAME..." constraint::remove,
         "Removes constraints." "location-web-a-50";
     "constraint list" "" constraint::show,
-        "Shows constraints as the commands that create them." "";
+        "Shows constraints as the commands that create them, and implied constraints as comments." "";
     "constraint ref" "ID" constraint::references,
         "Shows the constraints that refer to a resource." "web";
 
+    "node list" "" super::listing::nodes,
+        "Lists the members with their state, resources and attributes." "";
     "node standby" "NODE...|--all [--force]" node::standby,
         "Moves all resources off a node. The node keeps its vote." "a";
     "node unstandby" "NODE...|--all" node::unstandby,
@@ -213,6 +215,8 @@ pub const VERBS: &[Verb] = verbs! {
         "Shows which nodes were fenced, when, and why." "";
     "stonith check" "" wish::check_fencing,
         "Checks that each fence device works, and which nodes it can fence. No node is fenced. The command fails if it reports a PROBLEM." "";
+    "stonith status" "[ID]..." super::listing::devices,
+        "Shows the fence devices, and the node that monitors each of them." "switch";
     "stonith list" "" wish::devices,
         "Shows the fence devices, how each node is fenced, and past fencing actions." "";
     "stonith prepare" "DISK NODE... [--force]" wish::prepare,
@@ -362,6 +366,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("constraint order add", "constraint order"),
     ("constraint show", "constraint list"),
     ("constraint config", "constraint list"),
+    ("node status", "node list"),
     ("node online", "node unstandby"),
     ("node ready", "node unmaintenance"),
     ("stonith remove", "stonith delete"),
@@ -395,7 +400,8 @@ pub(super) const ALONE: &[(&str, &str)] = &[
     ("constraint", "constraint list"),
     ("property", "property show"),
     ("domain", "domain list"),
-    ("node", "node attribute"),
+    ("node", "node list"),
+    ("stonith", "stonith status"),
     ("cluster", "cluster status"),
     ("quorum", "quorum status"),
 ];
@@ -412,7 +418,7 @@ fn verb(path: &str) -> &'static Verb {
 }
 
 /// The command that words begin with, and how many of them belong to its name.
-fn recognise(words: &[String]) -> Result<(&'static Verb, usize), WordError> {
+pub(super) fn recognise(words: &[String]) -> Result<(&'static Verb, usize), WordError> {
     if let [word] = words
         && let Some((_, path)) = ALONE.iter().find(|(alone, _)| alone == word)
     {
@@ -450,6 +456,7 @@ pub(super) fn follow(draft: &mut Draft, words: &[String]) -> Result<Outcome, Wor
         // The manager acts on it; see `is_unforced_move`.
         phrase.flag("--force");
     }
+    super::wait::take(verb, &mut phrase)?;
     let outcome = (verb.act)(draft, &mut phrase)?;
     phrase.end()?;
     Ok(outcome)
@@ -479,6 +486,7 @@ pub fn explain(words: &[String]) -> Result<String, WordError> {
         && (count > 1 || verb.path == words[..count].join(" "))
     {
         let Verb { path, grammar, sentence, example, .. } = verb;
+        let sentence = [*sentence, super::wait::help(verb)].concat();
         let text = format!("shimai {path} {grammar}\n\n{sentence}\n\nFor example: shimai {path} {example}\n");
         return Ok(text.replace(" \n", "\n"));
     }
@@ -518,6 +526,7 @@ pub fn manual() -> String {
         }
         let Verb { path, grammar, sentence, example, .. } = verb;
         let _ = write!(text, "`{}`  \n{sentence}", format!("{path} {grammar}").trim_end());
+        text.push_str(super::wait::help(verb));
         if !example.is_empty() {
             let _ = write!(text, " Example: `{path} {example}`");
         }

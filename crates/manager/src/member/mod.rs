@@ -12,6 +12,7 @@
 //! Not here: decisions (`cluster`).
 
 mod admission;
+mod definitions;
 mod duel;
 mod fence;
 mod guard;
@@ -195,6 +196,7 @@ impl Member {
             news,
         };
         member.follow_configuration();
+        member.watch_definitions();
         member.on_quorum(seen(&mut quorum));
         member.on_leader(&seen(&mut leaders));
         loop {
@@ -299,7 +301,7 @@ impl Member {
             message::RENEW | message::FORCE if !self.controller.is_leading() => call.refuse("this node does not lead"),
             message::RENEW => self.on_renewal(call),
             message::FORCE => self.pass_on(call, controller::Event::Force),
-            message::DEMAND => self.pass_on(call, controller::Event::Demand),
+            message::DEMAND => self.on_demand(call),
             message::DECLINE => self.pass_on(call, controller::Event::Declined),
             message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
             message::FENCED => self.tell_fenced(call),

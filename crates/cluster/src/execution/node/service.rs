@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::super::inquiry::InFlight;
 use super::super::{Care, Key, Terms, Ticket};
+use super::activity::Activity;
 use super::{Action, Host, key, may};
 use crate::agent::answer::is_expected;
 use crate::agent::{Answer, Call};
@@ -77,6 +78,7 @@ pub(super) struct Service {
     proposed: Option<Instant>,
     /// How it was started: it is stopped in the same way, whatever the configuration says meanwhile.
     started: Option<(String, BTreeMap<String, String>)>,
+    activity: Activity,
 }
 
 /// What an operation is kept as. Who has taken in new parameters is as good as started with them.
@@ -95,6 +97,15 @@ impl Watch {
 }
 
 impl Service {
+    /// What is known about the start, without the calls and reports.
+    pub(super) fn successor(&self) -> Self {
+        Self { started: self.started.clone(), activity: self.activity, ..Self::default() }
+    }
+
+    pub(super) fn forget_start(&mut self) {
+        (self.started, self.activity) = (None, Activity::Unknown);
+    }
+
     /// Begins what can begin, gives up what has taken too long, and reports what is not in the log.
     pub(super) fn go_on(&mut self, host: &mut Host<'_>, actions: &mut Vec<Action>) {
         self.give_up(host);
@@ -114,7 +125,10 @@ impl Service {
     fn begin_once(&mut self, host: &Host<'_>, once: Once, actions: &mut Vec<Action>) {
         let Once { number, ticket, mut call, terms, .. } = once;
         match (call.operation.as_str(), &self.started) {
-            ("start", _) => self.started = Some((call.agent.clone(), call.parameters.clone())),
+            ("start" | "migrate_from", _) => {
+                self.started = Some((call.agent.clone(), call.parameters.clone()));
+                self.activity = Activity::Unconfirmed;
+            }
             ("stop" | "demote", Some((agent, parameters))) => {
                 call.agent.clone_from(agent);
                 call.parameters.clone_from(parameters);
@@ -167,7 +181,9 @@ impl Service {
     pub(super) fn on_ended(&mut self, host: &mut Host<'_>, answer: Answer) {
         let Some(running) = self.running.take() else { return };
         if !running.is_given_up {
+            let answer = self.activity.interpret(&running.call, answer);
             self.learn(&running.call, answer.code);
+            self.activity = self.activity.after(&running.call, answer.code);
             self.note(host, &running, answer);
         }
         // The interval counts from the end.
@@ -182,8 +198,9 @@ impl Service {
         match (call.operation.as_str(), found) {
             ("stop", Some(code::OK)) => self.started = None,
             ("reload-agent", Some(code::OK)) => self.started = Some((call.agent.clone(), call.parameters.clone())),
-            // It was started before this daemon was.
-            ("monitor", Some(found)) if self.started.is_none() && is_up(found) => {
+            ("monitor", Some(code::NOT_RUNNING)) if call.interval.is_zero() => self.started = None,
+            // It was not started by this daemon, or not with the parameters of a start that failed.
+            ("monitor", Some(found)) if self.activity != Activity::Confirmed && is_up(found) => {
                 self.started = Some((call.agent.clone(), call.parameters.clone()));
             }
             _ => {}
@@ -307,7 +324,7 @@ impl Service {
 
     pub(super) fn is_forgotten(&self) -> bool {
         let is_idle = self.running.is_none() && self.queue.is_empty() && self.watches.is_empty();
-        is_idle && self.unrecorded.is_empty() && self.started.is_none()
+        is_idle && self.unrecorded.is_empty() && self.started.is_none() && self.activity == Activity::Unknown
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

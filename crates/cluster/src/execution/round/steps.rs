@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::super::errand::{Errand, Errands};
+use super::stop_order::stop_order;
 use crate::agent::notification::{Phase, verb};
 use crate::plan::{Action, Plan, Task};
+use crate::state::ClusterState;
 
 /// What a step does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +50,7 @@ pub(super) struct Draft {
 const PHASES: [Task; 4] = [Task::Demote, Task::Stop, Task::Start, Task::Promote];
 
 /// Everything that a plan asks for.
-pub(super) fn draft(plan: &Plan, errands: &Errands<'_>) -> Vec<Draft> {
+pub(super) fn draft(plan: &Plan, state: &ClusterState, errands: &Errands<'_>) -> Vec<Draft> {
     let mut steps: Vec<Draft> = Vec::new();
     for action in &plan.actions {
         let doing = Doing { action: action.clone(), notice: None };
@@ -68,6 +70,9 @@ pub(super) fn draft(plan: &Plan, errands: &Errands<'_>) -> Vec<Draft> {
         done_by_it.filter(|step| step.doing.action.node == *node).for_each(|step| {
             step.needs.insert(fence);
         });
+    }
+    for (firsts, thens) in stop_order(plan, state) {
+        tie(&mut steps, &firsts, &thens);
     }
     add_notices(plan, errands, &mut steps);
     steps

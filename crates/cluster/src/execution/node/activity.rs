@@ -1,0 +1,94 @@
+//! Whether a resource may be running on this node, and what a failed stop therefore means.
+//!
+//! | Activity      | The agent rejects the stop | The stop fails in another way |
+//! |---------------|----------------------------|-------------------------------|
+//! | `Absent`      | success                    | blocked                       |
+//! | `Unconfirmed` | blocked                    | blocked                       |
+//! | `Confirmed`   | blocked                    | the stop's `on-fail`          |
+//!
+//! The leader blocks a resource whose stop was rejected (`misconfiguration`). A stop that is to block for another reason
+//! is therefore reported as "invalid parameter", with the agent's own result in the reason.
+
+use std::time::Duration;
+
+use crate::agent::answer::{is_expected, words};
+use crate::agent::{Answer, Call};
+use crate::misconfiguration::is_rejection;
+use crate::status::code;
+
+/// A stop that exceeds a shorter timeout than this says nothing about the health of its node.
+const PLAUSIBLE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// What this daemon has seen of a resource since its last successful stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Activity {
+    /// Nothing. A stop is treated as for `Confirmed`.
+    #[default]
+    Unknown,
+    /// It was neither started nor found running: a probe failed, or the agent rejected the start.
+    Absent,
+    /// It may be running, but has never worked under the cluster: its start failed, or only a probe found it.
+    Unconfirmed,
+    /// Its start or a recurring monitor succeeded.
+    Confirmed,
+}
+
+fn is_probe(call: &Call) -> bool {
+    call.operation == "monitor" && call.interval.is_zero()
+}
+
+impl Activity {
+    /// The activity after an operation has ended with this exit code.
+    pub(super) fn after(self, call: &Call, exit: Option<u8>) -> Self {
+        let is_running = |exit| is_expected(exit, code::OK) || is_expected(exit, code::PROMOTED);
+        match (call.operation.as_str(), exit) {
+            ("start" | "migrate_from" | "promote", Some(code::OK)) => Self::Confirmed,
+            ("start", Some(exit)) if is_rejection(exit) => Self::Absent,
+            ("start" | "migrate_from", _) => Self::Unconfirmed,
+            ("stop", Some(code::OK)) => Self::Unknown,
+            ("monitor", Some(code::NOT_RUNNING)) if is_probe(call) => Self::Unknown,
+            ("monitor", Some(code::NOT_RUNNING)) => self,
+            ("monitor", Some(exit)) if is_running(exit) && !is_probe(call) => Self::Confirmed,
+            ("monitor", _) if self == Self::Confirmed => self,
+            ("monitor", Some(exit)) if is_running(exit) || exit == code::FAILED_PROMOTED => Self::Unconfirmed,
+            ("monitor", _) if self == Self::Unknown => Self::Absent,
+            _ => self,
+        }
+    }
+
+    /// The result to report for an agent's answer.
+    pub(super) fn interpret(self, call: &Call, answer: Answer) -> Answer {
+        let is_unavailable = matches!(answer.code, Some(code::NOT_INSTALLED | code::BAD_ARGUMENTS));
+        if is_probe(call) && is_unavailable && self == Self::Confirmed {
+            // The scheduler would take it for stopped, and start it a second time.
+            return Answer::because(code::FAILED, may_still_run(&answer));
+        }
+        if call.operation != "stop" || answer.code == Some(code::OK) {
+            return answer;
+        }
+        let is_rejected = answer.code.is_some_and(is_rejection);
+        match self {
+            Self::Absent if is_rejected || answer.code == Some(code::NOT_RUNNING) => Answer::of(code::OK),
+            _ if is_rejected => Answer { reason: may_still_run(&answer), ..answer },
+            Self::Absent | Self::Unconfirmed => {
+                let cause = described(&answer);
+                let reason = format!("the stop failed ({cause}), and the resource has never worked on this node");
+                Answer::because(code::BAD_ARGUMENTS, reason)
+            }
+            _ if call.timeout < PLAUSIBLE_TIMEOUT_MIN => {
+                let cause = described(&answer);
+                Answer::because(code::BAD_ARGUMENTS, format!("the stop failed ({cause}), and its timeout is below 1 s"))
+            }
+            Self::Unknown | Self::Confirmed => answer,
+        }
+    }
+}
+
+fn described(answer: &Answer) -> &str {
+    if answer.reason.is_empty() { answer.code.map_or("no exit code", words) } else { &answer.reason }
+}
+
+fn may_still_run(answer: &Answer) -> String {
+    let cause = described(answer);
+    format!("{cause}; the resource may still be running on this node")
+}

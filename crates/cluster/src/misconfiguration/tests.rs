@@ -1,0 +1,325 @@
+//! Commands against the real scheduler, transitions and executors, with fencing enabled and agents that are models.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::agent::{Answer, Call};
+use crate::configuration::Role;
+use crate::execution::round::{self, Limits};
+use crate::execution::{Executor, Round, node};
+use crate::history::Report;
+use crate::plan::{Plan, Task};
+use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Revision};
+use crate::status::Moment;
+use crate::words::{self, Change};
+use crate::{effective, schedule};
+use shimai_model::time::Instant;
+
+const NODES: [&str; 2] = ["a", "b"];
+
+/// Values of the model agent's parameter `mode`. A number is the exit code of every operation.
+const MODES: [&str; 10] = ["good", "good", "good", "1", "2", "5", "6", "127", "hangs", "fails-to-start"];
+
+struct Cluster {
+    state: ClusterState,
+    executors: [Executor; 2],
+    round: Option<Round>,
+    rounds: u64,
+    now: Instant,
+    /// Calls that have not ended. The latest ends first, which exposes a missing order.
+    calls: Vec<(usize, i64, Call)>,
+    /// What really runs, by resource and node.
+    running: BTreeMap<(String, usize), Role>,
+    /// The nodes that lack the model agent.
+    uninstalled: BTreeSet<usize>,
+    /// Whether the model agent fails to stop what it has started.
+    is_jammed: bool,
+    fenced: Vec<String>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut state = effective::tests::state("property set stonith-enabled=true");
+        for node in NODES {
+            let score = Report::Attribute { node: node.into(), name: "master-data".into(), value: Some("10".into()) };
+            state.apply(LeaderId::default(), &Entry::Report(score)).unwrap();
+        }
+        Self {
+            state,
+            executors: NODES.map(|node| Executor::new(node.into(), Incarnation::default())),
+            round: None,
+            rounds: 0,
+            now: Instant::from_nanos(0),
+            calls: Vec::new(),
+            running: BTreeMap::new(),
+            uninstalled: BTreeSet::new(),
+            is_jammed: false,
+            fenced: Vec::new(),
+        }
+    }
+
+    /// Runs a command, a batch of commands or an accident, and lets the cluster react. A refused command changes nothing.
+    fn run(&mut self, text: &str) {
+        let before = effective::written(&self.state);
+        let side = |name: &str| NODES.iter().position(|it| *it == name).unwrap();
+        let change = match text.split_once(' ').unwrap_or((text, "")) {
+            ("uninstall", node) => return self.then(|it| _ = it.uninstalled.insert(side(node))),
+            ("install", node) => return self.then(|it| _ = it.uninstalled.remove(&side(node))),
+            ("cleanup", _) => return self.then(|it| it.record(&Report::Cleanup { service: None, node: None })),
+            ("rollback", back) => self
+                .state
+                .revisions
+                .iter()
+                .rev()
+                .nth(back.parse().unwrap())
+                .map(|revision| Change { configuration: revision.configuration.clone(), ..Change::default() }),
+            ("replace", text) => words::import(&before, text, true).ok(),
+            _ => words::load(&before, text).ok(),
+        };
+        let Some(mut change) = change else { return };
+        if words::review(&before, &mut change).is_ok() {
+            let Change { configuration, sentence, .. } = change;
+            let revision = Revision { number: 0, at: Moment(0), by: String::new(), sentence, configuration };
+            self.state.apply(LeaderId::default(), &Entry::Configure { from: self.state.revision(), revision }).unwrap();
+            self.then(|_| {});
+        }
+    }
+
+    /// Makes a change, lets the monitors run, and carries out plans until nothing is left to do.
+    fn then(&mut self, change: impl FnOnce(&mut Self)) {
+        change(self);
+        self.now = self.now + Duration::from_secs(11);
+        (0..2).for_each(|side| self.tell(side, node::Event::Tick));
+        for _ in 0..20 {
+            while let Some((side, number, call)) = self.calls.pop() {
+                let answer = self.answer(side, &call);
+                self.tell(side, node::Event::Ended { number, answer });
+            }
+            let plan = self.plan();
+            self.fenced.extend(plan.actions.iter().filter(|it| it.task == Task::Fence).map(|it| it.node.clone()));
+            if plan.actions.is_empty() || !self.fenced.is_empty() {
+                return;
+            }
+            self.rounds += 1;
+            let round = Round::new(LeaderId::default(), self.rounds, &plan, &self.state, Moment(0), Limits::default());
+            self.round = Some(round);
+            self.lead(round::Event::Tick);
+        }
+    }
+
+    fn plan(&self) -> Plan {
+        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Moment(0))
+    }
+
+    fn lead(&mut self, event: round::Event<'_>) {
+        let mut actions = Vec::new();
+        self.round.iter_mut().for_each(|round| round.handle(self.now, event.clone(), &mut actions));
+        self.round.take_if(|round| round.end().is_some());
+        for action in actions {
+            match action {
+                round::Action::Demand { node, demand } | round::Action::Turn { node, demand } => {
+                    self.tell(usize::from(node == NODES[1]), node::Event::Demand(demand));
+                }
+                round::Action::Propose(report) => self.record(&report),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    fn tell(&mut self, side: usize, event: node::Event<'_>) {
+        let mut actions = Vec::new();
+        self.executors[side].handle(self.now, Moment(0), event, &mut actions);
+        for action in actions {
+            match action {
+                node::Action::Run { number, call } => self.calls.push((side, number, call)),
+                node::Action::Report(report) => self.record(&report),
+                node::Action::Decline { reason, .. } => panic!("{reason}"),
+            }
+        }
+    }
+
+    fn record(&mut self, report: &Report) {
+        let _ = self.state.apply(LeaderId::default(), &Entry::Report(report.clone()));
+        let configuration = effective::written(&self.state);
+        if let Report::Cleanup { service: None, .. } = report {
+            // The operator has ended by hand what was deleted and could not be stopped.
+            self.running.retain(|(service, _), _| draft::find(&configuration.services, service).is_some());
+        }
+        for side in 0..2 {
+            self.executors[side].forget_deleted(&configuration, report);
+            self.tell(side, node::Event::Recorded(report));
+        }
+        self.lead(round::Event::Report(report));
+    }
+
+    fn role(&self, service: &str, side: usize) -> Role {
+        self.running.get(&(service.to_owned(), side)).copied().unwrap_or_default()
+    }
+
+    fn answer(&mut self, side: usize, call: &Call) -> Answer {
+        let (service, operation) = (call.service.as_str(), call.operation.as_str());
+        let (role, mode) = (self.role(service, side), call.parameters.get("mode").map_or("good", String::as_str));
+        if call.agent == "ocf:lab:model" && self.uninstalled.contains(&side) {
+            return Answer::because(code::NOT_INSTALLED, "no agent");
+        }
+        match (service, operation) {
+            ("files", "start") if self.role("data", side) != Role::Promoted => return Answer::of(code::FAILED),
+            ("data", "demote" | "stop") => {
+                assert_eq!(self.role("files", side), Role::Stopped, "{operation} under a mount")
+            }
+            (_, "stop") if role != Role::Stopped => {
+                assert_eq!(mode, "good", "the stop has other parameters than the start")
+            }
+            _ => {}
+        }
+        let next = match (mode, operation) {
+            ("hangs", _) => return Answer::none("timed out"),
+            _ if call.timeout < Duration::from_millis(10) => return Answer::none("timed out"),
+            ("fails-to-start", "start") => return Answer::of(code::FAILED),
+            ("good", "stop") if self.is_jammed => return Answer::of(code::FAILED),
+            ("good" | "fails-to-start", "monitor") => {
+                return Answer::of([code::NOT_RUNNING, code::OK, code::OK, code::PROMOTED][role as usize]);
+            }
+            ("good", "start" | "demote") => Role::Started,
+            ("good", "promote") => Role::Promoted,
+            ("good" | "fails-to-start", _) => Role::Stopped,
+            (exit, _) => return Answer::because(exit.parse().unwrap(), "bad mode"),
+        };
+        self.running.insert((service.to_owned(), side), next);
+        let is_clone = matches!(service, "data" | "many");
+        assert!(is_clone || (0..2).any(|side| self.role(service, side) == Role::Stopped), "{service} runs twice");
+        Answer::of(code::OK)
+    }
+
+    /// The last failed operation of a resource on a node, with its reason.
+    fn failure(&self, node: &str, service: &str) -> String {
+        let node = &self.state.status.nodes[node];
+        let failure = node.history.get(service).and_then(|records| records.iter().rfind(|it| is_failure(it)));
+        failure.map(|it| format!("{}: {}", it.operation, node.reasons[service])).unwrap_or_default()
+    }
+}
+
+fn after(commands: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new();
+    commands.iter().for_each(|command| cluster.run(command));
+    cluster
+}
+
+const WEB: &str = "resource create web ocf:lab:model\nconstraint location web prefers a=10";
+
+#[test]
+fn resource_that_lacks_its_agent_on_one_node_starts_on_the_other() {
+    let cluster = after(&[&format!("{WEB}\nresource disable web"), "uninstall a", "resource enable web"]);
+    assert_eq!((cluster.role("web", 1), cluster.failure("a", "web").as_str()), (Role::Started, "start: no agent"));
+    assert!(cluster.fenced.is_empty());
+}
+
+#[test]
+fn running_resource_that_loses_its_agent_is_blocked_until_the_agent_is_back() {
+    let mut cluster = after(&[WEB, "uninstall a", "cleanup"]);
+    assert_eq!(cluster.failure("a", "web"), "stop: no agent; the resource may still be running on this node");
+    assert_eq!((cluster.role("web", 1), cluster.plan().actions), (Role::Stopped, Vec::new()));
+    ["install a", "cleanup", "node standby a"].into_iter().for_each(|command| cluster.run(command));
+    assert_eq!((cluster.role("web", 1), cluster.fenced), (Role::Started, Vec::new()));
+}
+
+#[test]
+fn blocked_resource_can_be_deleted_and_created_again() {
+    let cluster = after(&[WEB, "uninstall a", "resource delete web", "cleanup", WEB]);
+    assert_eq!((cluster.role("web", 1), cluster.fenced), (Role::Started, Vec::new()));
+}
+
+#[test]
+fn resource_with_rejected_parameters_runs_after_they_are_corrected() {
+    for mode in ["2", "5", "6", "127"] {
+        let cluster = after(&[WEB, &format!("resource update web mode={mode}"), "resource update web mode=good"]);
+        assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()), "{mode}");
+        let cluster =
+            after(&[&format!("resource create web ocf:lab:model mode={mode}"), "resource update web mode=good"]);
+        assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()), "created with {mode}");
+    }
+}
+
+#[test]
+fn resource_that_has_never_worked_is_blocked_when_its_stop_fails() {
+    let mut cluster = after(&["resource create web ocf:lab:model mode=1"]);
+    assert!(cluster.failure("a", "web").contains("(bad mode), and the resource has never worked"));
+    ["resource update web mode=good", "cleanup"].into_iter().for_each(|command| cluster.run(command));
+    assert_eq!((cluster.role("web", 0), cluster.fenced), (Role::Started, Vec::new()));
+}
+
+#[test]
+fn failed_stop_of_a_working_resource_fences_its_node_unless_it_was_deleted() {
+    for (command, fenced) in [("node standby a", vec!["a"]), ("resource delete web", vec![])] {
+        let mut cluster = after(&[WEB]);
+        cluster.is_jammed = true;
+        cluster.run(command);
+        assert_eq!(cluster.fenced, fenced, "{command}");
+    }
+}
+
+const STORAGE: &str = "resource create files mount volume=data directory=/srv\nresource create data volume promotable";
+
+#[test]
+fn deleted_mount_is_stopped_before_its_volume_is_demoted() {
+    for command in ["resource delete files data", "resource delete files\nnode standby a", "rollback 1"] {
+        let mut cluster = after(&[STORAGE]);
+        assert_eq!(cluster.role("files", 0), Role::Started);
+        cluster.run(command);
+        assert_eq!([cluster.role("files", 0), cluster.role("data", 0)], [Role::Stopped; 2], "{command}");
+    }
+}
+
+fn command() -> impl Strategy<Value = String> {
+    const FORMS: &[&str] = &[
+        "resource create ID ocf:lab:model mode=MODE",
+        "resource create ID ocf:lab:model mode=MODE --force op stop on-fail=fence",
+        "resource create ID ocf:lab:model mode=MODE --group g",
+        "resource create ID ocf:lab:model mode=MODE --with data",
+        "resource create many ocf:lab:model mode=MODE clone",
+        "resource update ID mode=MODE",
+        "resource update many mode=MODE",
+        "resource update ID op stop timeout=1ms",
+        "resource update ID mode=MODE\nresource delete ID",
+        "resource update ID mode=MODE\nnode standby NODE",
+        "resource delete ID",
+        "resource delete g",
+        "resource delete files data",
+        "resource delete data",
+        "resource disable ID",
+        "resource enable ID",
+        "resource disable data-clone",
+        "resource enable data-clone",
+        "resource move ID NODE",
+        "resource move data-clone NODE",
+        "resource group add g files",
+        "node standby NODE",
+        "node unstandby --all",
+        "node attribute NODE terminate=true",
+        "replace resource create ID ocf:lab:model mode=MODE",
+        "rollback 1",
+        "rollback 3",
+        "cleanup",
+        "uninstall NODE",
+        "install NODE",
+        STORAGE,
+    ];
+    let pick = |from: &'static [&'static str]| proptest::sample::select(from);
+    (pick(FORMS), pick(&["web", "db"]), pick(&MODES), pick(&NODES))
+        .prop_map(|(form, id, mode, node)| form.replace("ID", id).replace("MODE", mode).replace("NODE", node))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn generated_commands_get_no_node_fenced(commands in proptest::collection::vec(command(), 1..30)) {
+        let mut cluster = after(&[STORAGE, WEB]);
+        commands.iter().for_each(|command| cluster.run(command));
+        prop_assert_eq!(cluster.fenced, Vec::<String>::new());
+    }
+}

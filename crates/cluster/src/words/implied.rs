@@ -1,0 +1,30 @@
+//! The implied constraints in `constraint list` and `constraint ref`.
+//!
+//! They are comments, so the output can still be loaded as commands without making them explicit.
+
+use super::render;
+use crate::configuration::Configuration;
+use crate::domain;
+use crate::volume_users::{self, Implied};
+
+/// One line for each implied constraint; with `only`, for those that concern this resource.
+pub(super) fn lines(configuration: &Configuration, only: Option<&str>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let all = volume_users::implied(&domain::compile(configuration));
+    for Implied { cause, provider, colocation, order, is_contradicted } in all {
+        let (user, resource) = (&cause.user, &cause.resource);
+        let dependent = colocation.iter().map(|it| &it.dependent);
+        if only.is_some_and(|only| dependent.chain([user, resource, &provider]).all(|it| it != only)) {
+            continue;
+        }
+        let (colocations, orders) = (colocation.into_iter().collect(), order.into_iter().collect());
+        let constraints = Configuration { colocations, orders, ..Configuration::default() };
+        for command in render::constraints(&constraints, None) {
+            lines.push(format!("# implied by volume={resource} of {user}: {command}"));
+        }
+        if is_contradicted {
+            lines.push(format!("# warning: {user} must start after {provider}, but order constraints start it first"));
+        }
+    }
+    lines
+}

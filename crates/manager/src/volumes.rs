@@ -1,0 +1,117 @@
+//! Asks daemons which replicated resources their `.res` files define.
+//!
+//! Not here: what follows from the replies (`cluster::volume_definitions`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Manager;
+use super::consensus::Consensus;
+use super::desk::DeskError;
+use super::member::message::{self, ROLLOUT};
+use super::outlook::is_heard;
+use shimai_cluster::agent::{Class, Native};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::effective;
+use shimai_cluster::execution::{Demand, Wish};
+use shimai_cluster::history::Report;
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::volume_definitions::{Definition, Definitions, new_references, undefined};
+use shimai_cluster::words::Change;
+use shimai_io::clock;
+
+/// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`Definition`] in JSON.
+/// A daemon that does not know it refuses the call.
+pub const DEFINITION_QUESTION: &str = "definition ";
+
+/// How long a daemon may take to read its files.
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a node reads its files again while it does not define a volume of the cluster.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+async fn ask(consensus: &Consensus, node: &str, resource: &str) -> Option<Definition> {
+    let question = format!("{DEFINITION_QUESTION}{resource}").into_bytes();
+    message::decode(&consensus.call(node, ROLLOUT, question, ASK_TIMEOUT).await.ok()?).ok()
+}
+
+impl Manager {
+    /// Checks the volumes that a change names against the files of the nodes. What is forced becomes a hint.
+    pub(super) async fn check_volumes(
+        &self,
+        before: &Configuration,
+        change: &mut Change,
+        is_forced: bool,
+    ) -> Result<(), DeskError> {
+        let mut replies: BTreeMap<String, Definitions> = BTreeMap::new();
+        for reference in new_references(before, &change.configuration) {
+            if !replies.contains_key(&reference.resource) {
+                replies.insert(reference.resource.clone(), self.definitions(before, &reference.resource).await);
+            }
+            match reference.check(before, &replies[&reference.resource]) {
+                Ok(warnings) => change.hints.extend(warnings),
+                Err(why) if is_forced || change.forced.contains(&reference.service) => change.hints.push(why),
+                Err(why) => {
+                    return Err(DeskError::Unfit(format!("{why}; correct the name or the .res files, or add --force")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn definitions(&self, configuration: &Configuration, resource: &str) -> Definitions {
+        let (members, mut definitions) = (self.consensus.members(), Definitions::new());
+        for node in &configuration.nodes {
+            if members.get(&node.name).is_some_and(|member| is_heard(clock::now(), member)) {
+                definitions.extend(ask(&self.consensus, &node.name, resource).await.map(|it| (node.name.clone(), it)));
+            }
+        }
+        definitions
+    }
+}
+
+/// The replicated resource that a request probes, if it is the probe of a volume.
+pub(crate) fn probed_resource(demand: &Demand) -> Option<String> {
+    let Wish::Call { call, .. } = &demand.wish else { return None };
+    let is_probe = call.operation == "monitor" && call.interval.is_zero();
+    let is_volume = || call.name().is_ok_and(|name| name.class == Class::Native(Native::Volume));
+    (is_probe && is_volume()).then(|| effective::resource_of(&call.service, &call.parameters))
+}
+
+/// Records in the log whether this node defines a resource. If that fails, a start here fails with the reason.
+pub(crate) async fn publish_definition(consensus: &Consensus, resource: &str) {
+    if let Some(definition) = ask(consensus, consensus.node(), resource).await {
+        let (name, value) = definition.attribute(resource);
+        set_attribute(consensus, name, value).await;
+    }
+}
+
+async fn set_attribute(consensus: &Consensus, name: String, value: Option<String>) {
+    let node = consensus.node().to_owned();
+    if consensus.latest().attribute(&node, &name).is_some() != value.is_some()
+        && let Err(error) = consensus.propose(Entry::Report(Report::Attribute { node, name, value })).await
+    {
+        tracing::warn!("cannot record which volumes this node defines: {error}");
+    }
+}
+
+/// Lifts the ban of a volume when its definition appears on this node, or the cluster no longer has the volume.
+pub(crate) async fn watch_undefined(consensus: Consensus) {
+    let lacking = |state: &ClusterState| -> Vec<String> {
+        let own = state.status.nodes.get(consensus.node());
+        own.into_iter().flat_map(|node| undefined(&node.attributes)).map(str::to_owned).collect()
+    };
+    let mut states = consensus.state();
+    while states.wait_for(|state| !lacking(state).is_empty()).await.is_ok() {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
+        let state = consensus.latest();
+        let volumes = state.configuration().map(effective::volumes).unwrap_or_default();
+        for resource in lacking(&state) {
+            if volumes.values().any(|it| *it == resource) {
+                publish_definition(&consensus, &resource).await;
+            } else {
+                set_attribute(&consensus, Definition::Missing(Vec::new()).attribute(&resource).0, None).await;
+            }
+        }
+    }
+}
