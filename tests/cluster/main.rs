@@ -11,6 +11,7 @@
 mod agents;
 mod alerts;
 mod by_hand;
+mod commands;
 mod crashes;
 mod cuts;
 mod differences;
@@ -29,6 +30,7 @@ mod ipmi;
 mod lab;
 mod machine;
 mod members;
+mod mistakes;
 mod moves;
 mod nbd_ports;
 mod network;

@@ -1,0 +1,81 @@
+//! `--wait`, the listings, implied constraints, and commands during a leader election.
+
+use crate::harness::wait::until;
+use crate::lab::{ARBITER, CLONE, Lab, PATIENCE, telling};
+use crate::operations::install;
+use std::fs;
+
+/// Stands in for `ocf:shimai:export`. Its start waits while the file `held` exists, and it records a start or stop on a
+/// node that is not Primary.
+const EXPORT: &str = r#"#!/bin/sh
+cd "$OCF_ROOT" || exit 1
+node=$OCF_RESKEY_CRM_meta_on_node
+case $1 in
+    meta-data) echo '<resource-agent name="export"><parameter name="volume"/></resource-agent>'; exit ;;
+    monitor) [ -e "runs-$node" ] && exit; exit 7 ;;
+    start) while [ -e held ]; do sleep 0.1; done; : >"runs-$node" ;;
+    stop) rm -f "runs-$node" ;;
+esac
+./shimai role data | grep -q ^Primary || echo "$1 $node" >>without-volume
+"#;
+
+#[test]
+fn user_of_a_volume_follows_it_and_commands_wait_for_that() {
+    let mut lab = Lab::apart();
+    let root = lab.scratch().to_owned();
+    install(&root.join("resource.d/shimai/export"), EXPORT);
+    std::os::unix::fs::symlink(crate::harness::node::SHIMAI, root.join("shimai")).expect("the directory is ours");
+    lab.nodes.iter_mut().for_each(|node| node.environment.push(("OCF_ROOT", root.display().to_string())));
+    let lab = lab.begun();
+    let runs = || ["alpha", "bravo"].map(|node| root.join(format!("runs-{node}")).exists());
+    let fails = |line: &str, expected: &str| {
+        let answer = lab.nodes[ARBITER].shimai(&line.split(' ').collect::<Vec<_>>());
+        assert!(answer.exit != Some(0) && answer.err.contains(expected), "{line}: {answer:?}");
+    };
+    for (line, said, expected) in [
+        ("resource create files ocf:shimai:export volume=data", "files: Started on alpha", [true, false]),
+        (&format!("resource move {CLONE} bravo --promoted"), "Promoted on bravo", [false, true]),
+        ("resource disable files", "files: Stopped", [false, false]),
+        ("resource enable files", "files: Started on bravo", [false, true]),
+    ] {
+        let answer = lab.types(ARBITER, &format!("{line} --wait"));
+        assert!(answer.contains(said) && runs() == expected, "{line}: {answer}");
+    }
+    assert!(lab.types(0, "constraint").contains("# implied by volume=data of files"));
+    fails("resource delete data", "in use by files");
+
+    lab.wait_in_sync();
+    fs::write(root.join("held"), "").expect("the directory is ours");
+    fails("node standby bravo --wait=1", "still busy after 1s");
+    fs::remove_file(root.join("held")).expect("it was written");
+    assert!(lab.types(0, "node standby bravo --wait").contains("bravo runs no resources"));
+    assert_eq!(runs(), [true, false]);
+    fails("resource move files bravo --wait", "has not taken effect: files: Started on alpha");
+    let listing = lab.types(ARBITER, "node");
+    let rows: Vec<String> = listing.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    let expected =
+        ["alpha online data (Promoted), files -", "bravo standby - standby=on", "charlie online (arbiter) - -"];
+    assert_eq!(rows[1..], expected, "{listing}");
+    assert!(lab.types(0, "stonith status").contains("no fence devices"));
+
+    lab.types(0, "resource delete data files --wait");
+    assert_eq!(runs(), [false, false]);
+    assert_eq!(fs::read_to_string(root.join("without-volume")).unwrap_or_default(), "");
+}
+
+#[test]
+fn command_whose_leader_hangs_is_committed_once_by_the_next_leader() {
+    let mut lab = Lab::new();
+    let leader = until("a member leads", PATIENCE, || {
+        let status = lab.types(ARBITER, "status");
+        (0..3).find(|side| status.contains(&format!("Current DC: {}", lab.nodes[*side].name))).ok_or(status)
+    });
+    let other = (leader + 1) % 3;
+    // The proposal is sent to a leader that never replies, so its outcome is unknown.
+    lab.stand_still(leader, true);
+    let command = telling(&lab.nodes[other], &["constraint", "location", "add", "once", CLONE, "alpha", "5"], "");
+    let output = command.wait_with_output().expect("it is our child");
+    lab.stand_still(leader, false);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(lab.types(other, "config history").matches("add once").count(), 1);
+}
