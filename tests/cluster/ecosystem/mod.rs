@@ -20,6 +20,7 @@ mod package;
 mod page;
 mod pages;
 mod room;
+mod two_primaries;
 mod units;
 
 use crate::harness::tools::{kill, output, run, tool};

@@ -68,7 +68,11 @@ impl Device {
             self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &said, &pid]).await?;
             self.of_kernel().ok_or_else(|| Answer::because(code::FAILED, "nbd-client has named no device"))?
         } else {
-            self.disk.attach(self.limit).await?
+            let device = self.disk.attach(self.limit).await?;
+            // With two Primaries the peer writes too. A buffered loop device would return old data from the page cache
+            // of nbdfuse's file, even to a reader that uses O_DIRECT.
+            self.shell(r#"losetup --direct-io=on "$0""#, &[&device]).await?;
+            device
         };
         point(name, &device)
     }
