@@ -87,6 +87,11 @@ impl Image {
     /// # Panics
     /// When something is missing, with the name of the package.
     pub(crate) fn build() -> Self {
+        Self::with_modules(&[])
+    }
+
+    /// Like `build`, with additional kernel modules that can be loaded.
+    pub(crate) fn with_modules(additional: &[&str]) -> Self {
         let (kernel, version, root) = installed_kernel();
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
         let folder = own.path();
@@ -99,7 +104,7 @@ impl Image {
             fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
             fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
         };
-        put_modules(&root, &version, &tree, &put);
+        put_modules(&root, &version, additional, &tree, &put);
         put(&find("busybox"), "bin/busybox");
         let mut libraries = BTreeSet::new();
         let programs = PROGRAMS.iter().map(|name| (find(name), format!("usr/sbin/{name}")));
@@ -158,13 +163,13 @@ fn installed_kernel() -> (PathBuf, String, PathBuf) {
     panic!("there is no kernel with DRBD; `cargo xtask test packages` fetches Debian's package linux-image-amd64")
 }
 
-fn put_modules(root: &Path, version: &str, tree: &Path, put: &impl Fn(&Path, &str)) {
+fn put_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
     let modules = root.join("lib/modules").join(version);
     if !modules.join("modules.dep").is_file() {
         run(tool("depmod").arg("-b").arg(root).arg(version));
     }
     let mut files = BTreeSet::new();
-    for module in MODULES.iter().map(|(name, _)| name).chain(FURTHER_MODULES) {
+    for module in MODULES.iter().map(|(name, _)| name).chain(FURTHER_MODULES).chain(additional) {
         let mut command = tool("modprobe");
         command.args(["--show-depends", "--dirname"]).arg(root).args(["--set-version", version, module]);
         let listed = run(&mut command);

@@ -22,11 +22,25 @@ const COMMAND: Duration = Duration::from_secs(180);
 /// The emulator's own socket.
 const MONITOR: &str = "monitor.sock";
 /// Holds the emulator's process id.
-const PROCESS: &str = "qemu.pid";
+pub(crate) const PROCESS: &str = "qemu.pid";
 /// A further disk, if a machine's folder has it.
 pub(crate) const VOLATILE_DISK: &str = "vdd.img";
 /// A tree of files that a machine may read, if its folder has it.
 pub(crate) const SYSTEM: &str = "system";
+
+/// The emulated hardware of a machine.
+#[derive(Clone, Copy)]
+pub(crate) struct Hardware {
+    /// The emulator's arguments for the processors and the memory.
+    pub(crate) arguments: &'static [&'static str],
+    /// The longest that one command may take on it.
+    pub(crate) command_timeout: Duration,
+}
+
+const TWO_PROCESSORS: Hardware = Hardware {
+    arguments: &["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", "640"],
+    command_timeout: COMMAND,
+};
 
 /// Where a machine is attached.
 #[derive(Clone, Debug)]
@@ -73,6 +87,17 @@ impl Machine {
 
     /// Begins to boot one, which must be waited for.
     pub(crate) fn switched_on(name: &'static str, image: &Image, folder: &Path, place: Place) -> Self {
+        Self::switched_on_with(TWO_PROCESSORS, name, image, folder, place)
+    }
+
+    /// Like `switched_on`, with other hardware.
+    pub(crate) fn switched_on_with(
+        hardware: Hardware,
+        name: &'static str,
+        image: &Image,
+        folder: &Path,
+        place: Place,
+    ) -> Self {
         let (socket, console) = (folder.join("agent.sock"), folder.join("console"));
         // Those of the last boot.
         let _ = (fs::remove_file(&socket), fs::remove_file(&console), fs::remove_file(folder.join(MONITOR)));
@@ -80,19 +105,7 @@ impl Machine {
         command
             .args(["-c", r#""$@" < /dev/null & read -r end; kill -9 $!; wait"#, "sh"])
             .arg(find("qemu-system-x86_64"));
-        command.args([
-            "-accel",
-            "tcg,thread=multi",
-            "-cpu",
-            "max",
-            "-smp",
-            "2",
-            "-m",
-            "640",
-            "-display",
-            "none",
-            "-no-reboot",
-        ]);
+        command.args(hardware.arguments).args(["-display", "none", "-no-reboot"]);
         command.arg("-kernel").arg(&image.kernel).arg("-initrd").arg(&image.initrd);
         // The emulator keeps what it has translated for each address at which a program's code stands. At random ones it
         // translates every program anew, and is minutes busy forgetting it when the memory is used for something else.
@@ -128,6 +141,7 @@ impl Machine {
         command.arg("-pidfile").arg(folder.join(PROCESS)).stdin(Stdio::piped());
         let keeper = spawn_kept(&mut command, &folder.join("qemu.log"));
         let control = connected(&socket, folder);
+        control.set_read_timeout(Some(hardware.command_timeout)).expect("a limit can be set");
         Self { name, folder: folder.to_owned(), place, keeper, control: Mutex::new(BufReader::new(control)) }
     }
 
@@ -275,9 +289,7 @@ fn spawn_kept(command: &mut std::process::Command, log: &Path) -> Child {
 }
 
 fn connected(socket: &Path, folder: &Path) -> UnixStream {
-    let stream = until("the emulator runs", Duration::from_secs(60), || {
+    until("the emulator runs", Duration::from_secs(60), || {
         UnixStream::connect(socket).map_err(|_| fs::read_to_string(folder.join("qemu.log")).unwrap_or_default())
-    });
-    stream.set_read_timeout(Some(COMMAND)).expect("a limit can be set");
-    stream
+    })
 }
