@@ -3,7 +3,7 @@
 use crate::bench::{configuration, curves, lines, watching};
 use crate::run::Scope;
 use crate::suites::Suite;
-use crate::tiers::{self, BUT_UNITS, ECOSYSTEM_PACKAGES};
+use crate::tiers::{self, BUT_UNITS, BUT_WORKLOADS, ECOSYSTEM_PACKAGES};
 use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
@@ -66,7 +66,7 @@ const AMONG_OURS_HELD: u64 = 50_000;
 /// Installs the packages of every step.
 const PACKAGES: Step = function("packages", "Debian packages that the tests use", packages::install);
 
-const CLUSTER_TESTS: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS];
+const CLUSTER_TESTS: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS, BUT_WORKLOADS];
 
 /// What `cargo xtask interop` runs.
 pub(crate) const INTEROP_ONLY: &[Step] = &[
@@ -190,6 +190,7 @@ pub(crate) const FULL: &[Step] = &[
                 "ecosystem::",
                 "--",
                 BUT_UNITS,
+                BUT_WORKLOADS,
                 "--nocapture",
             ],
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
@@ -200,6 +201,11 @@ pub(crate) const FULL: &[Step] = &[
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
         || run(&mut optimised(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
+    function("workloads", "NFS, iSCSI, OCFS2 and GFS2 through the failure of a node, on emulated kernels", || {
+        packages::install_for(|step| step == "cluster")?;
+        run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;
+        run(&mut optimised(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))
+    }),
     function("compat", "the release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
     function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 
 use crate::run::{Scope, with_defaults};
 use crate::steps::{optimised, output};
-use crate::tiers::BUT_UNITS;
+use crate::tiers::{BUT_UNITS, BUT_WORKLOADS};
 
 /// A test target with a smoke set.
 pub(crate) struct Suite {
@@ -62,7 +62,7 @@ pub(crate) const INTEROP: Suite = Suite {
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
-    arguments: &[BUT_UNITS],
+    arguments: &[BUT_UNITS, BUT_WORKLOADS],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
         "crashes::all_die_at_once_and_nothing_is_lost",

@@ -41,6 +41,8 @@ const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
 
 /// These tests take minutes of emulation, which would starve the others. `full units` runs them.
 pub(crate) const BUT_UNITS: &str = "--skip=ecosystem::units::";
+/// The same holds for these, which `full workloads` runs.
+pub(crate) const BUT_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);

@@ -22,6 +22,7 @@ mod pages;
 mod room;
 mod two_primaries;
 mod units;
+mod workloads;
 
 use crate::harness::tools::{kill, output, run, tool};
 use crate::site::ADDRESSES;
