@@ -8,9 +8,11 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use nix::sys::stat::{major, minor};
 
 /// Ends the watch when it is the last thing written.
 const MAGIC: &[u8] = b"V";
@@ -30,8 +32,63 @@ struct Info {
     identity: [u8; 32],
 }
 
-/// The driver ends its watch when it is told to.
+/// `WDIOF_MAGICCLOSE`: closing the device stops the timer only after a `V`. Without this option, every close stops it,
+/// also the one that the kernel does for a daemon that has crashed.
 const OPTION_MAGIC_CLOSE: u32 = 0x0100;
+
+/// `WDIOF_ALARMONLY`: the timeout raises an alarm and does not reset the machine.
+const OPTION_ALARM_ONLY: u32 = 0x0400;
+
+/// The device number of `/dev/watchdog`, which is another name for `watchdog0`.
+const LEGACY_DEVICE: (u64, u64) = (10, 130);
+
+/// The identity of the driver `ipmi_watchdog`, which has its settings in module parameters.
+const IPMI: &str = "IPMI";
+const IPMI_PARAMETERS: &str = "/sys/module/ipmi_watchdog/parameters";
+
+/// The properties of a driver that decide whether a crash of the daemon resets the machine.
+#[derive(Clone, Copy, Debug)]
+struct Driver {
+    options: u32,
+    /// The kernel's `nowayout`: once started, the timer cannot be stopped.
+    is_nowayout: bool,
+    /// It is configured to do nothing at the timeout.
+    has_no_action: bool,
+}
+
+impl Driver {
+    /// Reads the settings from sysfs. One that is not there counts as off.
+    fn read(device: u64, name: &str, options: u32) -> Self {
+        let folder = match (major(device), minor(device)) {
+            _ if name == IPMI => IPMI_PARAMETERS.to_owned(),
+            LEGACY_DEVICE => "/sys/class/watchdog/watchdog0".to_owned(),
+            (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
+        };
+        let setting = |name: &str| std::fs::read_to_string(Path::new(&folder).join(name)).unwrap_or_default();
+        Self {
+            options,
+            is_nowayout: matches!(setting("nowayout").trim(), "1" | "Y"),
+            has_no_action: setting("action").trim() == "none",
+        }
+    }
+
+    /// Why the machine would keep running after a crash of the daemon, if it would.
+    fn defect(self) -> Option<&'static str> {
+        if self.options & OPTION_ALARM_ONLY != 0 {
+            Some(
+                "its driver only raises an alarm and does not reset the machine; choose another device with --watchdog",
+            )
+        } else if self.has_no_action {
+            Some("its driver does nothing at the timeout; load the driver with action=reset")
+        } else if self.options & OPTION_MAGIC_CLOSE == 0 && !self.is_nowayout {
+            Some(
+                "its driver stops the timer when the daemon crashes; load the driver with nowayout=1, or choose another device with --watchdog",
+            )
+        } else {
+            None
+        }
+    }
+}
 
 mod calls {
     nix::ioctl_read!(support, b'W', 0, super::Info);
@@ -81,10 +138,12 @@ impl Watchdog {
     /// Begins the watch: from now on it wants to be fed.
     ///
     /// # Errors
-    /// If it is none, is in use, or does not take the time-out. Then it does not watch, unless its driver can never stop.
+    /// The file is not a watchdog, is in use, rejects the timeout, or would not reset the machine after a crash of this
+    /// process. The timer is then stopped again, unless the driver has `nowayout`.
     pub fn open(path: &Path, timeout: Duration) -> Result<Self, WatchdogError> {
         let fail = |action| move |source| WatchdogError::System { path: path.to_owned(), action, source };
-        let kind = std::fs::metadata(path).map_err(fail("open"))?.file_type();
+        let metadata = std::fs::metadata(path).map_err(fail("open"))?;
+        let kind = metadata.file_type();
         if !kind.is_char_device() && !kind.is_fifo() {
             return Err(WatchdogError::WrongKind { path: path.to_owned() });
         }
@@ -97,7 +156,7 @@ impl Watchdog {
         let file = open.map_err(fail("open"))?;
         let mut watchdog = Self { path: path.to_owned(), file, timeout, name: "a named pipe".into(), can_stop: true };
         if kind.is_char_device()
-            && let Err(error) = watchdog.set_up(seconds)
+            && let Err(error) = watchdog.set_up(metadata.rdev(), seconds)
         {
             let _ = watchdog.stop();
             return Err(error);
@@ -106,7 +165,7 @@ impl Watchdog {
         Ok(watchdog)
     }
 
-    fn set_up(&mut self, seconds: u16) -> Result<(), WatchdogError> {
+    fn set_up(&mut self, device: u64, seconds: u16) -> Result<(), WatchdogError> {
         let fail = |action, errno: nix::errno::Errno| WatchdogError::System {
             path: self.path.clone(),
             action,
@@ -116,15 +175,20 @@ impl Watchdog {
         // SAFETY: the kernel writes one `Info`, which lives until the call returns.
         unsafe { calls::support(self.file.as_raw_fd(), &raw mut info) }
             .map_err(|errno| fail("ask the watchdog", errno))?;
+        let end = info.identity.iter().position(|byte| *byte == 0).unwrap_or(info.identity.len());
+        self.name = String::from_utf8_lossy(&info.identity[..end]).into_owned();
+        let driver = Driver::read(device, &self.name, info.options);
+        self.can_stop = !driver.is_nowayout;
+        if let Some(defect) = driver.defect() {
+            let source = io::Error::new(io::ErrorKind::Unsupported, defect);
+            return Err(WatchdogError::System { path: self.path.clone(), action: "use it for fencing", source });
+        }
         let mut found = libc::c_int::from(seconds);
         // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
         unsafe { calls::set_timeout(self.file.as_raw_fd(), &raw mut found) }
             .map_err(|errno| fail("set the time-out", errno))?;
         // A driver takes the nearest time that it can do.
         self.timeout = Duration::from_secs(u64::try_from(found).unwrap_or_default()).max(self.timeout);
-        let end = info.identity.iter().position(|byte| *byte == 0).unwrap_or(info.identity.len());
-        self.name = String::from_utf8_lossy(&info.identity[..end]).into_owned();
-        self.can_stop = info.options & OPTION_MAGIC_CLOSE != 0;
         Ok(())
     }
 
@@ -156,7 +220,7 @@ impl Watchdog {
         &self.name
     }
 
-    /// Whether it can be stopped; if not, the daemon's orderly end is the machine's end, too.
+    /// False if the driver has `nowayout`: a graceful shutdown of the daemon then resets the machine too.
     #[must_use]
     pub fn can_stop(&self) -> bool {
         self.can_stop
@@ -204,6 +268,17 @@ mod tests {
         let mut said = Vec::new();
         reader.read_to_end(&mut said).unwrap();
         assert_eq!(said, b"\0\0V");
+    }
+
+    #[test]
+    fn driver_is_accepted_only_if_a_crash_resets_the_machine() {
+        let defect = |options, is_nowayout, has_no_action| Driver { options, is_nowayout, has_no_action }.defect();
+        // The options of softdog, and the same without WDIOF_MAGICCLOSE and with WDIOF_ALARMONLY.
+        assert_eq!(defect(0x8180, false, false), None);
+        assert_eq!(defect(0x8080, true, false), None);
+        assert!(defect(0x8080, false, false).unwrap().contains("nowayout=1"));
+        assert!(defect(0x8580, true, false).unwrap().contains("only raises an alarm"));
+        assert!(defect(0x8180, true, true).unwrap().contains("action=reset"));
     }
 
     #[test]

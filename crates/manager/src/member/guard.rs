@@ -88,6 +88,9 @@ impl Member {
     fn open_watchdog(&mut self, timeout: Duration) {
         let path = &self.host.watchdog;
         let opened = Watchdog::open(path, timeout).map_err(|error| error.to_string());
+        if opened.as_ref().is_ok_and(|dog| !dog.can_stop()) {
+            tracing::warn!("{} cannot be stopped (nowayout): stopping shimaid resets this machine", path.display());
+        }
         match opened.and_then(|dog| Keeper::start(dog, clock::now()).map_err(|error| error.to_string())) {
             Ok(keeper) => {
                 tracing::info!("{} ends this node {:?} after it has lost its lease", path.display(), keeper.timeout());
