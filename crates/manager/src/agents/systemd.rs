@@ -3,6 +3,9 @@
 //! While a unit is started by us, a file that lasts until the machine restarts orders it before our own daemon, so that a shutdown
 //! stops the daemon first, which then moves or stops the service in its own order; and systemd does not start it again by itself.
 //!
+//! That order also makes every job of the unit wait while systemd stops the daemon, and the daemon waits for the job. So the
+//! order is removed before a stop, and from a start that overlaps with the daemon's shutdown.
+//!
 //! Where no systemd runs, the init script of the same name is called instead (`script`): that is all there is then.
 
 use std::time::Duration;
@@ -27,6 +30,9 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// What a name can end with; what does not end so is a service.
 const SUFFIXES: &[&str] =
     &["service", "socket", "target", "mount", "automount", "swap", "timer", "path", "slice", "scope"];
+
+/// The unit of the daemon.
+const DAEMON: &str = "shimaid.service";
 
 /// Our file among those that change a unit.
 const OVERRIDE: &str = "50-shimai.conf";
@@ -87,18 +93,31 @@ struct Systemd<'a> {
 
 impl Systemd<'_> {
     async fn start(&self) -> zbus::Result<Answer> {
-        self.take_over().await?;
-        self.job("StartUnit").await?;
+        self.write_override(ORDER).await?;
+        let job = self.queue("StartUnit").await?;
+        let mut is_ordered = true;
+        while self.is_pending(job).await {
+            if is_ordered && self.state(DAEMON).await? == "deactivating" {
+                self.write_override("").await?;
+                is_ordered = false;
+            }
+            sleep(PAUSE).await;
+        }
         let state = self.settled().await?;
         Ok(match state.as_str() {
-            "active" | "reloading" => Answer::of(code::OK),
+            state if is_running(state) => Answer::of(code::OK),
             state => Answer::because(code::FAILED, format!("{} is {state} after its start", self.unit)),
         })
     }
 
     async fn stop(&self) -> zbus::Result<Answer> {
-        match self.job("StopUnit").await {
-            Ok(()) => {}
+        self.remove_override().await?;
+        match self.queue("StopUnit").await {
+            Ok(job) => {
+                while self.is_pending(job).await {
+                    sleep(PAUSE).await;
+                }
+            }
             // What is not there does not run.
             Err(error) if is_missing(&error) => return Ok(Answer::of(code::OK)),
             Err(error) => return Err(error),
@@ -107,47 +126,49 @@ impl Systemd<'_> {
         if !matches!(state.as_str(), "inactive" | "failed") {
             return Ok(Answer::because(code::FAILED, format!("{} is {state} after its stop", self.unit)));
         }
-        self.give_back().await?;
         Ok(Answer::of(code::OK))
     }
 
     async fn monitor(&self) -> zbus::Result<Answer> {
         let state = self.settled().await?;
         Ok(match state.as_str() {
-            "active" | "reloading" => Answer::of(code::OK),
-            "failed" => Answer::because(code::FAILED, format!("{} has failed", self.unit)),
+            state if is_running(state) => Answer::of(code::OK),
+            // As in Pacemaker. Otherwise a probe would count an old failure as a second instance of the service.
+            "failed" => Answer::because(code::NOT_RUNNING, format!("{} has failed", self.unit)),
             _ => Answer::of(code::NOT_RUNNING),
         })
     }
 
-    /// Has systemd do something with the unit, and waits until it is done.
-    async fn job(&self, method: &str) -> zbus::Result<()> {
+    /// Queues a job for the unit, and returns the job's number.
+    async fn queue(&self, method: &str) -> zbus::Result<Option<u32>> {
         let path: OwnedObjectPath = self.manager(method, &(self.unit, "replace")).await?;
-        let number = path.as_str().rsplit('/').next().and_then(|number| number.parse::<u32>().ok());
-        // When it has ended, nobody knows the job any more.
-        while let Some(number) = number {
-            if self.manager::<_, OwnedObjectPath>("GetJob", &number).await.is_err() {
-                break;
-            }
-            sleep(PAUSE).await;
-        }
-        Ok(())
+        Ok(path.as_str().rsplit('/').next().and_then(|number| number.parse().ok()))
     }
 
-    /// The state of the unit, when it is on its way no longer.
+    /// Whether the job is waiting or running. systemd forgets a job that has ended.
+    async fn is_pending(&self, job: Option<u32>) -> bool {
+        let Some(number) = job else { return false };
+        self.manager::<_, OwnedObjectPath>("GetJob", &number).await.is_ok()
+    }
+
+    /// Waits until the unit is neither starting nor stopping, and returns its state.
     async fn settled(&self) -> zbus::Result<String> {
-        let path: OwnedObjectPath = self.manager("LoadUnit", &self.unit).await?;
         loop {
-            let properties = Some("org.freedesktop.DBus.Properties");
-            let reply =
-                self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, "ActiveState")).await?;
-            let state: OwnedVariant = reply.body().deserialize()?;
-            let state = String::try_from(state)?;
+            let state = self.state(self.unit).await?;
             if !matches!(state.as_str(), "activating" | "deactivating") {
                 return Ok(state);
             }
             sleep(PAUSE).await;
         }
+    }
+
+    async fn state(&self, unit: &str) -> zbus::Result<String> {
+        let path: OwnedObjectPath = self.manager("LoadUnit", &unit).await?;
+        let properties = Some("org.freedesktop.DBus.Properties");
+        let reply =
+            self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, "ActiveState")).await?;
+        let state: OwnedVariant = reply.body().deserialize()?;
+        Ok(String::try_from(state)?)
     }
 
     async fn manager<B, T>(&self, method: &str, body: &B) -> zbus::Result<T>
@@ -159,24 +180,28 @@ impl Systemd<'_> {
         reply.body().deserialize()
     }
 
-    async fn take_over(&self) -> zbus::Result<()> {
+    async fn write_override(&self, order: &str) -> zbus::Result<()> {
         let folder = self.host.systemd.join(format!("{}.d", self.unit));
         let is_service = self.unit.ends_with(".service");
-        let text = if is_service { format!("{ORDER}\n{NO_RESTART}") } else { ORDER.into() };
+        let text = if is_service { format!("{order}\n{NO_RESTART}") } else { order.into() };
         std::fs::create_dir_all(&folder)?;
         std::fs::write(folder.join(OVERRIDE), text)?;
         self.manager("Reload", &()).await
     }
 
-    async fn give_back(&self) -> zbus::Result<()> {
+    async fn remove_override(&self) -> zbus::Result<()> {
         let folder = self.host.systemd.join(format!("{}.d", self.unit));
         if std::fs::remove_file(folder.join(OVERRIDE)).is_ok() {
             // Others may have files there.
             let _ = std::fs::remove_dir(&folder);
-            self.manager::<_, ()>("Reload", &()).await?;
         }
-        Ok(())
+        // Also without a file: an earlier stop may have removed it and then failed to reload.
+        self.manager("Reload", &()).await
     }
+}
+
+fn is_running(state: &str) -> bool {
+    matches!(state, "active" | "reloading" | "refreshing")
 }
 
 fn whole_name(unit: &str) -> String {

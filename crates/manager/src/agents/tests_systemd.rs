@@ -136,11 +136,11 @@ fn units_are_started_watched_and_stopped() {
         let order = bench.host.systemd.join("web.service.d/50-shimai.conf");
         assert!(std::fs::read_to_string(&order).unwrap().contains("Before=shimaid.service"));
         assert_eq!(bench.host.kill(&call("systemd:web", "stop", &[], Duration::ZERO)).await, Ok(()));
-        assert_eq!(ask("systemd:web", "monitor").await.code, Some(1));
+        assert_eq!(ask("systemd:web", "monitor").await.code, Some(7));
         assert_eq!(ask("systemd:web", "stop").await, Answer::of(0));
         assert!(!order.exists());
         assert_eq!(ask("systemd:bad", "start").await, Answer::because(1, "bad.service is failed after its start"));
-        assert_eq!(ask("systemd:bad", "monitor").await.code, Some(1));
+        assert_eq!(ask("systemd:bad", "monitor").await.code, Some(7));
         assert_eq!(ask("systemd:none", "start").await, Answer::because(5, "there is no unit none.service"));
         assert_eq!(ask("systemd:none", "stop").await, Answer::of(0));
         assert_eq!(ask("systemd:web", "promote").await.code, Some(3));
