@@ -1,9 +1,17 @@
-//! An HTTP request by hand: enough to see whether a server answers, and what. Over TLS (1.3) any certificate will do.
+//! The `http` check: one GET request, judged by its status and its body. Over TLS (1.3) any certificate is accepted.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
+use hyper::Request;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -13,6 +21,9 @@ use shimai_cluster::status::code;
 
 /// Bytes that are read of an answer. What is looked for stands near the beginning, or on a page made for the purpose.
 const ANSWER_MAX: usize = 1 << 20;
+
+/// Header fields that a response may have; hyper's own limit is 100.
+const HEADERS_MAX: usize = 1000;
 
 /// What an URL names.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +45,8 @@ pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str
     let (first, last) = range_of(range)
         .ok_or_else(|| wrong(format!("status={range:?}: a number or a range like 200-399 is expected")))?;
     let failed = |error: io::Error| Answer::because(code::FAILED, format!("{url}: {error}"));
-    let answer = ask(&target, contains.is_some()).await.map_err(failed)?;
+    let (found, body) = fetch(&target, contains).await.map_err(failed)?;
     let no = |what: String| Err(Answer::because(code::FAILED, format!("{url}: {what}")));
-    let Some((found, body)) = read(&answer) else { return no("the answer is no HTTP".into()) };
     if !(first..=last).contains(&found) {
         return no(format!("the status is {found}, not {range}"));
     }
@@ -46,39 +56,112 @@ pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str
     }
 }
 
-async fn ask(target: &Target<'_>, needs_body: bool) -> io::Result<Vec<u8>> {
+/// Returns the final status, and the body as far as it was needed to find `wanted`.
+async fn fetch(target: &Target<'_>, wanted: Option<&str>) -> io::Result<(u16, Vec<u8>)> {
     let stream = TcpStream::connect((target.host, target.port)).await?;
     if !target.is_secure {
-        return converse(stream, target, needs_body).await;
+        return exchange(Box::new(stream), target, wanted).await;
     }
     let name = ServerName::try_from(target.host.to_owned()).map_err(io::Error::other)?;
     let connector = TlsConnector::from(unjudged().map_err(io::Error::other)?);
-    converse(connector.connect(name, stream).await?, target, needs_body).await
+    exchange(Box::new(connector.connect(name, stream).await?), target, wanted).await
 }
 
-async fn converse(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    target: &Target<'_>,
-    needs_body: bool,
-) -> io::Result<Vec<u8>> {
-    let Target { path, authority, .. } = target;
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: shimai\r\nAccept: */*\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    let mut buffer = vec![0; 8192];
-    loop {
-        if !needs_body && answer.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
-            return Ok(answer);
+async fn exchange(stream: Box<dyn Stream>, target: &Target<'_>, wanted: Option<&str>) -> io::Result<(u16, Vec<u8>)> {
+    let request = Request::get(percent_encoded(target.path))
+        .header(HOST, target.authority)
+        .header(USER_AGENT, "shimai")
+        .header(ACCEPT, "*/*")
+        .header(CONNECTION, "close")
+        .body(String::new())
+        .map_err(io::Error::other)?;
+    // A health check must not fail a service for sloppy headers that browsers accept.
+    let mut options = http1::Builder::new();
+    options.title_case_headers(true).max_headers(HEADERS_MAX).ignore_invalid_headers_in_responses(true);
+    options.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
+    let stream = TokioIo::new(WriteFirst { stream, has_written: false, reader: None });
+    let (mut sender, connection) = options.handshake(stream).await.map_err(io::Error::other)?;
+    let response = async {
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        let status = response.status().as_u16();
+        let Some(text) = wanted else { return Ok((status, Vec::new())) };
+        Ok((status, read_until(response.into_body(), text.as_bytes()).await))
+    };
+    // An error of the connection also reaches the response, so only that decides the result.
+    let drive = async {
+        let _ = connection.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = response => result,
+        result = drive => result,
+    }
+}
+
+/// Reads a body until it contains `wanted`. An error counts as its end, because some servers reset the connection there.
+async fn read_until(mut body: Incoming, wanted: &[u8]) -> Vec<u8> {
+    let mut read = Vec::new();
+    while let Some(Ok(frame)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
+        let searched = read.len().saturating_sub(wanted.len());
+        read.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if read.len() >= ANSWER_MAX || read[searched..].windows(wanted.len().max(1)).any(|bytes| bytes == wanted) {
+            break;
         }
-        match stream.read(&mut buffer).await {
-            Ok(count @ 1..) if answer.len() < ANSWER_MAX => answer.extend_from_slice(&buffer[..count]),
-            Ok(_) => return Ok(answer),
-            // Some servers close roughly once they have said everything.
-            Err(_) if !answer.is_empty() => return Ok(answer),
-            Err(error) => return Err(error),
+    }
+    read
+}
+
+/// Encodes the bytes that a request target must not contain.
+fn percent_encoded(path: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b'"' | b'<' | b'>' | b'`' | 0x80.. => format!("%{byte:02X}"),
+        _ => char::from(byte).to_string(),
+    };
+    path.bytes().map(encode).collect()
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// A stream that is read only after the first write.
+///
+/// Minimal health responders send their response without waiting for the request, and hyper rejects such early data.
+struct WriteFirst {
+    stream: Box<dyn Stream>,
+    has_written: bool,
+    reader: Option<Waker>,
+}
+
+impl AsyncRead for WriteFirst {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.has_written {
+            self.reader = Some(context.waker().clone());
+            return Poll::Pending;
         }
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for WriteFirst {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.has_written = true;
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 
@@ -114,34 +197,10 @@ fn range_of(text: &str) -> Option<(u16, u16)> {
     Some((first.trim().parse().ok()?, last.trim().parse().ok()?)).filter(|(first, last)| first <= last)
 }
 
-/// Status and body of an answer.
-fn read(answer: &[u8]) -> Option<(u16, Vec<u8>)> {
-    let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
-    let head = String::from_utf8_lossy(&answer[..end]).to_ascii_lowercase();
-    let status = head.strip_prefix("http/1.")?.split_whitespace().nth(1)?.parse().ok()?;
-    let body = &answer[end + 4..];
-    let is_chunked = head.lines().any(|line| line.starts_with("transfer-encoding:") && line.contains("chunked"));
-    Some((status, if is_chunked { joined(body) } else { body.to_vec() }))
-}
-
-/// The pieces of a body, as far as they have come.
-fn joined(mut body: &[u8]) -> Vec<u8> {
-    let mut whole = Vec::new();
-    while let Some(end) = body.windows(2).position(|bytes| bytes == b"\r\n") {
-        let size = String::from_utf8_lossy(&body[..end]);
-        let size = usize::from_str_radix(size.split(';').next().unwrap_or_default().trim(), 16).unwrap_or(0);
-        let piece = &body[end + 2..];
-        whole.extend_from_slice(&piece[..size.min(piece.len())]);
-        match piece.get(size.saturating_add(2)..) {
-            Some(rest) if size > 0 => body = rest,
-            _ => break,
-        }
-    }
-    whole
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
     #[test]
@@ -188,19 +247,27 @@ mod tests {
         });
     }
 
-    #[test]
-    fn answers_are_read_whole_or_in_pieces() {
-        let plain = b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\nhello";
-        assert_eq!(read(plain), Some((200, b"hello".to_vec())));
-        let pieces = b"HTTP/1.0 503 No\r\nTransfer-Encoding: chunked\r\n\r\n3;x=y\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n";
-        assert_eq!(read(pieces), Some((503, b"hello".to_vec())));
-        for length in 0..pieces.len() {
-            let _ = read(&pieces[..length]);
+    /// The server replies before it has read the request, and keeps the connection open.
+    #[tokio::test]
+    async fn final_response_is_judged_without_waiting_for_the_connection_to_close() {
+        let cases = [
+            ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", Some(200)),
+            (
+                "HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\nHTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n\r\nhello",
+                Some(200),
+            ),
+            ("HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n3;x=y\r\nhel\r\n2\r\nlo\r\n0\r\n\r\n", Some(503)),
+            ("HTTP/1.0 200 OK\nServer : sloppy\nno colon\n\nhello", Some(200)),
+            ("SSH-2.0-OpenSSH\r\n\r\n", None),
+        ];
+        for (response, status) in cases {
+            let (client, mut server) = tokio::io::duplex(4096);
+            server.write_all(response.as_bytes()).await.unwrap();
+            let found = exchange(Box::new(client), &target("http://web/ä?a=<").unwrap(), Some("hello")).await;
+            assert_eq!(found.ok(), status.map(|status| (status, b"hello".to_vec())), "{response}");
+            let mut request = String::new();
+            server.read_to_string(&mut request).await.unwrap();
+            assert!(request.starts_with("GET /%C3%A4?a=%3C HTTP/1.1\r\nHost: web\r\n"), "{request}");
         }
-        assert_eq!(read(b"SSH-2.0-OpenSSH\r\n\r\n"), None);
-        assert_eq!(
-            read(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nx"),
-            Some((200, b"x".to_vec()))
-        );
     }
 }
