@@ -1,5 +1,6 @@
 //! Commands that the daemon carries out: ask, show where it stands, print the answer, exit as DRBD's tools do.
 
+use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
 use crate::control::{Request, Response, Verb};
 use crate::io::terminal::columns;
+use crate::model::text::printable;
 
 /// The daemon's number for a resource that is not up.
 const NOT_UP: i32 = ConfigurationRefusal::ResourceUnknown.number();
@@ -108,11 +110,17 @@ impl Rendering {
 
     /// For JSON it asks the daemon at `socket` for the facts that a status does not carry.
     pub(super) fn render(self, resources: &[ResourceStatus], socket: &Path) -> String {
-        match self {
-            Self::Text(options) => text(resources, options),
+        let plain = match self {
+            Self::Text(options) => text(resources, RenderOptions { color: false, ..options }),
             Self::Json => json_with(resources, &daemon_info(socket)),
             Self::Shell => shell(resources),
             Self::ProcDrbd => proc_drbd(resources),
+        };
+        let escaped = printable(&plain);
+        match self {
+            // Colours are escape sequences too, so a status that needs escaping is printed without them.
+            Self::Text(options) if options.color && escaped == plain => text(resources, options),
+            _ => escaped.into_owned(),
         }
     }
 }
@@ -156,7 +164,7 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
             }
             Response::Status(resources) => (self.rendering.render(&resources, &self.socket), None),
             Response::Text(lines) if self.is_prose => (translated(&lines) + "\n", None),
-            Response::Text(lines) => (lines + "\n", None),
+            Response::Text(lines) => (printable(&lines).into_owned() + "\n", None),
             Response::Done { sentence } => (sentence.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0)),
             failure @ (Response::Refused { .. } | Response::Failed { .. }) => {
                 return Ok(Some(complain(&mut self.err, &self.subject, failure)));
@@ -173,13 +181,18 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
 /// Says what failed and names the command that helps; the exit code. A failure never exits with 0, whatever the daemon says.
 pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -> u8 {
     if let Some(complaint) = failure.complaint() {
-        let _ = writeln!(err, "{subject}: {}", translated(&complaint));
+        let _ = writeln!(err, "{}: {}", printable(subject), translated(&complaint));
     }
     let (Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. }) = failure else { return 1 };
     if let Some(next) = next {
         let _ = writeln!(err, "{}", translated(&format!("next: shimai {next}")));
     }
     u8::try_from(exit).ok().filter(|&exit| exit != 0).unwrap_or(1)
+}
+
+/// Prepares a file's contents for standard output: unchanged for a pipe or a file, and escaped for a terminal.
+pub(super) fn escaped_on_terminal(text: &str) -> Cow<'_, str> {
+    if io::stdout().is_terminal() { printable(text) } else { Cow::Borrowed(text) }
 }
 
 /// Columns of the terminal: its own word, else what the shell exports.

@@ -162,6 +162,7 @@ pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
         Err(exit) => return Ok(exit),
     };
     let text = config.dump(&node);
+    let text = super::administer::escaped_on_terminal(&text);
     let mut out = std::io::stdout().lock();
     let Some(name) = &target.resource else {
         out.write_all(text.as_bytes())?;

@@ -76,7 +76,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
             Some(folder) => {
                 write(folder, name, text).with_context(|| format!("cannot write {name} in {}", folder.display()))?;
             }
-            None => emit!("{}", text.trim_end()),
+            None => emit!("{}", super::administer::escaped_on_terminal(text.trim_end())),
         }
     }
     Ok(0)

@@ -19,6 +19,7 @@ use crate::cluster::timeline::{Happening, tell, tell_with_causes};
 use crate::cluster::words::{self, Command, Since, Telling, Wish};
 use crate::control::Response;
 use crate::io::{clock, date::date};
+use crate::model::text::single_line;
 
 /// Exit code: the words mean nothing.
 const EXIT_USAGE: u8 = 1;
@@ -59,7 +60,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
             }
         };
         let mut out = std::io::stdout().lock();
-        lines.iter().try_for_each(|line| writeln!(out, "{line}")).and_then(|()| out.flush())?;
+        lines.iter().try_for_each(|line| writeln!(out, "{}", single_line(line))).and_then(|()| out.flush())?;
         if is_once {
             return Ok(0);
         }

@@ -15,6 +15,7 @@ use super::language::translated;
 use super::progress::fitted;
 use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
+use crate::model::text::printable;
 use crate::watch::check::{Check, NAMES, Scope, lag_bytes, objection};
 use crate::watch::screen::Screen;
 use crate::watch::{Report, runbook, snmp};
@@ -75,7 +76,9 @@ pub(super) fn perform(common: &Common, command: &Watching) -> anyhow::Result<u8>
             }
         }
         Watching::Top { once } => top(common, *once),
-        Watching::Runbook => Ok(io::stdout().write_all(runbook::render(&report(common)?).as_bytes()).map(|()| 0)?),
+        Watching::Runbook => {
+            Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
+        }
         Watching::Snmp => serve_snmpd(common),
         Watching::Differences(_) => unreachable!("the daemon carries it out"),
     }

@@ -12,6 +12,7 @@ use super::syntax::{
     PathConfig, Proxy, ResourceConfig, Sections, VolumeConfig,
 };
 use super::value::Address;
+use crate::model::text::xml as escaped;
 
 /// Options that the tool reads and forgets.
 const FORGOTTEN: [&str; 2] = ["become-primary-on", "stacked-timeouts"];
@@ -324,16 +325,4 @@ fn with_text(name: &str, attributes: &[(&str, &str)], text: &str) -> String {
 fn addressed(name: &str, address: &Address) -> String {
     let port = address.port.to_string();
     with_text(name, &[("family", &address.family.to_string()), ("port", &port)], &address.host)
-}
-
-fn escaped(text: &str) -> String {
-    let entity = |letter: char| match letter {
-        '&' => "&amp;".to_owned(),
-        '<' => "&lt;".to_owned(),
-        '>' => "&gt;".to_owned(),
-        '"' => "&quot;".to_owned(),
-        '\'' => "&apos;".to_owned(),
-        letter => letter.to_string(),
-    };
-    text.chars().map(entity).collect()
 }

@@ -13,6 +13,8 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::model::text::single_line;
+
 const SOCKET: &str = "/run/systemd/journal/socket";
 
 /// Takes one entry with each write.
@@ -55,8 +57,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for E
         };
         let (mut message, mut fields) = (String::new(), String::new());
         event.record(&mut |field: &Field, value: &dyn Debug| {
-            // A line feed would begin a field of somebody else's choice.
-            let value = format!("{value:?}").replace('\n', " ");
+            // A newline in a value would begin another field.
+            let value = single_line(&format!("{value:?}")).into_owned();
             let name = match field.name() {
                 "message" => return message.insert_str(0, &value),
                 "resource" => "RES".to_owned(),

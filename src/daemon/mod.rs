@@ -30,6 +30,7 @@ mod identifiers;
 mod io_backend;
 mod journal;
 mod life;
+mod log_fields;
 mod log_filter;
 mod lookout;
 mod member;

@@ -21,6 +21,7 @@ use super::arguments::{Arguments, Invocation};
 use super::certificates::Certificates;
 use super::http::Gate;
 use super::journal::{Entries, Journal};
+use super::log_fields::EscapedFields;
 use super::log_filter;
 use super::member;
 use super::nbd_ports;
@@ -30,6 +31,7 @@ use super::server;
 use super::telemetry;
 use crate::engine::shared_port::SharedPort;
 use crate::io::{backend, descriptor_limit, listeners, unix};
+use crate::model::text::printable;
 
 /// Time for the answer to `shutdown` to reach its asker.
 const LAST_ANSWER: Duration = Duration::from_millis(100);
@@ -54,13 +56,13 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
     // on whatever thread had something to say.
     let log = log.log_internal_errors(false);
     let log = log.with_ansi(std::io::stderr().is_terminal());
-    let _ = if is_journal { log.event_format(Entries).try_init() } else { log.try_init() };
+    let _ = if is_journal { log.event_format(Entries).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
     // A mask is inherited from whoever has started us, and an end that is asked for must be heard.
     let _ = SigSet::all().thread_unblock();
     match serve(invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(std::io::stderr(), "shimaid: {error:#}");
+            let _ = writeln!(std::io::stderr(), "shimaid: {}", printable(&format!("{error:#}")));
             ExitCode::FAILURE
         }
     }

@@ -30,7 +30,7 @@ pub fn answer(report: Option<&Report>, wants_next: bool, identifier: &str) -> St
 fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
     let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });
     let gauge = |number: u64| format!("gauge\n{}", number.min(u32::MAX.into()));
-    let text = |words: &str| format!("string\n{words}");
+    let text = |words: &str| format!("string\n{}", crate::model::text::single_line(words));
     let scalar = |number: u32| [&ROOT[..], &[number, 0]].concat();
     let mut all = BTreeMap::from([(scalar(1), truth(report.is_some()))]);
     let Some(report) = report else { return all };

@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "model::state",
             "model::generation_id",
             "model::ids",
+            "model::text",
             "io",
             "metadata",
             "wire::auth",

@@ -6,6 +6,7 @@ pub mod member;
 pub mod mutants;
 pub mod names;
 pub mod state;
+pub mod text;
 pub mod time;
 pub mod units;
 pub mod wildcard;

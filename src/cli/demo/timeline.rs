@@ -56,7 +56,10 @@ impl Timeline {
         let colour = if wrong == 0 { GREEN } else { RED };
         emit!();
         tell!("  writes acknowledged     {:>12}", thousands(acknowledged));
-        tell!("  of these lost           {}", self.in_colour(colour, &format!("{wrong:>12}")));
+        emit!(
+            "{}",
+            self.in_colour(colour, &translated(&format!("  of these lost           {}", format_args!("{wrong:>12}"))))
+        );
         tell!("  gap without a Primary   {:>12}", format!("{} ms", gap.as_millis()));
         emit!();
         wrong == 0

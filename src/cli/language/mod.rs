@@ -18,6 +18,7 @@ use clap::builder::{Resettable, StyledStr};
 
 use self::catalogue::Catalogue;
 use crate::cluster::timeline::Language;
+use crate::model::text::printable;
 
 static JAPANESE: LazyLock<Catalogue> = LazyLock::new(|| Catalogue::read(include_str!("../../../po/ja.po")));
 
@@ -48,9 +49,9 @@ pub fn translate(language: Language, text: &str) -> String {
     catalogue(language).map_or_else(|| text.to_owned(), |it| it.translate(text))
 }
 
-/// For who reads this process.
+/// Prepares a message for printing: translates it into the user's language, and escapes control characters.
 pub(super) fn translated(text: &str) -> String {
-    translate(spoken(), text)
+    translate(spoken(), &printable(text))
 }
 
 /// A message that is known, with its holes still open.

@@ -280,7 +280,7 @@ fn said(exit: u8) -> Complaint {
 /// Prints lines; a reader that has seen enough is none of our business.
 fn print(lines: &[String]) -> Result<(), Complaint> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    match std::io::stdout().write_all(text.as_bytes()) {
+    match std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&text).as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             Err(Complaint { sentence: format!("cannot write: {error}"), exit: EXIT_EXECUTION })
         }

@@ -2,7 +2,7 @@
 //!
 //! Agents search these documents with `grep` and `sed`, so each element is on one line and attributes keep their order.
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 /// An element with its attributes and children. `Display` writes it.
 pub(crate) struct Tag {
@@ -45,9 +45,7 @@ impl Tag {
     fn write(&self, depth: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:width$}<{}", "", self.name, width = depth * 2)?;
         for (name, value) in &self.attributes {
-            write!(f, " {name}=\"")?;
-            write_escaped(value, f)?;
-            f.write_char('"')?;
+            write!(f, " {name}=\"{}\"", shimai_model::text::xml(value))?;
         }
         if self.children.is_empty() {
             return f.write_str("/>\n");
@@ -62,20 +60,6 @@ impl fmt::Display for Tag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write(0, f)
     }
-}
-
-/// Writes an attribute value. XML 1.0 cannot represent most control characters at all, so they become U+FFFD.
-fn write_escaped(value: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    value.chars().try_for_each(|character| match character {
-        '&' => f.write_str("&amp;"),
-        '<' => f.write_str("&lt;"),
-        '>' => f.write_str("&gt;"),
-        '"' => f.write_str("&quot;"),
-        '\'' => f.write_str("&apos;"),
-        '\t' | '\n' | '\r' | '\u{7f}'..='\u{9f}' => write!(f, "&#{};", u32::from(character)),
-        '\0'..='\u{1f}' | '\u{fffe}' | '\u{ffff}' => f.write_char(char::REPLACEMENT_CHARACTER),
-        _ => f.write_char(character),
-    })
 }
 
 #[cfg(test)]

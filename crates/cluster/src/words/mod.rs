@@ -14,6 +14,7 @@ mod check;
 mod constraint;
 mod create;
 mod difference;
+mod dollar_quote;
 pub(crate) mod draft;
 mod error;
 pub mod foreign;

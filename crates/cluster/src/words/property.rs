@@ -51,7 +51,7 @@ pub(super) fn show(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
         let is_asked = names.iter().any(|word| word.text == row.name);
         match said {
             _ if !names.is_empty() && !is_asked => {}
-            Some(value) => lines.push(format!("{}={value}", row.name)),
+            Some(value) => lines.push(format!("{}={}", row.name, shimai_model::text::single_line(&value))),
             None if is_whole || is_asked => lines.push(format!("{}={} (default)", row.name, row.default)),
             None => {}
         }

@@ -254,6 +254,9 @@ pub(super) fn quoted(word: &str) -> String {
 }
 
 fn quote(text: &str) -> String {
+    if text.contains(shimai_model::text::is_unsafe) {
+        return super::dollar_quote::quote(text);
+    }
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 

@@ -74,6 +74,10 @@ fn words(line: &str) -> Result<Vec<String>, LineFault> {
             '#' if word.is_none() => break,
             c if c.is_whitespace() => words.extend(word.take()),
             '\\' => word.get_or_insert_default().extend(characters.next()),
+            '$' if characters.next_if_eq(&'\'').is_some() => {
+                let text = super::dollar_quote::read(&mut characters).ok_or(LineFault::Quote('\''))?;
+                word.get_or_insert_default().push_str(&text);
+            }
             quote @ ('\'' | '"') => {
                 let word = word.get_or_insert_default();
                 loop {
@@ -110,7 +114,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn every_word_survives_its_quotes(word in "[ -~\u{e4}]{0,12}") {
+        fn every_word_survives_its_quotes(word in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
             proptest::prop_assert_eq!(super::words(&quoted(&word)), Ok(vec![word]));
         }
     }

@@ -1,0 +1,92 @@
+//! Escapes text from agents, attributes and names, so that a terminal, a log or an XML parser takes it as text.
+//!
+//! An unsafe character is written as `\u001b`. JSON has the same notation, so escaping a JSON document keeps its meaning.
+
+use std::borrow::Cow;
+use std::fmt::Write;
+
+/// True for a character that a terminal or a log viewer acts on: a control character other than the tab, a Unicode line
+/// separator, or a change of the writing direction.
+#[must_use]
+pub fn is_unsafe(character: char) -> bool {
+    character.is_control() && character != '\t'
+        || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes every unsafe character except the newline. Use it for whole outputs.
+#[must_use]
+pub fn printable(text: &str) -> Cow<'_, str> {
+    escape_if(text, |character| character != '\n' && is_unsafe(character))
+}
+
+/// Escapes every unsafe character, including the newline. Use it for a value that becomes part of a line.
+#[must_use]
+pub fn single_line(text: &str) -> Cow<'_, str> {
+    escape_if(text, is_unsafe)
+}
+
+/// Escapes an XML attribute value or text node.
+///
+/// A parser reads back the same text, except for the characters that XML 1.0 cannot hold: those become U+FFFD.
+#[must_use]
+pub fn xml(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character {
+            '&' => escaped.push_str("&amp;"),
+            '<' => escaped.push_str("&lt;"),
+            '>' => escaped.push_str("&gt;"),
+            '"' => escaped.push_str("&quot;"),
+            '\'' => escaped.push_str("&apos;"),
+            '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}' => {
+                escaped.push(char::REPLACEMENT_CHARACTER);
+            }
+            // In an attribute, a parser would turn a literal tab or newline into a space.
+            _ if character == '\t' || is_unsafe(character) => _ = write!(escaped, "&#{};", u32::from(character)),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+fn escape_if(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&needs_escape) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if needs_escape(character) { push_escape(&mut escaped, character) } else { escaped.push(character) }
+    }
+    Cow::Owned(escaped)
+}
+
+fn push_escape(text: &mut String, character: char) {
+    match character {
+        '\n' => text.push_str("\\n"),
+        '\r' => text.push_str("\\r"),
+        _ => _ = write!(text, "\\u{:04x}", u32::from(character)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escape_sequences_become_text() {
+        let text = "a\x1b[2J\r\n\u{9b}\u{202e}\t日本";
+        assert_eq!(printable(text), "a\\u001b[2J\\r\n\\u009b\\u202e\t日本");
+        assert_eq!(single_line(text), "a\\u001b[2J\\r\\n\\u009b\\u202e\t日本");
+        assert_eq!(xml(text), "a\u{fffd}[2J&#13;&#10;&#155;&#8238;&#9;日本");
+        assert_eq!(xml("<a b='&\">"), "&lt;a b=&apos;&amp;&quot;&gt;");
+    }
+
+    #[test]
+    fn no_unsafe_character_survives_and_escaping_twice_changes_nothing() {
+        let all: String = ('\0'..='\u{ffff}').collect();
+        let line = single_line(&all);
+        assert!(!line.contains(is_unsafe) && !xml(&all).contains(is_unsafe));
+        assert_eq!(single_line(&line), line);
+        assert_eq!(printable(&all).matches(is_unsafe).collect::<String>(), "\n");
+    }
+}
