@@ -3,6 +3,10 @@
 //! It is the leader of a process group, and when its time is up the whole group is killed: what an agent has started to look after
 //! something does not outlive it by accident. What it prints is kept up to a limit, and read to the end, so that nobody hangs on a
 //! full pipe. What it leaves running on purpose (a server that it has started) is not waited for, even if it holds the pipes.
+//! The pipes stay readable for as long as that server runs (`output`), also after the daemon has exited (`drain`).
+
+mod drain;
+mod output;
 
 use std::ffi::OsString;
 use std::io;
@@ -12,12 +16,12 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-/// Bytes that are kept of each stream: enough for the metadata of any agent.
-const OUTPUT_MAX: usize = 1 << 20;
+use self::output::Capture;
+pub(crate) use self::output::Label;
 
 /// How long the pipes are read after the program itself has ended: what it wrote is there by then.
 const LAST_WORDS: Duration = Duration::from_millis(100);
@@ -86,30 +90,34 @@ pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec
 /// # Errors
 /// If it cannot be started.
 pub async fn run(program: Program, limit: Duration) -> io::Result<Answer> {
+    run_labelled(program, limit, None).await
+}
+
+/// As [`run`]. With a label, the program's output goes to the log too.
+pub(crate) async fn run_labelled(program: Program, limit: Duration, label: Option<Label>) -> io::Result<Answer> {
     let begun = Instant::now();
+    let (capture, [stdout, stderr]) = Capture::start(label)?;
     let mut command = Command::new(&program.path);
     command.args(&program.arguments).env_clear().envs(program.environment).current_dir("/");
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(stdout).stderr(stderr);
     let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
+    // The command holds the write ends of the pipes, and the output would never end.
+    drop(command);
     let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw);
-    let (mut output, mut errors) = (Vec::new(), Vec::new());
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let mut talk = Box::pin(async {
-        let write = async {
-            if let Some(mut stdin) = stdin {
-                // Who does not read it does not need it.
-                let _ = stdin.write_all(&program.input).await;
-            }
-        };
-        tokio::join!(write, keep(stdout, &mut output), keep(stderr, &mut errors));
+    let stdin = child.stdin.take();
+    let mut feed = Box::pin(async {
+        if let Some(mut stdin) = stdin {
+            // A program that does not read its input does not need it.
+            let _ = stdin.write_all(&program.input).await;
+        }
     });
     let deadline = begun + limit;
-    let mut is_quiet = false;
+    let mut is_fed = false;
     let waited = timeout_at(deadline, async {
         loop {
             tokio::select! {
                 status = child.wait() => break status,
-                () = &mut talk, if !is_quiet => is_quiet = true,
+                () = &mut feed, if !is_fed => is_fed = true,
             }
         }
     })
@@ -128,20 +136,8 @@ pub async fn run(program: Program, limit: Duration) -> io::Result<Answer> {
             Ending::TimedOut
         }
     };
-    if !is_quiet {
-        let _ = timeout(LAST_WORDS, &mut talk).await;
-    }
-    drop(talk);
+    let [output, errors] = capture.finish(LAST_WORDS).await;
     Ok(Answer { ending, output, errors, took: begun.elapsed() })
-}
-
-async fn keep(stream: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) {
-    let Some(mut stream) = stream else { return };
-    let mut buffer = vec![0; 8192];
-    while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-        let room = OUTPUT_MAX - kept.len();
-        kept.extend_from_slice(&buffer[..count.min(room)]);
-    }
 }
 
 #[cfg(test)]
@@ -172,7 +168,7 @@ mod tests {
     #[test]
     fn a_flood_is_read_to_its_end() {
         let answer = shell("head -c 3000000 /dev/zero; exit 3", &"x".repeat(3_000_000), LONG);
-        assert_eq!((answer.ending, answer.output.len()), (Ending::Exited(3), OUTPUT_MAX));
+        assert_eq!((answer.ending, answer.output.len()), (Ending::Exited(3), output::OUTPUT_MAX));
     }
 
     #[test]
@@ -198,5 +194,22 @@ mod tests {
         let server: i32 = String::from_utf8(answer.output).unwrap().trim().parse().unwrap();
         nix::sys::signal::kill(Pid::from_raw(server), Signal::SIGKILL).expect("it is still there");
         assert!(answer.took < Duration::from_secs(20));
+    }
+
+    /// `shell` drops its runtime, which closes the pipes as the daemon's exit does.
+    #[test]
+    fn background_process_keeps_printing_after_the_daemon_has_exited() {
+        let folder = tempfile::tempdir().unwrap();
+        let server = format!(
+            "cd {} && until [ -e go ]; do sleep 0.05; done && head -c 300000 /dev/zero && head -c 300000 /dev/zero >&2 && touch done",
+            folder.path().display()
+        );
+        assert_eq!(shell(&format!("({server}) &"), "", LONG).ending, Ending::Exited(0));
+        std::fs::write(folder.path().join("go"), "").unwrap();
+        let deadline = Instant::now() + LONG;
+        while !folder.path().join("done").exists() {
+            assert!(Instant::now() < deadline, "the process died or blocked while printing");
+            shimai_io::clock::pause(Duration::from_millis(10));
+        }
     }
 }

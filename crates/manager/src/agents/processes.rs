@@ -43,11 +43,16 @@ pub fn run_in_cgroup(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     code::NOT_INSTALLED.into()
 }
 
+/// Whether the operation may start processes that outlive it.
+pub(super) fn may_leave_processes(call: &Call) -> bool {
+    LEAVING_PROCESSES.contains(&call.operation.as_str())
+}
+
 impl Host {
     /// The program, such that what it leaves running is found.
     pub(super) fn enclosed(&self, call: &Call, mut program: Program) -> Program {
         let door = self.tools.join(IN_CGROUP);
-        if LEAVING_PROCESSES.contains(&call.operation.as_str()) && door.exists() {
+        if may_leave_processes(call) && door.exists() {
             let path = std::mem::replace(&mut program.path, door);
             program.arguments.splice(0..0, [self.daemon.clone().into(), call.service.clone().into(), path.into()]);
         }

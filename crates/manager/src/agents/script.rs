@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::Host;
 use super::leftovers::MARK;
-use crate::program::{self, Ending, Program};
+use super::processes::may_leave_processes;
+use crate::program::{self, Ending, Label, Program};
 use shimai_cluster::agent::answer::reason;
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
@@ -30,7 +31,8 @@ impl Host {
 
     /// Runs a program for a call; what it leaves running belongs to the service.
     pub(super) async fn run_agent(&self, call: &Call, program: Program, limit: Duration) -> Answer {
-        hear(self.enclosed(call, program), limit).await.0
+        let label = Label::new(&call.service, &call.operation, may_leave_processes(call));
+        hear(self.enclosed(call, program), limit, Some(label)).await.0
     }
 
     /// What the agent prints about itself. It must do that without parameters, and where its service is not installed.
@@ -83,15 +85,22 @@ impl Host {
         environment.insert(MARK.into(), self.mark(&path));
         environment.insert("OCF_RESOURCE_INSTANCE".into(), call.service.clone());
         let mut answer = self.run_agent(call, program(&path, &[argument], environment), call.timeout).await;
-        if argument == "status" {
-            answer.code = answer.code.map(|found| match found {
-                0 => code::OK,
-                3 => code::NOT_RUNNING,
-                // Dead, and something is left over.
-                _ => code::FAILED,
-            });
-        }
+        answer.code = answer.code.map(|exit| lsb_to_ocf(argument, exit));
         answer
+    }
+}
+
+/// Translates the exit code of an init script as Pacemaker does.
+fn lsb_to_ocf(action: &str, exit: u8) -> u8 {
+    match (action, exit) {
+        ("status", 0) => code::OK,
+        // Dead with a pid file, dead with a lock file, and stopped.
+        ("status", 1..=3) => code::NOT_RUNNING,
+        ("status", 150) => code::NOT_INSTALLED,
+        ("status", 151) => code::NO_PERMISSION,
+        // Above 7, OCF codes mean "promoted" or "degraded", which an init script cannot be.
+        ("status", _) | (_, 8..) => code::FAILED,
+        _ => exit,
     }
 }
 
@@ -126,12 +135,12 @@ pub(super) async fn heard(
     environment: BTreeMap<String, String>,
     limit: Duration,
 ) -> (Answer, String) {
-    hear(program(path, arguments, environment), limit).await
+    hear(program(path, arguments, environment), limit, None).await
 }
 
-async fn hear(program: Program, limit: Duration) -> (Answer, String) {
+async fn hear(program: Program, limit: Duration, label: Option<Label>) -> (Answer, String) {
     let path = program.path.clone();
-    match program::run(program, limit).await {
+    match program::run_labelled(program, limit, label).await {
         Ok(answer) => (judge(&answer, limit), String::from_utf8_lossy(&answer.output).into_owned()),
         Err(error) => (Answer::because(code::NOT_INSTALLED, format!("{}: {error}", path.display())), String::new()),
     }

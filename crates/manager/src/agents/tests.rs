@@ -183,7 +183,14 @@ fn init_scripts_have_codes_of_their_own() {
     bench.install("init.d/dead", "exit 1");
     let code = |agent: &str, operation: &str| bench.code(agent, operation, &[]);
     assert_eq!((code("lsb:old", "monitor"), code("lsb:old", "start")), (Some(7), Some(0)));
-    assert_eq!((code("lsb:dead", "monitor"), code("lsb:none", "start")), (Some(1), Some(5)));
+    assert_eq!((code("lsb:dead", "monitor"), code("lsb:none", "start")), (Some(7), Some(5)));
+    for (exit, monitor, start) in
+        [(0, 0, 0), (2, 7, 2), (4, 1, 4), (7, 1, 7), (8, 1, 1), (150, 5, 1), (151, 4, 1), (190, 1, 1)]
+    {
+        let agent = format!("lsb:exits{exit}");
+        bench.install(&format!("init.d/exits{exit}"), &format!("exit {exit}"));
+        assert_eq!((code(&agent, "monitor"), code(&agent, "start")), (Some(monitor), Some(start)), "{agent}");
+    }
     assert_eq!(code("lsb:old", "promote"), Some(3));
     // No systemd runs on this bench.
     assert_eq!((code("systemd:old.service", "monitor"), code("service:old", "monitor")), (Some(7), Some(7)));
