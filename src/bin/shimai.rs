@@ -15,6 +15,9 @@ fn main() -> ExitCode {
     if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
         return daemon::run_in_cgroup(words);
     }
+    if program.as_ref().is_some_and(|program| program == daemon::GROW_DEVICES) {
+        return daemon::run_grow_devices(words);
+    }
     if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut words)) {
         return exit;
     }

@@ -11,6 +11,9 @@ fn main() -> ExitCode {
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
         return daemon::run_in_cgroup(words);
     }
+    if program == daemon::GROW_DEVICES {
+        return daemon::run_grow_devices(words);
+    }
     if let Some(exit) = cli::run_as_tool(&program, words) {
         return exit;
     }

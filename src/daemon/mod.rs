@@ -30,6 +30,7 @@ mod identifiers;
 mod io_backend;
 mod journal;
 mod life;
+mod local_devices;
 mod log_fields;
 mod log_filter;
 mod lookout;
@@ -59,6 +60,6 @@ mod trial;
 mod verbs;
 mod volume_definitions;
 
-pub use crate::manager::agents::{IN_CGROUP, run_in_cgroup};
+pub use crate::manager::agents::{GROW_DEVICES, IN_CGROUP, run_grow_devices, run_in_cgroup};
 pub use arguments::{Arguments, Invocation, TlsMode};
 pub use start::{run, run_invocation};

@@ -350,6 +350,8 @@ impl Node {
         let running = Arc::new(Running::start(spec, extensions, resource).await?);
         let sizes = running.watch_differences();
         tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
+        let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
+        tokio::spawn(super::local_devices::follow_sizes(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
     }

@@ -210,6 +210,10 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     if request.options.size_sectors.is_none() {
         running.was_resized(volume, configured);
     }
+    // The next command is usually `resize2fs`, so the device must have grown by then.
+    if let Some(warning) = super::local_devices::grow(node.run_dir(), running, number).await {
+        out.say(Response::Text(warning)).await;
+    }
     Ok(())
 }
 

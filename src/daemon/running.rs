@@ -303,6 +303,13 @@ impl Running {
         receiver
     }
 
+    /// Signals each change of a volume's size. The channel closes when the resource's thread ends.
+    pub(super) fn watch_sizes(&self) -> watch::Receiver<()> {
+        let (sender, receiver) = watch::channel(());
+        let _ = self.handle.watch_sizes(Box::new(move || _ = sender.send(())));
+        receiver
+    }
+
     /// Exports the image that a volume's snapshot keeps, or ends that.
     pub(super) async fn undo(&self, volume: usize, show: bool) -> Result<(), Problem> {
         let (answer, outcome) = channel();

@@ -21,6 +21,13 @@ use super::resource::Images;
 /// The last part of the name of an image that a snapshot keeps.
 const BEFORE: &str = "before-split-brain";
 
+/// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
+/// the size of its file; a loop device on that file limits access to the real size.
+pub(super) const GROWABLE: &str = "/growable";
+
+/// The largest size of a volume in DRBD, 1 PiB.
+const GROWABLE_BYTES: u64 = 1 << 50;
+
 /// What a negotiating client sees; made anew for each time it asks.
 pub(super) struct Exports<'a> {
     pub(super) settings: &'a Settings,
@@ -65,8 +72,8 @@ impl Exports<'_> {
         Export {
             refusal: self.refusal(bytes, split_tenure(&name).1),
             description: format!("volume {number} of {}", self.settings.name),
+            bytes: if name.ends_with(GROWABLE) { bytes.max(GROWABLE_BYTES) } else { bytes },
             name,
-            bytes,
             read_only: false,
             block_bytes_min: if self.allows_two_primaries() { SECTOR_BYTES as u32 } else { 1 },
             rotational: self.disks.is_rotational(volume),
@@ -189,6 +196,7 @@ fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
 
 /// A name without its tenure, and that, if it has one.
 fn split_tenure(name: &str) -> (&str, Option<u64>) {
+    let name = name.strip_suffix(GROWABLE).unwrap_or(name);
     let split = name.rsplit_once('@').and_then(|(plain, tenure)| Some((plain, Some(tenure.parse().ok()?))));
     split.unwrap_or((name, None))
 }

@@ -53,6 +53,9 @@ pub type CheckpointsAnswer = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
 /// Called once, on the resource's thread, with the differences of each volume.
 pub(crate) type DifferencesAnswer = Box<dyn FnOnce(Vec<Option<Differences>>) + Send>;
 
+/// Called on the resource's thread whenever the size of a volume changes.
+pub(crate) type SizeWatcher = Box<dyn Fn() + Send>;
+
 /// Called on the resource's thread with the size of all differences in bytes, whenever that changes.
 pub(crate) type DifferenceWatcher = Box<dyn Fn(u64) + Send>;
 
@@ -138,6 +141,8 @@ pub(super) enum Control {
     Differences { ranges_max: usize, answer: DifferencesAnswer },
     /// Report changes of its size from now on.
     WatchDifferences(DifferenceWatcher),
+    /// Reports changes of the volumes' sizes from now on.
+    WatchSizes(SizeWatcher),
     /// Show, or do not show any more, the image that a volume's snapshot keeps.
     Undo { volume: usize, show: bool, answer: Answer },
     /// Make a checkpoint, and export its images.
@@ -381,6 +386,11 @@ impl ResourceHandle {
     /// Asks for the differences of each volume, with at most so many ranges.
     pub(crate) fn differences(&self, ranges_max: usize, answer: DifferencesAnswer) -> Result<(), EngineError> {
         self.post.post(Control::Differences { ranges_max, answer })
+    }
+
+    /// Calls `notify` whenever the size of a volume changes.
+    pub(crate) fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
+        self.post.post(Control::WatchSizes(notify))
     }
 
     /// Has `notify` called whenever the size of the differences changes.

@@ -7,13 +7,14 @@
 //! Invariants: a client that does not read its replies is not read from; while a client closes nothing of it is parsed;
 //! a client lives until every command of it has been answered, even if nobody listens any more.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rustls::ServerConnection;
 
 use super::access::{Guarded, NbdTls};
-use super::exports::Exports;
+use super::exports::{Exports, GROWABLE};
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::shared_port::Negotiated;
@@ -26,6 +27,7 @@ use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
 use crate::model::ids::RequestId;
 use crate::model::time::{Instant, earlier};
+use crate::model::units::SECTOR_BYTES;
 use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
 use crate::nbd::terms::Headers;
 use crate::nbd::wire::NbdErrno;
@@ -78,6 +80,8 @@ pub(super) struct NbdClient {
     pub(super) makes_room: bool,
     /// A command other than `DISC` has come from it.
     pub(super) has_asked: bool,
+    /// The number of zeroes to append to the reply of each read that [`Self::clip_read`] has shortened, by slot.
+    padding: BTreeMap<u32, usize>,
 }
 
 impl NbdClient {
@@ -110,6 +114,7 @@ impl NbdClient {
             has_taken_leave: false,
             makes_room: false,
             has_asked: false,
+            padding: BTreeMap::new(),
         }
     }
 
@@ -183,6 +188,9 @@ impl NbdClient {
         }
         let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
         self.active_at = exports.now;
+        if let Some(Open::Volume(volume)) = self.open {
+            self.session.extend_export(exports.resource.device_sectors(volume) * SECTOR_BYTES);
+        }
         let certificate = self.stream.tunnel().and_then(Tunnel::certificate);
         self.session.handle(&Guarded { exports, allowed, certificate }, outputs);
         self.is_stalled = self.session.wants_pause();
@@ -196,6 +204,20 @@ impl NbdClient {
         }
     }
 
+    /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.
+    pub(super) fn clip_read(&mut self, command: &mut Command, exports: &Exports<'_>) {
+        let (Some(Open::Volume(volume)), CommandKind::Read { offset, bytes }) = (self.open, &mut command.kind) else {
+            return;
+        };
+        let inside = (exports.resource.device_sectors(volume) * SECTOR_BYTES).saturating_sub(*offset);
+        if let Some(inside) = u32::try_from(inside).ok().filter(|inside| (1..*bytes).contains(inside))
+            && self.session.export().is_some_and(|export| export.name.ends_with(GROWABLE))
+        {
+            self.padding.insert(command.slot, (*bytes - inside) as usize);
+            *bytes = inside;
+        }
+    }
+
     /// Whether `step` would do something.
     pub(super) fn is_ready(&self) -> bool {
         self.is_stalled && self.may_take() && !self.session.wants_pause()
@@ -203,7 +225,10 @@ impl NbdClient {
 
     /// Answers a command. A client of another host is not told that the volume is served here no more, but hung up on: an error would reach
     /// its application, and what is not answered it can ask of whoever serves next.
-    pub(super) fn reply(&mut self, slot: u32, reply: Reply) {
+    pub(super) fn reply(&mut self, slot: u32, mut reply: Reply) {
+        if let (Some(zeroes), Reply::Data(pieces)) = (self.padding.remove(&slot), &mut reply) {
+            pieces.push(vec![0; zeroes].into());
+        }
         if let (Some(_), Some(Open::Volume(_)), Reply::Error(NbdErrno::EPERM | NbdErrno::ESHUTDOWN, why)) =
             (&self.host, self.open, &reply)
         {

@@ -301,7 +301,8 @@ impl NbdServer {
                         client.open = exports.named(&export.name);
                         events.extend(count_opener(openers, client, 1));
                     }
-                    Output::Command(command) => {
+                    Output::Command(mut command) => {
+                        client.clip_read(&mut command, exports);
                         if !matches!(command.kind, CommandKind::Disconnect)
                             && !std::mem::replace(&mut client.has_asked, true)
                         {

@@ -16,6 +16,7 @@
 mod checkpoints;
 mod differences;
 mod shared_port;
+mod sizes;
 mod stores;
 mod undo;
 
@@ -131,6 +132,7 @@ pub(super) struct ResourceLoop {
     /// Volumes of which the image that a snapshot keeps is exported.
     undo_shown: BTreeSet<usize>,
     difference_watcher: Option<differences::Watcher>,
+    size_watcher: Option<sizes::Watcher>,
     // Dropped last: it waits for what is in flight.
     ring: Ring,
 }
@@ -181,6 +183,7 @@ impl ResourceLoop {
             snapshot_expires_at: Some(clock::now()),
             undo_shown: BTreeSet::new(),
             difference_watcher: None,
+            size_watcher: None,
             ring,
             post,
             spec,
@@ -216,6 +219,7 @@ impl ResourceLoop {
             self.tend_images();
             self.tell_resync_order();
             self.tell_differences();
+            self.report_sizes();
             self.tell_manager();
             self.generations.update(&self.resource);
             if self.trim_at <= self.now {
@@ -552,6 +556,7 @@ impl ResourceLoop {
                 self.on_difference_request(id, volume, request, answer)
             }
             Control::Differences { ranges_max, answer } => answer(self.differences(ranges_max)),
+            Control::WatchSizes(notify) => self.size_watcher = Some(sizes::Watcher::new(notify)),
             Control::WatchDifferences(notify) => self.difference_watcher = Some(differences::Watcher::new(notify)),
             Control::Undo { volume, show, answer } => {
                 self.handle_events();

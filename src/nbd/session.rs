@@ -311,12 +311,20 @@ impl Session {
         }
     }
 
-    /// The open export, as it was when it was opened.
+    /// The open export, as it was when it was opened, but for [`Session::extend_export`].
     #[must_use]
     pub fn export(&self) -> Option<&Export> {
         match &self.phase {
             Phase::Transmitting(transmission) => Some(transmission.export()),
             Phase::Negotiating(_) | Phase::Closed => None,
+        }
+    }
+
+    /// Accepts requests up to `bytes` from now on, if that is more than the open export had. The protocol cannot announce
+    /// this, so the client must learn the size in another way.
+    pub fn extend_export(&mut self, bytes: u64) {
+        if let Phase::Transmitting(transmission) = &mut self.phase {
+            transmission.extend_export(bytes);
         }
     }
 

@@ -193,6 +193,10 @@ impl Transmission {
         &self.export
     }
 
+    pub(super) fn extend_export(&mut self, bytes: u64) {
+        self.export.bytes = self.export.bytes.max(bytes);
+    }
+
     pub(super) fn headers(&self) -> Headers {
         self.terms.headers
     }

@@ -31,6 +31,7 @@ mod in_use;
 pub mod interfaces;
 pub mod io_flusher;
 pub mod listeners;
+pub mod loop_device;
 pub mod mapped;
 pub mod namespace;
 pub mod nbd_device;

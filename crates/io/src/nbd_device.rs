@@ -99,6 +99,17 @@ impl NbdDevice {
     }
 }
 
+/// Changes the size of `/dev/nbd{index}`, also while it is mounted.
+///
+/// # Errors
+/// The device was not set up over netlink, or was set up with a backend identifier.
+pub fn set_size(index: u32, bytes: u64) -> io::Result<()> {
+    let attributes = [attribute(INDEX, &index.to_ne_bytes()), attribute(SIZE_BYTES, &bytes.to_ne_bytes())].concat();
+    let mut netlink = Netlink::of(NETLINK_GENERIC)?;
+    let family = family(&mut netlink)?;
+    netlink.ask(Message { family, command: RECONFIGURE, attributes }, NLM_F_ACK).map(drop)
+}
+
 /// From now on the calling thread does not wait for writeback when it needs memory: that may be waiting for it. Does nothing without
 /// `CAP_SYS_RESOURCE`.
 pub fn become_io_flusher() {

@@ -118,6 +118,14 @@ impl Device {
         }
     }
 
+    /// Gives the device, if there is one, the size of the volume.
+    pub(super) async fn grow(&self) -> std::io::Result<()> {
+        match self.of_kernel() {
+            Some(device) => self.disk.grow_kernel_device(&device, self.limit).await,
+            None => self.disk.grow(self.limit).await,
+        }
+    }
+
     fn name(&self) -> Option<PathBuf> {
         fs::read_link(self.note("name")).ok()
     }

@@ -19,8 +19,9 @@ use nix::libc;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::growth::GROWABLE;
 use super::script::{answer, heard, plain_environment};
-use super::{Host, TENURE};
+use super::{Host, TENURE, loop_device};
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
 
@@ -87,15 +88,7 @@ impl Host {
 impl Disk {
     /// The loop device, if there is one.
     pub(super) fn device(&self) -> Option<PathBuf> {
-        // The kernel tells the file by its real name.
-        let folder = fs::canonicalize(self.file.parent()?).ok()?;
-        let file = folder.join(self.file.file_name()?);
-        let mut devices = fs::read_dir("/sys/block").ok()?.flatten();
-        let is_ours = |device: &fs::DirEntry| {
-            let shown = fs::read_to_string(device.path().join("loop/backing_file")).unwrap_or_default();
-            Path::new(shown.trim_end()) == file
-        };
-        devices.find(is_ours).map(|device| Path::new("/dev").join(device.file_name()))
+        loop_device::find(&self.file)
     }
 
     /// Makes the disk; its device.
@@ -110,7 +103,9 @@ impl Disk {
         made.map_err(|error| Answer::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
         let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());
-        let uri = format!("nbd+unix:///{}?socket={}", self.export, self.socket.display());
+        let size_limit = self.size_limit(limit / 3).await;
+        let suffix = if size_limit.is_some() { GROWABLE } else { "" };
+        let uri = format!("nbd+unix:///{}{suffix}?socket={}", self.export, self.socket.display());
         let (begun, process) =
             heard(Path::new("/bin/sh"), &["-c", SHOW, &file, &uri, &log_name], plain_environment(), limit).await;
         if begun.code != Some(code::OK) {
@@ -134,7 +129,13 @@ impl Disk {
                 }
             }
         }
-        self.losetup(&["--find", "--show", &file], deadline).await?;
+        let size_option = size_limit.map(|bytes| format!("--sizelimit={bytes}"));
+        let words: Vec<&str> = size_option.as_deref().into_iter().chain(["--find", "--show", &file]).collect();
+        loop_device::record(&self.file, Path::new(self.losetup(&words, deadline).await?.trim()));
+        // A resize since the query has found no device to grow. Nothing has written to the device yet, so this does not block.
+        if let Err(error) = self.grow(limit / 3).await {
+            tracing::warn!("cannot compare the size of the new block device with its volume: {error}");
+        }
         self.device().ok_or_else(|| Answer::because(code::FAILED, "losetup has made no disk of the volume"))
     }
 
@@ -176,11 +177,15 @@ impl Disk {
         }
     }
 
-    async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<(), Answer> {
+    async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<String, Answer> {
         let words: Vec<&str> = ["losetup"].iter().chain(words).copied().collect();
         let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
-        let done = answer(Path::new("/usr/bin/env"), &words, plain_environment(), left).await;
-        if done.code == Some(code::OK) { Ok(()) } else { Err(Answer { code: done.code.map(|_| code::FAILED), ..done }) }
+        let (done, output) = heard(Path::new("/usr/bin/env"), &words, plain_environment(), left).await;
+        if done.code == Some(code::OK) {
+            Ok(output)
+        } else {
+            Err(Answer { code: done.code.map(|_| code::FAILED), ..done })
+        }
     }
 
     /// Whether the file has become the volume.
@@ -191,9 +196,7 @@ impl Disk {
     }
 
     fn is_mounted(&self) -> bool {
-        let Ok(folder) = self.file.parent().map_or(Ok(PathBuf::new()), fs::canonicalize) else { return false };
-        let file = self.file.file_name().map(|name| folder.join(name));
-        super::mount::mounts().iter().any(|mounted| Some(&mounted.directory) == file.as_ref())
+        loop_device::mount_point(&self.file).is_some()
     }
 }
 

@@ -17,9 +17,14 @@
 mod checks;
 pub(super) mod device;
 mod disk;
+mod export_size;
+mod growth;
 mod http;
 mod leftovers;
+mod loop_device;
 mod mount;
+mod mount_probe;
+mod mount_table;
 mod processes;
 mod script;
 mod systemd;
@@ -33,6 +38,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 use shimai_cluster::agent::metadata::MetadataError;
 use shimai_cluster::agent::name::NameError;
@@ -162,7 +168,9 @@ impl Host {
 
     /// Calls an agent.
     pub async fn run(&self, call: &Call) -> Answer {
-        let answer = self.dispatch(call).await;
+        let mut answer = self.dispatch(call).await;
+        // The reason becomes part of a line in the status and the timeline of every member.
+        answer.reason = shimai_model::text::single_line(&answer.reason).into_owned();
         self.tidy_cgroup(call);
         let Call { service, operation, .. } = call;
         tracing::debug!(service, operation, code = answer.code, reason = answer.reason, "agent");

@@ -19,6 +19,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::disk::Disk;
+use super::mount_probe::probe;
+use super::mount_table::{Mounted, mounts};
 use super::script::{answer, plain_environment};
 use super::users::{User, users};
 use super::{Host, TENURE};
@@ -33,17 +35,6 @@ const RESERVE: Duration = Duration::from_secs(1);
 
 /// What a disk begins with that nothing was ever written to. Every file system and every kind of partition leaves a mark there.
 const BLANK_BYTES: usize = 1 << 20;
-
-/// Something that is mounted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mounted {
-    /// The number of its device.
-    device: (u64, u64),
-    pub(super) directory: PathBuf,
-    source: String,
-    /// Whether the file system itself takes no writes, however it was mounted.
-    is_read_only: bool,
-}
 
 /// What the configuration says.
 struct Wanted<'a> {
@@ -111,7 +102,7 @@ async fn run(call: &Call, device: &str) -> Answer {
     match call.operation.as_str() {
         "start" => wanted.start(call.timeout).await,
         "stop" => wanted.stop(call.timeout).await,
-        "monitor" => wanted.monitor(),
+        "monitor" => wanted.monitor(call).await,
         other => Answer::because(code::UNIMPLEMENTED, format!("mount cannot {other}")),
     }
 }
@@ -171,7 +162,7 @@ impl Wanted<'_> {
         answer(Path::new("/usr/bin/env"), &["chown", "--", owner, &directory], plain_environment(), limit).await
     }
 
-    fn monitor(&self) -> Answer {
+    async fn monitor(&self, call: &Call) -> Answer {
         match self.found() {
             None => Answer::of(code::NOT_RUNNING),
             Some(mounted) if !self.is_ours(&mounted) => self.occupied(&mounted),
@@ -179,7 +170,11 @@ impl Wanted<'_> {
                 let words = format!("{} takes no writes any more: the file system has found an error", self.device);
                 Answer::because(code::FAILED, words)
             }
-            Some(_) => Answer::of(code::OK),
+            Some(mounted) => {
+                let probed = probe(&mounted, call.check_level.as_deref(), call.timeout).await;
+                // After an unmount, the probe has tested the directory below.
+                if self.found().is_some() { probed } else { Answer::of(code::NOT_RUNNING) }
+            }
         }
     }
 
@@ -269,60 +264,9 @@ fn is_blank(device: &Path) -> io::Result<bool> {
     Ok(!beginning.is_empty() && beginning.iter().all(|byte| *byte == 0))
 }
 
-/// Everything that is mounted, in its order.
-pub(super) fn mounts() -> Vec<Mounted> {
-    fs::read_to_string("/proc/self/mountinfo").unwrap_or_default().lines().filter_map(read).collect()
-}
-
-/// `ID PARENT MAJOR:MINOR ROOT DIRECTORY OPTIONS [TAG...] - KIND SOURCE OPTIONS`
-fn read(line: &str) -> Option<Mounted> {
-    let (place, file_system) = line.split_once(" - ")?;
-    let mut place = place.split(' ').skip(2);
-    let (major, minor) = place.next()?.split_once(':')?;
-    let directory = plain(place.nth(1)?);
-    let mut file_system = file_system.split(' ').skip(1);
-    let source = plain(file_system.next()?);
-    let is_read_only = file_system.next()?.split(',').any(|option| option == "ro");
-    let device = (major.parse().ok()?, minor.parse().ok()?);
-    Some(Mounted { device, directory: directory.into(), source, is_read_only })
-}
-
-/// Blanks and the like are written as `\040`.
-fn plain(text: &str) -> String {
-    let mut bytes = Vec::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('\\') {
-        bytes.extend_from_slice(before.as_bytes());
-        match after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[3..];
-            }
-            None => {
-                bytes.push(b'\\');
-                rest = after;
-            }
-        }
-    }
-    bytes.extend_from_slice(rest.as_bytes());
-    String::from_utf8_lossy(&bytes).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mounts_are_read_as_the_kernel_writes_them() {
-        let line =
-            r"36 35 98:0 /mnt1 /mnt/my\040disk\134x rw,noatime master:1 shared:2 - ext3 /dev/root ro,errors=continue";
-        let mounted = read(line).unwrap();
-        assert_eq!((mounted.device, mounted.is_read_only), ((98, 0), true));
-        assert_eq!((mounted.directory.to_str(), mounted.source.as_str()), (Some(r"/mnt/my disk\x"), "/dev/root"));
-        assert_eq!(read("36 35 98:0 / /x rw - tmpfs none rw").unwrap().directory, Path::new("/x"));
-        assert_eq!(read("36 35 x / /x rw - tmpfs none rw"), None);
-        assert!(!mounts().is_empty());
-    }
 
     #[test]
     fn only_a_device_without_any_mark_is_blank() {

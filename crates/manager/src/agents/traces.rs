@@ -6,7 +6,7 @@ use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::mount::mounts;
+use super::mount_table::mounts;
 use super::users::users;
 use super::{Host, Performer, performer};
 use shimai_cluster::agent::{Call, answer};

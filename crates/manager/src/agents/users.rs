@@ -1,10 +1,18 @@
-//! Who uses a file system: processes that are in a folder of it, run a program from it, or have a file open.
+//! Finds the processes that use a mounted file system: their working directory, program, an open file or a mapping is on it.
+//!
+//! A path is not enough, because a process in another mount namespace can have another file system at the same path. The
+//! device decides, and it is read from the mount tables: a file system that has shut down fails `stat`, and a dead one blocks it.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
+
+use super::mount_table::{Mounted, mounts, mounts_of};
 
 /// A process that is in the way.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,15 +22,17 @@ pub(super) struct User {
     pub(super) name: String,
 }
 
-/// All processes that use what is mounted at `directory`, but not ourselves and not the first one.
+/// All processes that use what is mounted at or below `directory`, except the daemon and init.
 pub(super) fn users(directory: &Path) -> Vec<User> {
-    let Ok(device) = fs::metadata(directory).map(|folder| folder.dev()) else { return Vec::new() };
+    let mounts = mounts();
+    let devices = mounts.iter().filter(|it| it.directory.starts_with(directory)).map(|it| it.device).collect();
+    let tree = Tree { directory, devices, mounts };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let others = numbers.filter(|number| *number > 1 && Pid::from_raw(*number) != Pid::this());
     let of_process = |number: &i32| PathBuf::from(format!("/proc/{number}"));
     others
-        .filter(|number| uses(&of_process(number), directory, device))
+        .filter(|number| tree.is_used_by(&of_process(number)))
         .map(|number| {
             let name = fs::read_to_string(of_process(&number).join("comm")).unwrap_or_default();
             User { process: Pid::from_raw(number), name: name.trim().into() }
@@ -30,23 +40,44 @@ pub(super) fn users(directory: &Path) -> Vec<User> {
         .collect()
 }
 
-fn uses(process: &Path, directory: &Path, device: u64) -> bool {
-    // A process in a container may have another file system at the same place.
-    let is_inside = |link: &Path| {
-        fs::read_link(link).is_ok_and(|target| target.starts_with(directory))
-            && fs::metadata(link).is_ok_and(|file| file.dev() == device)
-    };
-    let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
-    ["cwd", "root", "exe"].iter().any(|link| is_inside(&process.join(link)))
-        || files.map(|file| file.path()).any(|link| is_inside(&link))
-        || maps(process, directory)
+/// The file systems at and below a directory.
+struct Tree<'a> {
+    directory: &'a Path,
+    devices: BTreeSet<(u64, u64)>,
+    /// The daemon's whole mount table.
+    mounts: Vec<Mounted>,
 }
 
-/// Whether it has a file in its memory that it has closed.
-fn maps(process: &Path, directory: &Path) -> bool {
-    let text = fs::read_to_string(process.join("maps")).unwrap_or_default();
-    // ADDRESSES RIGHTS OFFSET DEVICE INODE PATH
-    text.lines()
-        .filter_map(|line| line.find('/').map(|at| &line[at..]))
-        .any(|path| Path::new(path).starts_with(directory))
+impl Tree<'_> {
+    fn is_used_by(&self, process: &Path) -> bool {
+        let is_inside = |link: PathBuf| {
+            fs::read_link(&link).is_ok_and(|target| target.starts_with(self.directory))
+                && self.device_of(process, &link).is_some_and(|device| self.devices.contains(&device))
+        };
+        let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|file| file.path());
+        let maps = || String::from_utf8_lossy(&fs::read(process.join("maps")).unwrap_or_default()).into_owned();
+        ["cwd", "root", "exe"].into_iter().map(|link| process.join(link)).chain(files).any(is_inside)
+            || maps()
+                .lines()
+                .filter_map(mapping)
+                .any(|(device, path)| path.starts_with(self.directory) && self.devices.contains(&device))
+    }
+
+    /// Returns the device of the file that a link in `/proc/PID` refers to.
+    fn device_of(&self, process: &Path, link: &Path) -> Option<(u64, u64)> {
+        let file = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(link).ok()?;
+        let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+        let id: u64 = facts.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
+        let among = |mounts: &[Mounted]| mounts.iter().find(|mounted| mounted.id == id).map(|mounted| mounted.device);
+        // A process in a chroot does not list the mount that holds its root.
+        let by_stat = || file.metadata().ok().map(|it| (major(it.dev()), minor(it.dev())));
+        among(&self.mounts).or_else(|| among(&mounts_of(process))).or_else(by_stat)
+    }
+}
+
+/// Parses `ADDRESSES RIGHTS OFFSET MAJOR:MINOR INODE PATH`, whose device is hexadecimal.
+fn mapping(line: &str) -> Option<((u64, u64), &Path)> {
+    let (major, minor) = line.split(' ').nth(3)?.split_once(':')?;
+    let device = (u64::from_str_radix(major, 16).ok()?, u64::from_str_radix(minor, 16).ok()?);
+    Some((device, Path::new(&line[line.find('/')?..])))
 }

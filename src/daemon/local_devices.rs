@@ -1,0 +1,32 @@
+//! Keeps the local block devices of a resource as large as its volumes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Weak;
+
+use tokio::sync::watch;
+
+use super::running::Running;
+use crate::manager::agents::grow_devices;
+use crate::model::state::Role;
+
+/// Grows the devices after every change of size, also one that the peer has asked for. Returns when the resource ends.
+pub(super) async fn follow_sizes(run_dir: PathBuf, running: Weak<Running>, mut sizes: watch::Receiver<()>) {
+    while sizes.changed().await.is_ok() {
+        let Some(running) = running.upgrade() else { return };
+        for volume in running.resource().volumes {
+            if let Some(warning) = grow(&run_dir, &running, volume.number.0).await {
+                tracing::warn!(resource = running.name(), "{warning}");
+            }
+        }
+    }
+}
+
+/// Grows the devices of one volume. Returns a warning if one keeps its old size.
+pub(super) async fn grow(run_dir: &Path, running: &Running, volume: u16) -> Option<String> {
+    running.status().await.ok().filter(|status| status.role == Role::Primary)?;
+    let name = running.name();
+    let why = grow_devices(run_dir, name, volume).await.err()?;
+    Some(format!(
+        "the block device of {name}/{volume} keeps its old size until you restart the service that uses it: {why}"
+    ))
+}

@@ -1,0 +1,27 @@
+//! Reports when the size of a volume changes, whichever node or event has changed it.
+
+use super::ResourceLoop;
+use crate::engine::handle::SizeWatcher;
+
+/// The receiver of the reports, and the total size at the last check.
+pub(super) struct Watcher {
+    notify: SizeWatcher,
+    sectors: u64,
+}
+
+impl Watcher {
+    pub(super) fn new(notify: SizeWatcher) -> Self {
+        Self { notify, sectors: 0 }
+    }
+}
+
+impl ResourceLoop {
+    /// Called after each pass of the loop.
+    pub(super) fn report_sizes(&mut self) {
+        let Some(watcher) = &mut self.size_watcher else { return };
+        let sectors = (0..self.spec.settings.volumes.len()).map(|volume| self.resource.device_sectors(volume)).sum();
+        if std::mem::replace(&mut watcher.sectors, sectors) != sectors {
+            (watcher.notify)();
+        }
+    }
+}
