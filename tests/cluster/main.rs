@@ -8,6 +8,7 @@
 //! Each story ends with the same laws ([`lab::Lab::end`]): nothing that was acknowledged is lost, no two nodes have answered at a time,
 //! both disks are equal, and the volume is served again.
 
+mod agent_output;
 mod agents;
 mod alerts;
 mod by_hand;
@@ -31,6 +32,7 @@ mod lab;
 mod machine;
 mod members;
 mod mistakes;
+mod mounts;
 mod moves;
 mod nbd_ports;
 mod network;

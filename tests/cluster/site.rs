@@ -111,6 +111,24 @@ impl Site {
         String::from_utf8_lossy(&answer.stdout).into_owned() + &String::from_utf8_lossy(&answer.stderr)
     }
 
+    /// Runs a script on the first machine, and returns its standard output. Every command in it must succeed.
+    pub(crate) fn script(&self, script: &str) -> String {
+        let machine = self.machines().next().expect("one is left");
+        good(machine, script, &machine.types(&format!("set -ex\n{script}"), &[]))
+    }
+
+    /// Repeats a command on the first machine until it succeeds.
+    pub(crate) fn wait_for(&self, command: &str) {
+        until(command, LONG, || {
+            let answer = self.machines().next().expect("one is left").types(command, &[]);
+            if answer.status.success() {
+                return Ok(());
+            }
+            crate::pause(std::time::Duration::from_millis(200));
+            Err(format!("{answer:?}"))
+        });
+    }
+
     /// Pulls the plug of a machine.
     pub(crate) fn lose(&mut self, name: &str) {
         println!("{name} loses its power");

@@ -73,6 +73,7 @@ const GROUPS: &[Group] = &[
     Group {
         steps: &["e2e", "cluster"],
         packages: &[
+            ("xfsprogs", &["/usr/sbin/xfs_io"]),
             ("postgresql-15", &["/usr/lib/postgresql/15/bin/postgres"]),
             ("postgresql-contrib", &["/usr/share/postgresql/15/extension/amcheck.control"]),
             ("corosync", &["/usr/sbin/corosync"]),

@@ -6,6 +6,7 @@
 mod balancers;
 mod clients;
 mod container;
+mod drivers;
 mod fence_agent;
 mod http;
 #[path = "../../interop/image.rs"]
@@ -20,6 +21,7 @@ mod package;
 mod page;
 mod pages;
 mod room;
+mod systemd_resources;
 mod two_primaries;
 mod units;
 mod workloads;

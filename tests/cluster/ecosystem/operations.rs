@@ -59,7 +59,10 @@ fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
 
     room.put("/usr/sbin/lvextend", LVEXTEND);
     room.put("/usr/sbin/resize2fs", RESIZE2FS);
+    // A restart of the mount would kill this process.
+    room.sh(BRAVO, "systemd-run --unit user --working-directory /srv/database sleep infinity");
     room.follow_all(OPERATIONS, "Grow a volume");
+    room.sh(BRAVO, "systemctl is-active user");
     let bytes: u64 = room.sh(room.serving(), &format!("{read_file} >&2 && cat /resized")).parse().unwrap();
     assert_eq!(bytes >> 20, DISK_MIB + 16 - 1, "all but the metadata");
 }

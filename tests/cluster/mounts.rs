@@ -1,0 +1,124 @@
+//! The agent `mount` and the local block devices, on real file systems and loop devices.
+
+use crate::site::Site;
+
+const PAGE: &str = "
+## Node
+
+```
+resource data { device /dev/drbd0; disk /dev/vg/data; meta-disk internal;
+    on alpha { address 10.0.0.1:7788; } on bravo { address 10.0.0.2:7788; } }
+```
+
+```sh
+shimai cluster init own --address 10.0.0.1
+shimai resource create first exec monitor=true
+```
+";
+
+const STANDALONE_PRIMARY: &str = "shimai create-md data && shimai up data && shimai primary --force data";
+
+#[test]
+fn shut_down_file_system_fails_the_monitor_and_is_mounted_again() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    for kind in ["ext4", "xfs"] {
+        site.script(&format!(
+            "image=/run/shimai/{kind}.img; truncate -s 320M $image; mkfs.{kind} -q $image
+            shimai resource create {kind} mount device=$(losetup --find --show $image) directory=/srv/{kind} op monitor interval=1s"
+        ));
+        site.wait_started(kind);
+        // This process blocks the unmount, and `stat` cannot find it on a file system that has shut down.
+        site.script(&format!("cd /srv/{kind}; echo kept >file; sync file .; sleep 999 >&- 2>&- & xfs_io -x -c shutdown ."));
+        site.wait_for(&format!("shimai timeline -1 | grep '{kind} failed on alpha'"));
+        site.wait_for(&format!("touch /srv/{kind}/other && grep kept /srv/{kind}/file"));
+    }
+}
+
+#[test]
+fn full_or_frozen_file_system_is_healthy_and_a_blocked_write_probe_times_out() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    site.script(
+        "image=/run/shimai/image; truncate -s 8M $image; mkfs.ext4 -q $image
+        shimai resource create files mount device=$(losetup --find --show $image) directory=/srv/files",
+    );
+    site.wait_started("files");
+    site.script("cat /dev/zero >/srv/files/full || fsfreeze --freeze /srv/files");
+    let frozen = site.says("shimai resource debug-monitor files");
+    site.says("shimai resource op add files monitor interval=2s depth=20 timeout=2s on-fail=ignore");
+    let timed_out = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        site.wait_for("shimai status | grep 'at /srv/files has not responded'");
+    }));
+    // A process that waits for a frozen file system would outlive the machine.
+    site.script("fsfreeze --unfreeze /srv/files");
+    assert!(timed_out.is_ok() && frozen.contains("0 (ok)"), "{frozen}");
+}
+
+#[test]
+fn stop_spares_a_process_that_has_another_file_system_at_the_same_path() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    site.script(
+        "mkdir /srv/files
+        unshare --mount sh -c 'mount -t tmpfs other /srv/files; cp /bin/sleep /srv/files/stranger; exec /srv/files/stranger 999' >&- 2>&- &
+        until pgrep -x stranger; do sleep 0.1; done
+        shimai resource create files mount device=own directory=/srv/files fstype=tmpfs",
+    );
+    site.wait_started("files");
+    site.script(
+        "cp /bin/sleep /srv/files/user; /srv/files/user 999 >&- 2>&- & until pgrep -x user; do sleep 0.1; done",
+    );
+    site.script("shimai resource disable files");
+    site.wait_for("! findmnt /srv/files");
+    site.script("pgrep -r S -x stranger && ! pgrep -r S -x user");
+}
+
+/// In another mount namespace, sets up a loop device for another file with the path of ours.
+const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; mkdir -p $folder
+    unshare --mount sh -ec "mount -t tmpfs other $folder; truncate -s 1M $folder/data.0
+        losetup --find --show $folder/data.0 >/run/other.new; mv /run/other.new /run/other; exec sleep 999" >&- 2>&- &
+    until [ -e /run/other ]; do sleep 0.1; done"#;
+
+#[test]
+fn loop_device_of_another_container_is_left_alone() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    site.script(STANDALONE_PRIMARY);
+    site.script(OTHER_CONTAINER);
+    // Without the record, as after an upgrade, device and inode decide. The record also finds the device of a dead nbdfuse.
+    let forget = "rm /run/shimai/devices/disks/data.0.loop; shimai check-device data";
+    let kill = "pkill -9 -x nbdfuse; while pgrep -r R,S -x nbdfuse; do sleep 0.1; done";
+    for accident in [":", forget, kill] {
+        site.script(&format!(
+            "shimai attach-device data; own=$(readlink /dev/drbd0); [ $own != $(cat /run/other) ]
+            number=/sys/block/${{own#/dev/}}/diskseq; before=$(cat $number)
+            {accident}
+            shimai detach-device data; [ $(cat $number) != $before ]
+            [ $(blockdev --getsize64 $(cat /run/other)) = 1048576 ]"
+        ));
+    }
+}
+
+/// The sizes are odd multiples of 4 KiB, so read-ahead crosses the end of the volume.
+#[test]
+fn loop_device_grows_while_it_is_mounted_and_is_usable_to_its_last_sector() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    site.script(STANDALONE_PRIMARY);
+    site.script("shimai resize data --size 32776s && shimai attach-device data");
+    site.script("mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /srv && echo kept >/srv/file");
+    for sectors in [32776, 65544] {
+        let last = sectors - 1;
+        let warning = site.script(&format!("shimai resize data --assume-peer-has-space --size {sectors}s"));
+        assert_eq!(site.script("blockdev --getsz /dev/drbd0").trim(), sectors.to_string(), "{warning}");
+        site.script(&format!(
+            "head -c 512 /dev/urandom >/run/sector
+            dd if=/run/sector of=/dev/drbd0 seek={last} oflag=direct conv=fsync
+            shimai check-device data
+            dd if=/dev/drbd0 bs=64k iflag=direct | tail -c 512 | cmp - /run/sector
+            dd if=/dev/vg/data skip={last} count=1 | cmp - /run/sector"
+        ));
+    }
+    let read = "data = h.pread(1024, 65543 * 512); assert data == open('/run/sector', 'rb').read() + bytes(512)";
+    let uri = "nbd+unix:///data/growable?socket=/run/shimai/data.nbd";
+    site.script(&format!(r#"/usr/bin/python3 -m nbd -u '{uri}' -c "{read}""#));
+    let refusal = site.says(&format!("/usr/bin/python3 -m nbd -u '{uri}' -c 'h.pwrite(bytes(1024), 65543 * 512)'"));
+    assert!(refusal.contains("Invalid argument"), "{refusal}");
+    site.script("grep kept /srv/file && umount /srv && shimai detach-device data");
+}
