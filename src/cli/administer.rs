@@ -1,6 +1,5 @@
 //! Commands that the daemon carries out: ask, show where it stands, print the answer, exit as DRBD's tools do.
 
-use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -120,7 +119,7 @@ impl Rendering {
         match self {
             // Colours are escape sequences too, so a status that needs escaping is printed without them.
             Self::Text(options) if options.color && escaped == plain => text(resources, options),
-            _ => escaped.into_owned(),
+            _ => escaped,
         }
     }
 }
@@ -164,7 +163,7 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
             }
             Response::Status(resources) => (self.rendering.render(&resources, &self.socket), None),
             Response::Text(lines) if self.is_prose => (translated(&lines) + "\n", None),
-            Response::Text(lines) => (printable(&lines).into_owned() + "\n", None),
+            Response::Text(lines) => (printable(&lines) + "\n", None),
             Response::Done { sentence } => (sentence.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0)),
             failure @ (Response::Refused { .. } | Response::Failed { .. }) => {
                 return Ok(Some(complain(&mut self.err, &self.subject, failure)));
@@ -191,8 +190,8 @@ pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -
 }
 
 /// Prepares a file's contents for standard output: unchanged for a pipe or a file, and escaped for a terminal.
-pub(super) fn escaped_on_terminal(text: &str) -> Cow<'_, str> {
-    if io::stdout().is_terminal() { printable(text) } else { Cow::Borrowed(text) }
+pub(super) fn escaped_on_terminal(text: &str) -> String {
+    if io::stdout().is_terminal() { printable(text) } else { text.to_owned() }
 }
 
 /// Columns of the terminal: its own word, else what the shell exports.

@@ -58,7 +58,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for E
         let (mut message, mut fields) = (String::new(), String::new());
         event.record(&mut |field: &Field, value: &dyn Debug| {
             // A newline in a value would begin another field.
-            let value = single_line(&format!("{value:?}")).into_owned();
+            let value = single_line(&format!("{value:?}"));
             let name = match field.name() {
                 "message" => return message.insert_str(0, &value),
                 "resource" => "RES".to_owned(),

@@ -197,7 +197,7 @@ impl Manager {
             number: 0,
             at: now(),
             by: by.to_owned(),
-            sentence: limits::abridged(shimai_model::text::single_line(&words::without_secret_words(words).join(" ")).into_owned()),
+            sentence: limits::abridged(shimai_model::text::single_line(&words::without_secret_words(words).join(" "))),
             configuration: change.configuration.clone(),
         };
         self.commit_revision(from, revision).await?;

@@ -2,7 +2,6 @@
 //!
 //! An unsafe character is written as `\u001b`. JSON has the same notation, so escaping a JSON document keeps its meaning.
 
-use std::borrow::Cow;
 use std::fmt::Write;
 
 /// True for a character that a terminal or a log viewer acts on: a control character other than the tab, a Unicode line
@@ -15,13 +14,13 @@ pub fn is_unsafe(character: char) -> bool {
 
 /// Escapes every unsafe character except the newline. Use it for whole outputs.
 #[must_use]
-pub fn printable(text: &str) -> Cow<'_, str> {
+pub fn printable(text: &str) -> String {
     escape_if(text, |character| character != '\n' && is_unsafe(character))
 }
 
 /// Escapes every unsafe character, including the newline. Use it for a value that becomes part of a line.
 #[must_use]
-pub fn single_line(text: &str) -> Cow<'_, str> {
+pub fn single_line(text: &str) -> String {
     escape_if(text, is_unsafe)
 }
 
@@ -49,15 +48,12 @@ pub fn xml(text: &str) -> String {
     escaped
 }
 
-fn escape_if(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&needs_escape) {
-        return Cow::Borrowed(text);
-    }
+fn escape_if(text: &str, needs_escape: impl Fn(char) -> bool) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         if needs_escape(character) { push_escape(&mut escaped, character) } else { escaped.push(character) }
     }
-    Cow::Owned(escaped)
+    escaped
 }
 
 fn push_escape(text: &mut String, character: char) {

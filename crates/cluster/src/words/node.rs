@@ -144,5 +144,5 @@ pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<
 
 fn listed(attributes: &BTreeMap<String, String>) -> String {
     let pairs = attributes.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ");
-    shimai_model::text::single_line(&pairs).into_owned()
+    shimai_model::text::single_line(&pairs)
 }

@@ -170,7 +170,7 @@ impl Host {
     pub async fn run(&self, call: &Call) -> Answer {
         let mut answer = self.dispatch(call).await;
         // The reason becomes part of a line in the status and the timeline of every member.
-        answer.reason = shimai_model::text::single_line(&answer.reason).into_owned();
+        answer.reason = shimai_model::text::single_line(&answer.reason);
         self.tidy_cgroup(call);
         let Call { service, operation, .. } = call;
         tracing::debug!(service, operation, code = answer.code, reason = answer.reason, "agent");
