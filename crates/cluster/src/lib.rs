@@ -7,6 +7,7 @@
 //! Not here: carrying out a plan, membership, and data, about which a manager learns plain facts only.
 
 pub mod address;
+pub mod advice;
 pub mod agent;
 pub mod alert;
 pub mod cib;
@@ -23,7 +24,9 @@ pub mod execution;
 pub mod fencing;
 pub mod forecast;
 pub mod grants;
+pub mod health;
 pub mod history;
+pub mod isolation;
 pub mod limits;
 mod misconfiguration;
 pub mod overview;
@@ -34,10 +37,13 @@ pub mod quorum;
 mod remedy;
 mod round;
 pub mod rule;
+#[cfg(test)]
+mod sample;
 pub mod score;
 mod shared;
 pub mod state;
 pub mod status;
+pub mod storage;
 pub mod template;
 pub mod timeline;
 pub mod volume_definitions;
@@ -64,6 +70,18 @@ pub fn schedule(configuration: &Configuration, status: &Status, now: Moment) -> 
 /// Why a service is where it is, or runs nowhere; `None` if there is no such service.
 #[must_use]
 pub fn why(configuration: &Configuration, status: &Status, now: Moment, service: &str) -> Option<String> {
+    why_as_written((configuration, configuration), status, now, service)
+}
+
+/// As [`why`], given the configuration both as it was written and in its effective form. The advice then names only what
+/// commands can change, and no constraint that the cluster has derived.
+#[must_use]
+pub fn why_as_written(
+    (written, configuration): (&Configuration, &Configuration),
+    status: &Status,
+    now: Moment,
+    service: &str,
+) -> Option<String> {
     let leftovers = round::leftovers(configuration, status);
     let account = round::Round::new(configuration, &leftovers, status, now).account(service)?;
     let plan = schedule(configuration, status, now);
@@ -79,7 +97,7 @@ pub fn why(configuration: &Configuration, status: &Status, now: Moment, service:
         lines.push(format!("{service}: Stopped"));
     }
     lines.push(account);
-    let remedy = parts.iter().find_map(|part| remedy::remedy(configuration, status, &plan, part));
+    let remedy = parts.iter().find_map(|part| remedy::remedy((written, configuration), status, now, &plan, part));
     lines.extend(remedy.map(|command| format!("  next: {command}")));
     Some(lines.join("\n"))
 }

@@ -265,7 +265,7 @@ fn service_line(fate: &Fate) -> ServiceLine {
     }
 }
 
-fn seconds(seconds: f64) -> String {
+pub(crate) fn seconds(seconds: f64) -> String {
     match seconds {
         short if short < 10.0 => format!("{short:.1} s"),
         long if long < 120.0 => format!("{long:.0} s"),

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use super::agent::answer;
 use super::configuration::{Configuration, Role, Service, ServiceKind};
 use super::effective;
-use super::plan::{Fate, Plan};
+use super::plan::{Fate, Plan, Reason};
 use super::state::ClusterState;
 use super::status::Status;
 use super::words::draft;
@@ -68,7 +68,7 @@ fn services(text: &mut String, configuration: &Configuration, plan: &Plan) {
     }
 }
 
-fn summary(text: &mut String, heading: &Heading, configuration: &Configuration, plan: &Plan) {
+pub(crate) fn summary(text: &mut String, heading: &Heading, configuration: &Configuration, plan: &Plan) {
     let quorum = if heading.has_quorum { "partition with quorum" } else { "partition WITHOUT quorum" };
     let leader = heading.leader.as_deref().unwrap_or("NONE");
     let _ = writeln!(text, "Cluster Summary:\n  * Cluster name: {}", heading.cluster);
@@ -100,7 +100,7 @@ fn nodes(text: &mut String, heading: &Heading, plan: &Plan) {
     list(text, "  ", "Arbiters", &heading.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
-fn list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
+pub(crate) fn list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
     if !names.is_empty() {
         let _ = writeln!(text, "{indent}* {title}: [ {} ]", names.join(" "));
     }
@@ -120,10 +120,15 @@ fn draw_service(text: &mut String, service: &Service, plan: &Plan, indent: &str)
     }
 }
 
+fn is_blocked(fate: &Fate) -> bool {
+    fate.reason == Some(Reason::Blocked)
+}
+
 fn place(fate: &Fate) -> String {
     let reason = fate.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
     match fate.before.nodes.as_slice() {
         [] => format!("Stopped{reason}"),
+        nodes if is_blocked(fate) => format!("FAILED {} (blocked)", nodes.join(" ")),
         nodes => format!("{} {}{reason}", fate.before.role, nodes.join(" ")),
     }
 }
@@ -139,11 +144,15 @@ fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan
     let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| fate.service == *leaf).collect();
     let mut somewhere = BTreeSet::new();
     for (role, title) in [(Role::Promoted, "Promoted"), (Role::Unpromoted, "Unpromoted"), (Role::Started, "Started")] {
-        let with_role = fates.iter().filter(|fate| fate.before.role == role);
+        let with_role = fates.iter().filter(|fate| fate.before.role == role && !is_blocked(fate));
         let there: Vec<&str> = with_role.flat_map(|fate| fate.before.nodes.iter().map(String::as_str)).collect();
         somewhere.extend(there.iter().copied());
         list(text, &format!("{indent}  "), title, &there);
     }
+    let blocked = fates.iter().filter(|fate| is_blocked(fate)).flat_map(|fate| &fate.before.nodes);
+    let blocked: Vec<&str> = blocked.map(String::as_str).collect();
+    somewhere.extend(blocked.iter().copied());
+    list(text, &format!("{indent}  "), "FAILED (blocked)", &blocked);
     let nowhere: Vec<&str> =
         plan.nodes.iter().map(|(name, _)| name.as_str()).filter(|name| !somewhere.contains(name)).collect();
     list(text, &format!("{indent}  "), "Stopped", &nowhere);
@@ -202,6 +211,29 @@ fn failed(text: &mut String, status: &Status) {
 fn is_expected(record: &super::status::Record) -> bool {
     let is_look = record.operation == "monitor" && record.interval.is_zero();
     is_look || record.is_answered && answer::is_expected(record.code, record.expected)
+}
+
+/// The sections that `status --full` adds: node attributes, and fail counts.
+#[must_use]
+pub fn details(configuration: &Configuration, status: &Status) -> String {
+    let (mut attributes, mut counts) = (String::new(), String::new());
+    for node in &configuration.nodes {
+        let known = status.nodes.get(&node.name);
+        // Names that start with `#` are the cluster's own.
+        let transient =
+            known.into_iter().flat_map(|known| &known.attributes).filter(|(name, _)| !name.starts_with('#'));
+        for (name, value) in node.attributes.iter().chain(transient) {
+            let _ =
+                write!(attributes, "\n  * {}: {}", node.name, format!("{name}={value}").replace(char::is_control, " "));
+        }
+        for failure in known.into_iter().flat_map(|known| &known.failures) {
+            let (service, operation, count) = (&failure.service, &failure.operation, failure.count);
+            let _ = write!(counts, "\n  * {}: {service} {operation}: fail-count={count}", node.name);
+        }
+    }
+    let [attributes, counts] =
+        [attributes, counts].map(|lines| if lines.is_empty() { "\n  * none".into() } else { lines });
+    ["Node Attributes:", &attributes, "\n\nMigration Summary:", &counts].concat()
 }
 
 /// How often services have failed, as far as they are meant; of all and everywhere if nothing is said.

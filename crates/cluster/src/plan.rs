@@ -56,7 +56,7 @@ pub struct Fate {
     pub before: Place,
     /// Nodes and role after all actions.
     pub after: Place,
-    /// Why it stays or becomes stopped.
+    /// Why it stays or becomes stopped, or that it is blocked where it is.
     pub reason: Option<Reason>,
 }
 

@@ -4,29 +4,46 @@
 //!
 //! Not here: why it is so (`round::account`), and what is wrong with a replica (`replica::why`).
 
+use super::advice::{self, Goal};
 use super::configuration::{Configuration, Role};
 use super::effective::{self, LACKING};
 use super::plan::{Fate, Plan, Reason, Task};
-use super::status::{NodeStatus, Status};
+use super::status::{Moment, NodeStatus, Status};
+
+const LOSS: &str = "primary --force discards all data that only the other node has";
 
 /// For a primitive; `None` if the plan does what is wanted.
-pub(super) fn remedy(configuration: &Configuration, status: &Status, plan: &Plan, service: &str) -> Option<String> {
+pub(super) fn remedy(
+    (written, configuration): (&Configuration, &Configuration),
+    status: &Status,
+    now: Moment,
+    plan: &Plan,
+    service: &str,
+) -> Option<String> {
     let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| fate.service == service).collect();
     let volume = effective::granted_volumes(configuration).remove(service);
     let is_up = |fate: &&Fate| !fate.after.nodes.is_empty() && (volume.is_none() || fate.after.role == Role::Promoted);
     if !status.has_quorum && (volume.is_some() || !fates.iter().any(is_up)) {
         return Some("shimai quorum explain    (it says who is missing, and how to go on without)".into());
     }
-    if fates.iter().any(is_up) {
+    if Goal::Runs.is_met(configuration, plan, service) {
         let fenced = plan.actions.iter().find(|action| action.task == Task::Fence);
         return fenced.filter(|_| fates.iter().any(|fate| fate.before != fate.after)).map(|it| confirm(&it.node));
     }
+    if let Some(commands) = advice::search((written, configuration), status, now, service, Goal::Runs) {
+        return Some(match volume.filter(|_| commands.contains("shimai node ") && !commands.ends_with(')')) {
+            Some(volume) => with_last_resort(&commands, &volume),
+            None => commands,
+        });
+    }
+    // Something besides those commands is needed.
     let cleanup = || format!("shimai resource cleanup {service}    (after what made it fail is gone)");
     let otherwise = || match status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service) {
         true => cleanup(),
         false => format!("shimai constraint ref {service}    (what a move has left: shimai resource clear {service})"),
     };
-    Some(match fates.iter().find_map(|fate| fate.reason.as_ref()) {
+    let blocked = fates.iter().filter_map(|fate| fate.reason.as_ref()).find(|reason| **reason == Reason::Blocked);
+    Some(match blocked.or_else(|| fates.iter().find_map(|fate| fate.reason.as_ref())) {
         Some(Reason::Disabled) => format!("shimai resource enable {service}"),
         Some(Reason::FailedTooOften | Reason::Blocked | Reason::FailedForGood) => cleanup(),
         Some(Reason::Unmanaged) => format!("shimai resource manage {service}    (or end the maintenance)"),
@@ -36,7 +53,10 @@ pub(super) fn remedy(configuration: &Configuration, status: &Status, plan: &Plan
         _ if configuration.options.is_locked => "shimai service unlock".into(),
         Some(Reason::NoNode | Reason::EnoughInstances | Reason::NoQuorum) | None => match volume {
             Some(volume) => counted_copy(status, plan, service, &volume).unwrap_or_else(otherwise),
-            None => plan.nodes.iter().find_map(|(name, state)| node_back(name, state)).unwrap_or_else(otherwise),
+            None => {
+                let mut absent = plan.nodes.iter().filter(|(_, state)| !["standby", "maintenance"].contains(state));
+                absent.find_map(|(name, state)| node_back(name, state)).unwrap_or_else(otherwise)
+            }
         },
     })
 }
@@ -45,16 +65,20 @@ pub(super) fn remedy(configuration: &Configuration, status: &Status, plan: &Plan
 fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
     let key = format!("master-{service}");
     let force = format!("shimai primary --force {volume}");
-    let loss = "primary --force discards all data that only the other node has";
     if !status.nodes.values().any(|node| node.attributes.contains_key(&key)) {
-        return Some(format!("{force}    (once, on the node whose disk is to count; {loss})"));
+        return Some(format!("{force}    (once, on the node whose disk is to count; {LOSS})"));
     }
     let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != LACKING);
     let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
     let ways: Vec<String> = fit.map(|(name, state)| node_back(name, state)).collect::<Option<_>>()?;
     let way = ways.into_iter().next();
     let way = way.unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` says counts)"));
-    Some(format!("{way}    (that copy is lost for good: {force}; {loss})"))
+    Some(with_last_resort(&way, volume))
+}
+
+/// Adds what to do if the copy that `advice` brings back no longer exists.
+fn with_last_resort(advice: &str, volume: &str) -> String {
+    format!("{advice}    (only if that copy is lost for good: shimai primary --force {volume}; {LOSS})")
 }
 
 /// How a node comes to run services again; `None` if it does.

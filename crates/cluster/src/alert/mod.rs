@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! members that come and go, fencing ── every node tells          results of operations ── the node that has run them tells
-//! attributes ── the leader tells, once
+//! attributes ── the leader tells, once                           storage events ── every member tells, arbiters too
 //! ```
 //!
 //! Not here: running programs (`manager::alerts`), what has happened (`timeline`).
@@ -19,7 +19,7 @@ use super::agent::answer;
 use super::configuration::{Alert, AlertKind};
 use super::state::{ClusterState, Incarnation};
 use super::status::{Record, code};
-use super::timeline::{Happening, Kind};
+use super::timeline::{Happening, Kind, StorageKind, words};
 use timestamp::Time;
 
 /// Scripts look whether this is there; the rules are those of Pacemaker 2.1.5.
@@ -60,6 +60,9 @@ impl News {
     #[must_use]
     pub fn of_happening(state: &ClusterState, happening: &Happening) -> Option<Self> {
         let Happening { kind, node, detail, .. } = happening;
+        if let Some((kind, subject)) = happening.storage() {
+            return Some(Self::of_storage(happening, kind, subject));
+        }
         let fencing = |result: &str, code: u8| {
             vec![
                 ("node", node.clone()),
@@ -81,6 +84,23 @@ impl News {
             _ => return None,
         };
         Some(Self { kind, said })
+    }
+
+    /// A storage event has the variables of an operation's result, so that Pacemaker's alert agents report it.
+    fn of_storage(happening: &Happening, kind: StorageKind, subject: &str) -> Self {
+        let code = if kind.is_failure() { code::FAILED } else { code::OK };
+        let said = vec![
+            ("node", happening.node.clone()),
+            ("rsc", subject.split('/').next().unwrap_or(subject).to_owned()),
+            ("task", kind.name().to_owned()),
+            ("interval", "0".to_owned()),
+            ("rc", code.to_string()),
+            ("target_rc", code::OK.to_string()),
+            ("status", STATUS_DONE.to_string()),
+            ("desc", words(happening)),
+            ("exec_time", "0".to_owned()),
+        ];
+        Self { kind: AlertKind::Resources, said }
     }
 
     /// What they are told of the result of an operation: nothing if a first look has found what was expected.

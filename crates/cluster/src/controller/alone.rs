@@ -7,7 +7,7 @@
 //! The plan is made and carried out here, without a log: it is only about this node. What comes of it the others learn when they are
 //! heard again, since everything is looked at anew then.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Action, Controller, Level};
@@ -63,6 +63,8 @@ pub(super) struct Alone {
     back: Option<Instant>,
     /// Whether the others know that this node was away.
     is_missed: bool,
+    /// Warnings that were logged since quorum was lost. A later plan repeats the actions of the earlier ones.
+    logged: BTreeSet<String>,
 }
 
 impl Alone {
@@ -184,7 +186,11 @@ impl Controller {
             let is_copy = volumes.contains_key(&fate.service) && fate.after.role != Role::Promoted;
             fate.after.nodes.contains(&self.node) && !is_copy && devices.iter().all(|it| it.name != fate.service)
         });
-        plan.actions.iter().for_each(|action| self.log(Level::Warn, format!("no majority is heard: {action}")));
+        for action in &plan.actions {
+            if self.alone.logged.insert(action.to_string()) {
+                self.log(Level::Warn, format!("no majority is heard: {action}"));
+            }
+        }
         let ending = |task, name| {
             plan.actions.iter().filter(move |it| it.task == task).map(move |it| (it.service.clone(), name))
         };

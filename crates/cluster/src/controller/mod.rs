@@ -245,6 +245,8 @@ impl Controller {
         }
         match entry {
             _ if !is_news => {}
+            // No plan depends on it, so it must not interrupt a failover.
+            Entry::Report(Report::Attribute { name, .. }) if super::storage::resource_of(name).is_some() => {}
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_missed(node);
@@ -288,7 +290,10 @@ impl Controller {
             self.told.insert(service.clone(), record.call);
             self.actions.push(Action::Result(report.clone()));
         }
-        self.unlogged.push(report.clone());
+        // The executor repeats a result until the log has it. A repetition is no reason to plan again without quorum.
+        if !self.unlogged.contains(&report) {
+            self.unlogged.push(report.clone());
+        }
         self.report(report);
     }
 

@@ -257,10 +257,15 @@ pub fn settle(configuration: &Configuration, status: &Status, now: Moment, lates
             && find(&configuration.services, &location.service).is_none_or(|service| is_at_rest(latest, service))
     };
     let done: Vec<&Location> = configuration.locations.iter().filter(|location| is_done(location)).collect();
-    let first = done.first()?;
+    done.first()?;
     let mut change = Change { configuration: configuration.clone(), ..Change::default() };
     change.configuration.locations.retain(|location| !is_done(location));
-    change.sentence = format!("{} has moved, and is free again", first.service);
+    let mut outcomes: Vec<String> = Vec::new();
+    for location in &done {
+        let outcome = outcome_of_move(configuration, latest, &done, &location.service);
+        outcomes.extend((!outcomes.contains(&outcome)).then_some(outcome));
+    }
+    change.sentence = outcomes.join("; ");
     let next = plan(&change.configuration, status, now);
     for location in done {
         let service = find(&configuration.services, &location.service);
@@ -270,6 +275,31 @@ pub fn settle(configuration: &Configuration, status: &Status, now: Moment, lates
         }
     }
     Some(change)
+}
+
+/// Says whether a service is where the temporary locations of its move have sent it.
+fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location], id: &str) -> String {
+    let Some(service) = find(&configuration.services, id) else { return format!("the move of {id} is cancelled") };
+    let mut locations = done.iter().filter(|location| location.service == id);
+    let is_for_promoted = locations.clone().any(|location| location.is_for_promoted);
+    let (mut nodes, mut is_whole) = (Vec::new(), true);
+    for name in primitives(service) {
+        let fates = plan.fates.iter().filter(|fate| fate.service.split(':').next() == Some(name));
+        let places = fates.map(|fate| &fate.after).filter(|place| !is_for_promoted || place.role == Role::Promoted);
+        let own: Vec<&str> = places.flat_map(|place| &place.nodes).map(String::as_str).collect();
+        is_whole &= !own.is_empty() || crate::effective::disabled(configuration, name).is_some();
+        nodes.extend(own);
+    }
+    nodes.sort_unstable();
+    nodes.dedup();
+    let is_obeyed = |location: &&Location| nodes.contains(&location.node.as_str()) == (location.score > Score::ZERO);
+    match (nodes.is_empty() || !is_whole, locations.all(is_obeyed)) {
+        (false, true) => format!("{id} has moved, and is free again"),
+        (false, false) => {
+            format!("the move of {id} has failed: it runs on {}; see `shimai why {id}`", nodes.join(", "))
+        }
+        (true, _) => format!("the move of {id} has failed: it does not run; see `shimai why {id}`"),
+    }
 }
 
 /// Whether a plan leaves it as it is.

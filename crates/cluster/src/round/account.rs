@@ -9,6 +9,8 @@ use super::Round;
 use super::machine::NodeIndex;
 use super::outcome::described;
 use super::part::{Kind, PartIndex, Scores};
+use crate::configuration::{LocationRule, Worth};
+use crate::effective;
 use crate::score::Score;
 
 /// Lines about nodes, and about other services; a person reads no more.
@@ -45,35 +47,74 @@ impl Round<'_> {
             reasons.push(format!("the node is {state}"));
         }
         let family = self.family(part);
-        for location in &self.configuration.locations {
-            if location.node == name && family.contains(&location.service.as_str()) {
-                let promoted = if location.is_for_promoted { " for being promoted" } else { "" };
-                reasons.push(format!("{} says {}{promoted}", location.id, in_words(location.score)));
-            }
+        let locations = self.configuration.locations.iter().filter(|it| it.node == name);
+        for location in locations.filter(|it| family.contains(&it.service.as_str())) {
+            reasons.push(effect(&location.id, location.score, location.is_for_promoted));
         }
+        let rules = self.configuration.location_rules.iter().filter(|it| family.contains(&it.service.as_str()));
+        reasons.extend(rules.filter_map(|rule| self.about_rule(rule, node)));
         let alike: Vec<PartIndex> = self.all().filter(|other| self[*other].name() == self[leaf].name()).collect();
         if alike.iter().any(|other| self[*other].running_on.contains(&node)) {
             let stickiness = self[leaf].meta.stickiness.unwrap_or_default();
             reasons.push(format!("it runs there (resource-stickiness {stickiness})"));
         }
-        if self.can_be_promoted(leaf) {
-            let said = self[node].attributes.get(&format!("master-{}", self[leaf].name()));
-            reasons.push(match said {
-                Some(score) => format!("it could be promoted there ({score})"),
-                None => "nothing says that it could be promoted there".to_owned(),
-            });
+        if self.can_be_promoted(leaf) && self[node].is_available() {
+            reasons.push(self.about_promotion(leaf, node));
         }
         let failures = self.failures(leaf, node);
         if failures > Score::ZERO {
             let threshold = self[leaf].meta.migration_threshold.unwrap_or(Score::ALWAYS);
-            let verdict = if failures >= threshold { "too often" } else { "and may go on" };
-            reasons.push(format!("it has failed there {verdict} ({failures} of {threshold})"));
+            reasons.push(match failures {
+                Score::ALWAYS => "it has failed to start or stop there".to_owned(),
+                _ if failures >= threshold => {
+                    format!("it has failed there {failures} times, which reaches migration-threshold")
+                }
+                _ => format!("it has failed there {failures} times, and may still run there"),
+            });
         }
         let mut line = format!("  {name}: {score}");
         if !reasons.is_empty() {
             let _ = write!(line, ": {}", reasons.join("; "));
         }
         line
+    }
+
+    /// What a location rule does on a node; `None` if its condition does not hold there.
+    fn about_rule(&self, rule: &LocationRule, node: NodeIndex) -> Option<String> {
+        let attributes = &self[node].attributes;
+        if !rule.rule.holds(attributes, self.now) {
+            return None;
+        }
+        let name = format!("rule {} ({})", rule.id, crate::words::rule::words(&rule.rule).join(" "));
+        let score = match &rule.worth {
+            Worth::Score(score) => *score,
+            Worth::Attribute(attribute) => match attributes.get(attribute) {
+                Some(text) => text.parse().unwrap_or_default(),
+                None => return Some(format!("{name} bans it, because the node has no attribute {attribute}")),
+            },
+        };
+        Some(effect(&name, score, rule.is_for_promoted))
+    }
+
+    fn about_promotion(&self, leaf: PartIndex, node: NodeIndex) -> String {
+        let (service, attributes) = (self[leaf].name(), &self[node].attributes);
+        let score = attributes.get(&format!("master-{service}")).and_then(|score| score.parse::<Score>().ok());
+        let volume = effective::granted_volumes(self.configuration).remove(service);
+        let obstacle = match (score, volume) {
+            (Some(score), Some(_)) if score.may_run() => return "its copy is up to date".to_owned(),
+            (Some(score), None) if score.may_run() => {
+                return format!("its agent allows promotion there (score {score})");
+            }
+            (None, Some(_)) => "no copy is known to be up to date",
+            (None, None) => "its agent has set no promotion score",
+            (_, Some(volume)) if attributes.contains_key(&effective::diskless(&volume)) => {
+                "the node has no usable disk"
+            }
+            (_, Some(_)) if attributes.contains_key(effective::VETO) => "quorum-ping or quorum-exec fails on the node",
+            (_, Some(_)) => "its copy is not up to date",
+            (_, None) => "its agent has set a negative promotion score",
+        };
+        format!("it cannot be promoted there: {obstacle}")
     }
 
     /// The names by which rules mean a part: its own, and those of all that it stands in or that stand in it alone.
@@ -107,9 +148,22 @@ impl Round<'_> {
                 score if score < Score::ZERO => format!("{one} would rather not be where {other} is{role}"),
                 _ => format!("{one} likes to be where {other} is{role}"),
             };
-            lines.push(format!("  {rule} ({}: {})", tie.id, tie.score));
+            lines.push(match tie.score {
+                Score::ALWAYS | Score::NEVER => format!("  {rule} ({})", tie.id),
+                score => format!("  {rule} ({}: {score})", tie.id),
+            });
         }
         lines
+    }
+}
+
+/// What the constraint called `name` does with its score.
+fn effect(name: &str, score: Score, is_for_promoted: bool) -> String {
+    match (score, is_for_promoted) {
+        (Score::NEVER, false) => format!("{name} bans it"),
+        (Score::NEVER, true) => format!("{name} bans its promotion"),
+        (_, false) => format!("{name} says {}", in_words(score)),
+        (_, true) => format!("{name} says {} for being promoted", in_words(score)),
     }
 }
 
@@ -164,7 +218,7 @@ mod tests {
             "web: Started on a",
             "  a: 50: location-web-a-50 says 50; it runs there (resource-stickiness 0)",
             "  b: never: the node is standby",
-            "  web must be where db is (colocation-web-db-INFINITY: INFINITY)",
+            "  web must be where db is (colocation-web-db-INFINITY)",
         ] {
             assert!(told.lines().any(|found| found == line), "{line:?} is missing in\n{told}");
         }

@@ -107,7 +107,7 @@ impl Round<'_> {
             fates.push(Fate {
                 service: now.name().into(),
                 before: self.place(&before.0, before.1),
-                reason: now.obstacle.clone().filter(|_| after.0.is_empty()),
+                reason: now.obstacle.clone().filter(|reason| after.0.is_empty() || *reason == Reason::Blocked),
                 after: self.place(&after.0, after.1),
             });
         }

@@ -15,7 +15,10 @@ impl Timeline {
         // What was before a node joined is about another run of it.
         let of_node =
             || self.after(0).rev().filter(|old| old.node == new.node).take_while(|old| old.kind != Kind::NodeJoined);
-        let latest = |kinds: &[Kind]| of_node().find(|old| kinds.contains(&old.kind));
+        let latest = |kinds: &[Kind]| of_node().find(|old| kinds.contains(&old.kind) && old.storage().is_none());
+        if new.storage().is_some() {
+            return None;
+        }
         let cause = match new.kind {
             Kind::FailoverBegun => latest(&[Kind::NodeLost]),
             Kind::FailoverSucceeded => self.last_of(Kind::FailoverBegun, &new.node),

@@ -11,6 +11,7 @@
 
 mod cause;
 mod phrases;
+mod storage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +24,14 @@ use super::history::{self, Report};
 use super::state::Revision;
 use super::status::{Moment, Record, Status, code};
 pub use phrases::{Language, Wording, tell, tell_with_causes, words};
+pub use storage::StorageKind;
 
 /// Happenings that are kept: weeks of a calm cluster, and days of one that fails all the time. A state is copied for everybody who
 /// looks at it while it goes on, and these with it.
 const HAPPENINGS_MAX: usize = 300;
 
-/// Characters that are kept of what somebody has typed: an import may be long.
-const SENTENCE_MAX: usize = 200;
+/// Characters that are kept of a command. A longer one ends with `…`; `config history` has all of it.
+const SENTENCE_MAX: usize = 2000;
 
 /// What kind of thing has happened. `phrases` says it in words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,7 +164,10 @@ impl Timeline {
             Report::Left { node, at } if is_member(status, node) => self.add(*at, Kind::NodeLeft, node, [], ""),
             // A node may be cut off before anybody misses it.
             Report::Fenced { node, at, .. } => self.lose(status, node, Some(*at)),
-            Report::Attribute { node, name, value: Some(value) } => self.on_differences(status, node, name, value),
+            Report::Attribute { node, name, value: Some(value) } => {
+                self.on_differences(status, node, name, value);
+                self.on_storage(status, node, name, value);
+            }
             Report::Operation { node, service, record, reason, .. } if record.operation != "notify" => {
                 self.on_result(status, node, service, record, reason);
             }
@@ -198,7 +203,8 @@ impl Timeline {
 
     /// Follows a change of the configuration.
     pub(super) fn on_revision(&mut self, revision: &Revision) {
-        let sentence: String = revision.sentence.chars().take(SENTENCE_MAX).collect();
+        let mut sentence: String = revision.sentence.chars().take(SENTENCE_MAX).collect();
+        sentence.extend((sentence.len() < revision.sentence.len()).then_some('…'));
         self.add(Some(revision.at), Kind::Configured, &revision.by, [], &sentence);
     }
 

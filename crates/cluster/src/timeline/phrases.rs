@@ -58,7 +58,8 @@ pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, wording: Wo
     for happening in happenings {
         let is_same = |last: &&mut Happening| {
             let is_step = matches!(last.kind, Kind::Started | Kind::Stopped | Kind::Promoted | Kind::Demoted);
-            is_step && last.kind == happening.kind && last.node == happening.node
+            let is_storage = last.storage().or(happening.storage()).is_some();
+            is_step && !is_storage && last.kind == happening.kind && last.node == happening.node
         };
         match told.last_mut().filter(is_same) {
             Some(last) => last.services.extend(happening.services.iter().cloned()),
@@ -89,6 +90,9 @@ pub fn words(happening: &Happening) -> String {
 
 fn worded(happening: &Happening, wording: Wording<'_>) -> String {
     let Happening { kind, node, services, detail, .. } = happening;
+    if let Some((kind, subject)) = happening.storage() {
+        return filled(&wording(kind.phrase()), node, subject, detail);
+    }
     let left = services.len().saturating_sub(SERVICES_MAX);
     let mut named = services[..services.len() - left].join(", ");
     if left > 0 {

@@ -232,7 +232,7 @@ fn range(text: &str) -> Option<Range> {
 }
 
 /// The words of a condition.
-pub(super) fn words(rule: &Rule) -> Vec<String> {
+pub(crate) fn words(rule: &Rule) -> Vec<String> {
     let (list, link, leads) = match rule {
         Rule::All(list) => (list, "and", list.is_empty()),
         Rule::Any(list) => (list, "or", list.len() < 2),

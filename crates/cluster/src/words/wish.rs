@@ -243,7 +243,10 @@ fn part(draft: &Draft, phrase: &mut Phrase<'_>) -> Result<(Vec<String>, Option<S
 }
 
 pub(super) fn status(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.flag("--full");
+    let is_full = phrase.flag("--full");
+    if is_full && phrase.peek().is_none() {
+        return wish(Wish::Status { words: vec!["--full".to_owned()] });
+    }
     let words = if phrase.peek().is_some() { phrase.rest("a word")? } else { Vec::new() };
     for word in words.iter().filter(|word| !["resources", "nodes"].contains(&word.text)) {
         draft.service(*word)?;

@@ -1,0 +1,91 @@
+//! A cluster state for unit tests: nodes `a` and `b`, and the volume `data`, which `a` serves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::configuration::Configuration;
+use crate::grants::{Grantee, Record as GrantRecord};
+use crate::history::Report;
+use crate::overview::Overview;
+use crate::plan::Plan;
+use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
+use crate::status::{Moment, Record};
+use crate::{effective, schedule, words};
+
+const START: Incarnation = Incarnation { counter: 1, random: 1 };
+
+#[derive(Clone)]
+pub(crate) struct Sample {
+    pub(crate) state: ClusterState,
+    calls: i64,
+}
+
+impl Sample {
+    /// `commands` are applied after the volume was created.
+    pub(crate) fn new(commands: &str) -> Self {
+        let mut sample = Self { state: ClusterState::default(), calls: 0 };
+        for (number, node) in [(1, "a"), (2, "b")] {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let member = Member { number, kind, addresses, fingerprint, incarnation: Some(START) };
+            sample.state.members.insert(node.into(), member);
+            sample.report(Report::Joined { node: node.into(), daemon: Some(START), at: None });
+        }
+        let text = format!("property set stonith-enabled=false\nresource create data volume promotable\n{commands}");
+        sample.configure(words::load(&effective::written(&sample.state), &text).unwrap().configuration);
+        sample.grant(Some("a"), &["a", "b"]);
+        for (node, operation) in [("a", "start"), ("b", "start"), ("a", "promote")] {
+            sample.result("data", node, operation, 0);
+        }
+        sample
+    }
+
+    pub(crate) fn configure(&mut self, configuration: Configuration) {
+        let (by, sentence) = (String::new(), String::new());
+        self.state.revisions = vec![Arc::new(Revision { number: 1, at: Moment(0), by, sentence, configuration })];
+    }
+
+    pub(crate) fn grant(&mut self, holder: Option<&str>, in_sync: &[&str]) {
+        let record = GrantRecord {
+            holder: holder.map(|node| Grantee { node: node.into(), incarnation: START }),
+            counted: in_sync.iter().map(|node| ((*node).to_owned(), START)).collect(),
+            ..GrantRecord::default()
+        };
+        self.state.grants = serde_json::from_value(serde_json::json!({ "records": { "data": record } })).unwrap();
+    }
+
+    pub(crate) fn report(&mut self, report: Report) {
+        self.state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
+    }
+
+    /// Records the result of an operation that should have returned 0, and returns its report.
+    pub(crate) fn result(&mut self, service: &str, node: &str, operation: &str, code: u8) -> Report {
+        self.calls += 1;
+        let record = Record {
+            call: self.calls,
+            operation: operation.into(),
+            interval: Duration::ZERO,
+            is_answered: true,
+            code,
+            expected: 0,
+            at: None,
+            told: None,
+            peer: None,
+        };
+        let (node, service, reason, took) = (node.into(), service.into(), String::new(), Duration::ZERO);
+        let report =
+            Report::Operation { node, service, incarnation: START, joins: None, ticket: None, record, reason, took };
+        self.report(report.clone());
+        report
+    }
+
+    pub(crate) fn plan(&self) -> Plan {
+        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Moment(0))
+    }
+
+    pub(crate) fn overview(&self) -> Overview {
+        let mut overview =
+            Overview { seen_by: "a".into(), has_quorum: true, survives_any_loss: true, ..Overview::default() };
+        overview.describe(&self.state, &self.plan());
+        overview
+    }
+}
