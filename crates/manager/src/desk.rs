@@ -213,6 +213,9 @@ impl Manager {
         let said = |text: String| Ok(Outcome::Said(text));
         match wish {
             Wish::Status { words } if words == [words::NODE_LIST] => said(self.node_list()),
+            Wish::Status { words } if words.iter().all(|word| word == "--full") => {
+                said(self.status_report(!words.is_empty()).await)
+            }
             Wish::Status { words } => said(self.status(&words)),
             Wish::Why { service } => said(self.why(&service).unwrap_or_default()),
             Wish::Votes { is_explained } => said(self.votes(is_explained)),

@@ -14,6 +14,7 @@ pub mod consensus;
 mod desk;
 mod farewell;
 pub mod fencing;
+mod health;
 mod identity;
 pub mod joining;
 mod member;
@@ -51,6 +52,7 @@ use member::{Ask, ControllerThread, Member, Surroundings};
 use shimai_cluster::controller::FORCE_PATIENCE;
 use shimai_cluster::controller::volumes::{Order, Word};
 use shimai_cluster::grants::{Grantee, Timing};
+use shimai_cluster::isolation::LocalResults;
 use shimai_cluster::quorum::Readiness;
 use shimai_cluster::state::ClusterState;
 use shimai_io::urgent::UrgentThread;
@@ -102,6 +104,7 @@ pub struct Manager {
     fencing: Service,
     asks: mpsc::UnboundedSender<Ask>,
     readiness: watch::Receiver<Readiness>,
+    local_results: watch::Receiver<LocalResults>,
     work: ControllerThread,
     /// Where `consensus` runs: no plan, agent or question of an operator makes a heartbeat late.
     _thread: UrgentThread,
@@ -137,6 +140,7 @@ impl Manager {
             let (fencing, reports) = Service::start(Agents::of_member(&consensus));
             let (asks, asked) = mpsc::unbounded_channel();
             let (told, readiness) = watch::channel(Readiness::default());
+            let (results, local_results) = watch::channel(LocalResults::default());
             let surroundings = Surroundings {
                 timing,
                 host: host.clone(),
@@ -145,11 +149,22 @@ impl Manager {
                 fencing: (fencing.clone(), reports),
                 asks: asked,
                 readiness: told,
+                results,
             };
             let shared = consensus.clone();
             let run = move |alarm| Member::run(shared, calls, entries, words, surroundings, alarm);
             let work = ControllerThread::start(run).map_err(StartError::Thread)?;
-            Ok(Self { consensus, host: Arc::new(host), timing, fencing, asks, readiness, work, _thread: thread })
+            Ok(Self {
+                consensus,
+                host: Arc::new(host),
+                timing,
+                fencing,
+                asks,
+                readiness,
+                local_results,
+                work,
+                _thread: thread,
+            })
         })
     }
 

@@ -16,7 +16,7 @@ use shimai_cluster::plan::Plan;
 use shimai_cluster::quorum::Electorate;
 use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::status::{Moment, Status};
-use shimai_cluster::{differences, doubt, effective, picture, schedule, why};
+use shimai_cluster::{differences, doubt, effective, picture, schedule, why_as_written};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -44,7 +44,7 @@ impl Manager {
     }
 
     /// The status that plans are made from, as it looks from here.
-    fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
+    pub(super) fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
         let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
         let members = self.consensus().members().into_iter();
         let heard = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
@@ -67,6 +67,9 @@ impl Manager {
             }),
             warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
         };
+        if let Some(isolation) = self.isolation() {
+            return isolation.draw(&heading, &configuration, &plan, words);
+        }
         match words {
             [] => picture::draw(&heading, &configuration, &state, &plan),
             words => picture::draw_parts(&heading, &configuration, &plan, words),
@@ -82,7 +85,7 @@ impl Manager {
     /// The same but for what the leader does: nobody is asked.
     #[must_use]
     pub fn glance(&self) -> Overview {
-        let (state, _, plan) = self.plan();
+        let (state, configuration, plan) = self.plan();
         let (consensus, now) = (self.consensus(), clock::now());
         let leader = consensus.leadership().borrow().leader.clone();
         let ago = |at: Instant| now.since(at).as_secs_f64();
@@ -101,12 +104,17 @@ impl Manager {
             ..Overview::default()
         };
         overview.describe(&state, &plan);
+        if let Some(isolation) = self.isolation() {
+            isolation.mask(&mut overview, &configuration);
+        }
         overview
     }
 
     /// What the leader does, in its own words.
     pub(super) async fn work(&self) -> Work {
+        // A leader that is cut off still calls itself the leader.
         let leader = self.consensus().leadership().borrow().leader.clone();
+        let leader = leader.filter(|_| self.isolation().is_none());
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
         let Some(leader) = leader else {
             return idle("nobody leads; `shimai quorum status` says who is missing".into());
@@ -157,8 +165,12 @@ impl Manager {
     #[must_use]
     pub fn why(&self, service: &str) -> Option<String> {
         let state = self.consensus().state().borrow().clone();
-        let configuration = effective::configuration(&state);
-        why(&configuration, &self.known(&state, &configuration), now(), service)
+        if self.isolation().is_some() {
+            let known = Some(self.status(&[service.to_owned()])).filter(|text| !text.is_empty())?;
+            return Some(format!("{known}\n  next: shimai quorum explain"));
+        }
+        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
+        why_as_written((&written, &configuration), &self.known(&state, &configuration), now(), service)
     }
 }
 

@@ -105,6 +105,8 @@ pub(super) struct Surroundings {
     pub(super) asks: mpsc::UnboundedReceiver<Ask>,
     /// Where they read how the tie-breakers do.
     pub(super) readiness: watch::Sender<Readiness>,
+    /// Where they read what runs on this node while it has no quorum.
+    pub(super) results: watch::Sender<shimai_cluster::isolation::LocalResults>,
 }
 
 /// The task.
@@ -157,14 +159,22 @@ impl Member {
         surroundings: Surroundings,
         mut alarm: Alarm,
     ) {
-        let Surroundings { timing, host, errands, rollouts, fencing: (fencing, mut reports), mut asks, readiness } =
-            surroundings;
+        let Surroundings {
+            timing,
+            host,
+            errands,
+            rollouts,
+            fencing: (fencing, mut reports),
+            mut asks,
+            readiness,
+            results,
+        } = surroundings;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
         let is_untouched = !host.run.join(hands::TOUCHED).exists();
-        let news = news::Herald::begin(&states.borrow());
+        let news = news::Herald::begin(&states.borrow(), results);
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
             state: seen(&mut states),

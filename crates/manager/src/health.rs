@@ -1,0 +1,85 @@
+//! The manager's side of health reports: the verdict, the view without quorum, and advice that the cluster accepts.
+//!
+//! Not here: computing any of them (`cluster::{health, isolation, advice}`).
+
+use serde::Serialize;
+
+use super::Manager;
+use super::outlook::now;
+use shimai_cluster::health::{self, CopyAdvice, Finding, Health};
+use shimai_cluster::isolation::Isolation;
+use shimai_cluster::overview::Overview;
+use shimai_cluster::{advice, effective, picture};
+use shimai_io::clock;
+
+impl Manager {
+    /// What this member knows, if it has no quorum.
+    ///
+    /// An election interrupts quorum briefly. For the length of a lease no other node can have taken anything over, so the
+    /// replicated state still counts as current.
+    pub(super) fn isolation(&self) -> Option<Isolation> {
+        let consensus = self.consensus();
+        if *consensus.has_quorum().borrow() {
+            return None;
+        }
+        let age = consensus.majority_heard().map(|at| clock::now().since(at));
+        let is_stale = age.is_none_or(|age| age >= self.timing.lease());
+        is_stale.then(|| Isolation::new(consensus.node().to_owned(), self.local_results.borrow().clone(), age))
+    }
+
+    /// The health of the cluster. Members that can reach each other compute the same.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        Health::new(&self.glance(), self.storage_findings(&|resource, node| self.advice_to_start(resource, node)))
+    }
+
+    /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
+    #[must_use]
+    pub fn storage_findings(&self, advice: CopyAdvice<'_>) -> Vec<Finding> {
+        if self.isolation().is_some() {
+            return Vec::new();
+        }
+        let state = self.consensus().latest();
+        health::of_storage(&state, &effective::configuration(&state), advice)
+    }
+
+    /// The command that starts a replicated resource on a node; `None` if it runs there or the cluster does not manage it.
+    #[must_use]
+    pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
+        let state = self.consensus().latest();
+        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
+        advice::start_copy((&written, &configuration), &self.known(&state, &configuration), now(), resource, node)
+    }
+
+    /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail
+    /// counts, the members with their network paths, and the leader's current actions.
+    pub async fn status_report(&self, is_full: bool) -> String {
+        let mut sections = vec![self.health().to_string(), self.status(&[])];
+        if is_full {
+            if self.isolation().is_none() {
+                let state = self.consensus().latest();
+                sections.push(picture::details(&effective::written(&state), &state.status));
+            }
+            sections.push(self.overview().await.members_and_work());
+        }
+        sections.join("\n\n")
+    }
+
+    /// The output of `cluster status --json`: the overview, the health, and whether the state is current.
+    pub async fn status_json(&self) -> String {
+        #[derive(Serialize)]
+        struct Output {
+            health: Health,
+            is_stale: bool,
+            stale_for_s: Option<f64>,
+            #[serde(flatten)]
+            overview: Overview,
+        }
+        // First, because it waits for the leader.
+        let overview = self.overview().await;
+        let isolation = self.isolation();
+        let stale_for_s = isolation.as_ref().and_then(Isolation::age).map(|age| age.as_secs_f64());
+        let output = Output { health: self.health(), is_stale: isolation.is_some(), stale_for_s, overview };
+        serde_json::to_string_pretty(&output).expect("its keys are strings")
+    }
+}
