@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use crate::control::Request;
 
 const FORCE: &str = "added-force";
+const FULL: &str = "added-full";
 const WAIT: &str = "added-wait";
 
 /// A `--force` flag with this help.
@@ -30,16 +31,24 @@ pub(super) fn wait_for_verify() -> Arg {
     Arg::new(WAIT).long("wait").action(ArgAction::SetTrue).help(help)
 }
 
+/// `status --full`.
+pub(super) fn full_status() -> Arg {
+    let help = "Also show node attributes, fail counts, members and every field of the volumes, like pcs status --full";
+    Arg::new(FULL).long("full").action(ArgAction::SetTrue).help(help)
+}
+
 /// The values of these flags.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AddedOptions {
     force: bool,
     wait: bool,
+    pub(super) full: bool,
 }
 
 impl AddedOptions {
     pub(super) fn apply_to(&self, request: &mut Request) {
         request.options.force |= self.force;
+        request.options.full |= self.full;
         request.options.words.extend(self.wait.then(|| "wait".to_owned()));
     }
 }
@@ -47,7 +56,7 @@ impl AddedOptions {
 impl FromArgMatches for AddedOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_set = |id| matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
-        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT) })
+        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

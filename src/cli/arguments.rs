@@ -154,6 +154,7 @@ pub enum Command {
     /// Print both disk states, as Local/Peer
     Dstate(On),
     /// Show the state of the cluster, resources, disks and peers
+    #[command(arg = added_options::full_status())]
     Status(Status),
     /// Show the status in the format of /proc/drbd
     Proc,

@@ -218,6 +218,8 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     if target.resource.is_none() {
         lint_cluster(common);
     }
+    let daemon = super::client::daemon_info(&common.socket());
+    daemon.warnings.iter().for_each(|warning| tell!("{warning}"));
     let node = node(common)?;
     let config = match load(common) {
         Ok(config) => config,
@@ -233,7 +235,12 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
     // What this node cannot make sense of is among the remarks already.
     let is_fault = |name: &str| config.resolve(name, &node).is_err_and(|error| error.is_fault());
     let names = config.resources().iter().map(|resource| resource.name.as_str());
-    let has_fault = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name)).any(is_fault);
+    let mut names = names.filter(|name| target.resource.as_deref().is_none_or(|only| only == *name));
+    for warning in names.clone().filter_map(|name| config.resolve(name, &node).ok()).flat_map(|it| it.link_warnings()) {
+        // Without a daemon no link is open, and standard output has only the remarks about lines of the files.
+        if daemon.version.is_empty() { remark!("{warning}") } else { tell!("{warning}") }
+    }
+    let has_fault = names.any(is_fault);
     Ok(if has_fault { EXIT_CONFIGURATION } else { 0 })
 }
 

@@ -102,6 +102,9 @@ fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
         return Ok(exit);
     }
     let mut arguments = arguments.clone();
+    if let Command::Status(status) = &mut arguments.command {
+        status.verbose |= arguments.common.added.full;
+    }
     if let Some(target) = arguments.command.target_mut() {
         match named::plain(&arguments.common, target.clone())? {
             Ok(named) => *target = named,

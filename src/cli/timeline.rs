@@ -52,7 +52,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
         after = happenings.last().map_or(after, |last| last.number);
         happenings.retain(|happening| happening.at >= since);
         let lines: Vec<String> = match is_json {
-            true => happenings.iter().map(serde_json::to_string).collect::<Result<_, _>>()?,
+            true => happenings.iter().map(Happening::json).collect(),
             false => {
                 let told =
                     if has_causes { tell_with_causes(&happenings, &wording) } else { tell(&happenings, &wording) };

@@ -116,8 +116,8 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
         let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();
         match terminal::window(&out).filter(|_| !is_once) {
             Some((columns, rows)) => {
-                let cut = |line: &String| fitted(line, columns - 1) + "\x1b[K";
-                write!(out, "\x1b[H{}\x1b[J", lines.iter().take(rows).map(cut).collect::<Vec<_>>().join("\n"))?;
+                let rows = lines.iter().flat_map(|line| wrapped(line, columns - 1)).take(rows);
+                write!(out, "\x1b[H{}\x1b[J", rows.map(|row| row + "\x1b[K").collect::<Vec<_>>().join("\n"))?;
             }
             None => writeln!(out, "{}", lines.join("\n"))?,
         }
@@ -126,6 +126,19 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
             return Ok(exit);
         }
         clock::pause(LOOK);
+    }
+}
+
+/// Splits a line into rows of at most `columns` cells.
+fn wrapped(mut line: &str, columns: usize) -> Vec<String> {
+    let mut rows = Vec::new();
+    loop {
+        let row = fitted(line, columns);
+        line = if row.is_empty() { "" } else { &line[row.len()..] };
+        rows.push(row);
+        if line.is_empty() {
+            return rows;
+        }
     }
 }
 
@@ -148,4 +161,16 @@ fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
         }
     }
     Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_line_continues_on_the_next_rows() {
+        assert_eq!(wrapped("abcde日本", 4), ["abcd", "e日", "本"]);
+        assert_eq!(wrapped("", 4), [""]);
+        assert_eq!(wrapped("日", 1), [""]);
+    }
 }

@@ -20,6 +20,7 @@ mod legacy;
 mod lexer;
 mod lint;
 mod number;
+mod open_links;
 pub mod options;
 mod parse;
 mod parse_connection;

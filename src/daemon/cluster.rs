@@ -15,6 +15,8 @@ use super::server::Out;
 use super::{alone, tenure};
 use crate::cluster::configuration::Configuration;
 use crate::cluster::state::MemberKind;
+use crate::cluster::storage::RESTORE_NOTE;
+use crate::cluster::timeline::StorageKind;
 use crate::cluster::words::{self, Command, Membership, Wish};
 use crate::control::{Request, Response};
 use crate::manager::joining::{self, JoinError, Newcomer, Token};
@@ -38,6 +40,13 @@ const BEGINNING: &[&str] =
 /// What was typed, by whom it concerns.
 pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
     let typed = &request.options.words;
+    if let [note, resource, outcome, detail] = typed.as_slice()
+        && note == RESTORE_NOTE
+    {
+        let kind = if outcome == "done" { StorageKind::Restored } else { StorageKind::RestoreFailed };
+        node.storage_reports.add(kind, node.need(resource)?.name(), node.name(), detail);
+        return Ok(());
+    }
     let complain = |error: DeskError| told(&error, typed);
     let is_membership = typed.first().is_some_and(|word| word == "cluster");
     let wish = if is_membership { Some(words::read(&Configuration::default(), typed)) } else { None };
@@ -79,9 +88,12 @@ pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) 
 }
 
 /// What is to be said about the cluster before the volumes; nothing where there is none.
-pub(super) async fn picture(node: &Node) -> Option<String> {
+pub(super) async fn picture(node: &Node, is_full: bool) -> Option<String> {
     let manager = node.manager.read().await.clone();
-    manager.map(|manager| manager.status(&[])).or_else(|| member::is_one(node).then(|| absence(node)))
+    match manager {
+        Some(manager) => Some(manager.status_report(is_full).await),
+        None => member::is_one(node).then(|| format!("Health: NO QUORUM\n{}", absence(node))),
+    }
 }
 
 /// Only `nodes`, `resources`, or one service; `None` if there is no such thing.
@@ -92,8 +104,8 @@ pub(super) async fn part(node: &Node, word: &str) -> Option<String> {
 
 /// Why a service is where it is; `None` if this is the name of no service.
 pub(super) async fn why(node: &Node, service: &str) -> Option<String> {
-    let manager = node.manager.read().await.clone()?;
-    manager.why(service)
+    let service = service.to_owned();
+    super::cluster_advice::ask(node, move |manager| manager.why(&service)).await?
 }
 
 /// Whether the cluster manager decides who writes to a resource, or is about to.
@@ -160,10 +172,12 @@ async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) 
         }
         Membership::Status { is_json } => {
             let manager = manager(node).await?;
-            let overview = manager.overview().await;
             Ok(match is_json {
-                true => overview.json(),
-                false => format!("{}\n\n{}", manager.status(&[]), overview.members_and_work()),
+                true => manager.status_json().await,
+                false => {
+                    let members = manager.overview().await.members_and_work();
+                    format!("{}\n\n{members}", manager.status_report(false).await)
+                }
             })
         }
         Membership::Promote { resource, lost } => alone::promote(node, &resource, &lost).await,

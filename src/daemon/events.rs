@@ -58,7 +58,7 @@ pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(
 fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
     let Some(state) = node.manager_now().map(|manager| manager.consensus().latest()) else { return Vec::new() };
     let lines = state.timeline.after(told.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
-        let mut line = serde_json::to_value(it).expect("a happening has text for keys");
+        let mut line: serde_json::Value = serde_json::from_str(&it.json()).expect("it was just encoded");
         (line["event"], line["object"]) = ("happening".into(), "cluster".into());
         line["time"] = timestamp(Duration::from_secs(it.at.0)).into();
         line["sentence"] = words(it).into();

@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 use tokio::time::{Instant, timeout_at};
 
+use super::cluster_advice::adapt_one;
 use super::member;
 use super::node::{Ending, Node};
 use crate::cluster::overview::Overview;
@@ -19,6 +20,7 @@ use crate::cluster::timeline::{Happening, Kind, words};
 use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::io::{clock, files};
+use crate::manager::Manager;
 use crate::replica::why::{Explanation, explain};
 use crate::watch::{Proofs, Report, ResourceReport, Told, Warning};
 
@@ -66,6 +68,20 @@ pub(super) async fn report(node: &Arc<Node>, age_max: Duration) -> Arc<Report> {
     gathering.await.unwrap_or_default()
 }
 
+/// A current report for the admin socket, whose timeline has whole commands.
+pub(super) async fn report_for_admin(node: &Arc<Node>) -> Report {
+    let mut report = Report::clone(&*report(node, Duration::ZERO).await);
+    if let Some(manager) = node.manager_now() {
+        report.timeline = timeline(&manager, words);
+    }
+    report
+}
+
+/// The advice for a copy that is not running. Finding the exact command costs too much for every report.
+fn ask_why(resource: &str, _node: &str) -> Option<String> {
+    Some(format!("shimai why {resource}"))
+}
+
 /// A whole drill has passed.
 pub(super) async fn note_drill(node: &Node) {
     node.lookout.0.lock().await.amend(node, |proofs| proofs.drilled_s = Some(clock::time_of_day().as_secs())).await;
@@ -85,10 +101,16 @@ impl Seen {
         report.at_ms = clock::time_of_day().as_millis() as u64;
         describe_cluster(node, &mut report);
         report.warnings = report.warnings_of_node();
+        let storage = node.manager_now().map(|manager| manager.storage_findings(&ask_why));
+        report.warnings.extend(storage.into_iter().flatten().map(Warning::of_finding));
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };
-            report.warnings.extend(explain(status).into_iter().map(warning));
+            let mut found = explain(status);
+            if node.has_grants(&status.name).is_some() {
+                found.iter_mut().for_each(|it| adapt_one(it, &status.name, node.name(), &ask_why));
+            }
+            report.warnings.extend(found.into_iter().map(warning));
         }
         report.proofs = self.amend(node, |proofs| note_verifies(proofs, &report)).await;
         report
@@ -150,18 +172,37 @@ fn describe_cluster(node: &Node, report: &mut Report) {
         return;
     };
     report.cluster = Some(manager.glance());
+    report.timeline = timeline(&manager, without_values);
+}
+
+fn timeline(manager: &Manager, sentence: fn(&Happening) -> String) -> Vec<Told> {
     let state = manager.consensus().latest();
-    for it in state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64)) {
-        report.timeline.push(Told { number: it.number, cause: it.cause, at_s: it.at.0, sentence: sentence(it) });
+    let latest = state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64));
+    latest.map(|it| Told { number: it.number, cause: it.cause, at_s: it.at.0, sentence: sentence(it) }).collect()
+}
+
+/// The sentence for readers over HTTP, who are not administrators.
+///
+/// Any value in a command may contain a password, and spaces. So everything from the first value on is left out.
+fn without_values(happening: &Happening) -> String {
+    match happening.detail.split_once('=').filter(|_| happening.kind == Kind::Configured) {
+        Some((head, _)) => words(&Happening { detail: format!("{head}=… (values are hidden)"), ..happening.clone() }),
+        None => words(happening),
     }
 }
 
-/// Of a command only what it did to which thing: any value may have a password in it, and watchers are no administrators.
-fn sentence(happening: &Happening) -> String {
-    let mut shown = happening.clone();
-    if shown.kind == Kind::Configured {
-        let head = happening.detail.split('=').next().unwrap_or_default();
-        shown.detail = head.split(' ').take(3).collect::<Vec<_>>().join(" ");
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::status::Moment;
+
+    #[test]
+    fn sentence_for_http_is_whole_but_for_its_values() {
+        let shown = |detail: &str| {
+            let (at, kind, node, services) = (Moment(0), Kind::Configured, "root".into(), Vec::new());
+            without_values(&Happening { number: 1, cause: None, at, kind, node, services, detail: detail.into() })
+        };
+        assert!(shown("resource move web bravo --force").ends_with(": resource move web bravo --force"));
+        assert!(shown("resource create a exec cmd=x secret=").ends_with(" a exec cmd=… (values are hidden)"));
     }
-    words(&shown)
 }

@@ -185,7 +185,10 @@ async fn watch(node: &Arc<Node>, turn: u64, manager: &Weak<Manager>) -> Option<A
     loop {
         let latest = Arc::clone(&state.borrow_and_update());
         for it in latest.timeline.after(std::mem::replace(&mut told, latest.timeline.last())) {
-            tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it));
+            match it.storage() {
+                Some((kind, _)) => tracing::info!(event = ?kind, at = date(it.at.0), "{}", words(it)),
+                None => tracing::info!(event = ?it.kind, at = date(it.at.0), "{}", words(it)),
+            }
         }
         let others = latest.members.iter().filter(|(name, _)| *name != node.name());
         let others: Vec<SocketAddr> = others.flat_map(|(_, member)| member.addresses.clone()).collect();

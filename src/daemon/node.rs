@@ -60,6 +60,7 @@ pub(super) struct Node {
     pub(super) lives: Lives,
     pub(super) lookout: Lookout,
     pub(super) nbd_ports: NbdPorts,
+    pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
     /// Shared by all that begin to run a resource; the end of the daemon, which wants to know them all, has it once for itself.
@@ -102,6 +103,7 @@ impl Node {
             lives: Lives::default(),
             lookout: Lookout::default(),
             nbd_ports: NbdPorts::default(),
+            storage_reports: Arc::default(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),
             ending: watch::Sender::new(Ending::No),
@@ -342,18 +344,25 @@ impl Node {
             },
         )?;
         let name = resource.name.clone();
+        resource.link_warnings().iter().for_each(|warning| tracing::warn!(resource = name, "{warning}"));
         let extensions = Extensions {
             digests: digests(&resource)?,
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
             shared_port: self.shared_port,
         };
         let running = Arc::new(Running::start(spec, extensions, resource).await?);
+        running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
         tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
         tokio::spawn(super::local_devices::follow_sizes(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
+    }
+
+    /// The addresses of the TCP listeners that systemd has passed.
+    pub(super) fn passed_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
+        self.passed.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
     }
 
     fn nbd_socket(&self, resource: &str) -> PathBuf {

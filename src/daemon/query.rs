@@ -1,6 +1,7 @@
 //! Verbs that only look.
 
 use super::cluster;
+use super::cluster_advice;
 use super::differences;
 use super::node::Node;
 use super::problem::Problem;
@@ -32,7 +33,7 @@ pub(super) async fn status(node: &Node, request: &Request, out: &Out) -> Result<
         None => node.names(),
     };
     let is_whole = request.options.with_cluster && request.resource.is_none();
-    let picture = if is_whole { cluster::picture(node).await } else { None };
+    let picture = if is_whole { cluster::picture(node, request.options.full).await } else { None };
     let has_picture = picture.is_some();
     if let Some(picture) = picture {
         out.say(Response::Text(picture + "\n")).await;
@@ -147,7 +148,18 @@ pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(),
         let is_volume =
             node.find(name).is_some() || node.config(None).is_ok_and(|config| config.lookup(name).is_some());
         if !is_volume {
+            say_cluster_warnings(node, Some(name), true, out).await;
             return Ok(());
+        }
+    } else if node.arguments().arbiter && say_cluster_warnings(node, request.resource.as_deref(), false, out).await {
+        return Ok(());
+    } else if request.resource.is_none() {
+        // The resources have their own, more detailed, explanations below.
+        let local = node.all().unwrap_or_default();
+        for (subject, warning) in cluster_advice::warnings(node, None).await {
+            if !local.contains(&subject) {
+                out.say(Response::Text(page(&subject, &[warning]))).await;
+            }
         }
     }
     let mistake = node.config(None).err();
@@ -168,12 +180,34 @@ pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(),
             }
             None => vec![why_not_up(node, &name, request.volume)?],
         };
+        let explanations = cluster_advice::adapt(node, &name, explanations).await;
         out.say(Response::Text(page(&name, &explanations))).await;
     }
     if let (None, Some(problem)) = (&request.resource, mistake) {
         out.say(Response::Text(page("all", &[unusable_configuration(&problem)]))).await;
     }
     Ok(())
+}
+
+/// Prints the cluster's warnings about a name, or all of them. Returns false if the cluster knows no such resource.
+///
+/// `follows_placement`: the placement of that service was printed, with its advice; only warnings about storage are added.
+async fn say_cluster_warnings(node: &Node, name: Option<&str>, follows_placement: bool, out: &Out) -> bool {
+    let Some(manager) = node.manager_now() else { return false };
+    if name.is_some_and(|name| manager.has_grants(name).is_none()) {
+        return false;
+    }
+    let mut warnings = cluster_advice::warnings(node, name).await;
+    if let Some(name) = name {
+        warnings.retain(|(_, warning)| warning.command != Some(format!("shimai why {name}")));
+    }
+    if warnings.is_empty() && !follows_placement {
+        out.say(Response::Text(page(name.unwrap_or("all"), &[]))).await;
+    }
+    for (subject, warning) in warnings {
+        out.say(Response::Text(page(&subject, &[warning]))).await;
+    }
+    true
 }
 
 /// It ran, and something went wrong that must not.
@@ -208,6 +242,11 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
             fact: format!("{here}: the last time it was brought up ended with: {failure}"),
             rule: "a resource takes its addresses when it comes up, and does not come up without them".into(),
             command: Some(format!("shimai up {name}    (after what stood in the way is gone)")),
+        },
+        None if node.manager_now().is_some_and(|manager| manager.has_grants(name).is_some()) => Explanation {
+            fact: here,
+            rule: "the cluster starts and stops this resource, and does not run it on this node".into(),
+            command: Some(format!("shimai up {name}")),
         },
         None => Explanation {
             fact: here,

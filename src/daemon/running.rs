@@ -310,6 +310,12 @@ impl Running {
         receiver
     }
 
+    /// Has `notify` called after each change of a disk, the connection or a size.
+    pub(super) fn observe(&self, notify: crate::engine::Observe) {
+        // A thread that has ended has no changes.
+        let _ = self.handle.observe(notify);
+    }
+
     /// Exports the image that a volume's snapshot keeps, or ends that.
     pub(super) async fn undo(&self, volume: usize, show: bool) -> Result<(), Problem> {
         let (answer, outcome) = channel();

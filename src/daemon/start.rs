@@ -176,6 +176,8 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     let gate = Gate::open(&node).await?;
     nbd_ports::reserve(&node).await;
     tokio::spawn(telemetry::export(Arc::clone(&node)));
+    super::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
+    tokio::spawn(super::storage_reports::publish(Arc::clone(&node)));
     tokio::spawn(reassure_systemd());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
     if let Err(problem) = member::begin(&node).await {

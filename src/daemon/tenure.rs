@@ -47,7 +47,7 @@ pub(super) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
 pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -> Result<(), Problem> {
     let is_running = node.has_grants(name).is_some();
     let (what, next) = match (request.verb, has_grants(node, name).await) {
-        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("resource enable {name}")),
+        (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
         (Verb::Down, Some(_)) if is_running => ("brings it down", format!("node standby {}", node.name())),
         (Verb::Primary, Some(true)) if request.options.force && is_running && request.resource.is_some() => {
             return Ok(());

@@ -63,8 +63,8 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
             options::change(node, request, out).await?;
         }
         Verb::Report => {
-            let report = lookout::report(node, Duration::ZERO).await;
-            out.say(Response::Text(serde_json::to_string(&*report).expect("a report has text for keys"))).await;
+            let report = lookout::report_for_admin(node).await;
+            out.say(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
         }
         Verb::DrillPassed => lookout::note_drill(node).await,
         Verb::Version if request.options.json => out.say(io_backend::describe(node)).await,
@@ -109,7 +109,7 @@ fn foreign_option(request: &Request) -> Option<&'static str> {
         (*now, "now", is_one_of(&[V::Events])),
         (*statistics, "statistics", is_one_of(&[V::Events])),
         (*timestamps, "timestamps", is_one_of(&[V::Events])),
-        (*full, "full", is_one_of(&[V::Events])),
+        (*full, "full", is_one_of(&[V::Events, V::Status])),
         (*diff, "diff", is_one_of(&[V::Events])),
         (*wait_after_sb, "wait_after_sb", is_one_of(&[V::WaitConnect, V::WaitSync])),
         (*no_undo, "no_undo", is_one_of(&[V::Connect, V::SplitBrainResolve])),

@@ -101,6 +101,11 @@ impl DiskReasons {
         self.volumes.get(volume).and_then(Option::as_deref)
     }
 
+    /// Whether an operator has detached the disk, or is detaching it.
+    pub(super) fn is_detached(&self, volume: usize) -> bool {
+        self.of(volume) == Some(DETACHED) || self.commands.values().any(|command| *command == (volume, Aim::Detach))
+    }
+
     pub(super) fn set(&mut self, volume: usize, reason: Option<String>) {
         if let Some(place) = self.volumes.get_mut(volume) {
             *place = reason;

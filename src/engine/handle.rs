@@ -143,6 +143,8 @@ pub(super) enum Control {
     WatchDifferences(DifferenceWatcher),
     /// Reports changes of the volumes' sizes from now on.
     WatchSizes(SizeWatcher),
+    /// Report changes of disks, connection and size from now on.
+    Observe(super::Observe),
     /// Show, or do not show any more, the image that a volume's snapshot keeps.
     Undo { volume: usize, show: bool, answer: Answer },
     /// Make a checkpoint, and export its images.
@@ -391,6 +393,11 @@ impl ResourceHandle {
     /// Calls `notify` whenever the size of a volume changes.
     pub(crate) fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
         self.post.post(Control::WatchSizes(notify))
+    }
+
+    /// Has `notify` called with the current state, and after each change of a disk, the connection or a size.
+    pub(crate) fn observe(&self, notify: super::Observe) -> Result<(), EngineError> {
+        self.post.post(Control::Observe(notify))
     }
 
     /// Has `notify` called whenever the size of the differences changes.

@@ -61,7 +61,7 @@ pub use crate::replica::settings::PEERS_MAX;
 pub use access::{AllowedClient, AllowedClientError, NbdTls};
 pub use handle::{Answer, EngineError, ResourceHandle};
 pub use nbd_server::{errno, request_kind};
-pub(crate) use resource::StoreNote;
+pub(crate) use resource::{Observation, Observe, ObservedVolume, StoreNote};
 pub use resync_order::ResyncOrder;
 pub use snapshot_store::SnapshotHeader;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};

@@ -15,6 +15,7 @@
 
 mod checkpoints;
 mod differences;
+mod observer;
 mod shared_port;
 mod sizes;
 mod stores;
@@ -63,6 +64,7 @@ use crate::replica::settings::Settings;
 use crate::replica::store::StoreEvent;
 use crate::replica::{Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
+pub(crate) use observer::{Observation, Observe, ObservedVolume};
 
 /// Places in the ring's queue: what one pass usually begins. More waits in the ring's backlog.
 const RING_ENTRIES: u32 = 512;
@@ -133,6 +135,7 @@ pub(super) struct ResourceLoop {
     undo_shown: BTreeSet<usize>,
     difference_watcher: Option<differences::Watcher>,
     size_watcher: Option<sizes::Watcher>,
+    observer: Option<observer::Observer>,
     // Dropped last: it waits for what is in flight.
     ring: Ring,
 }
@@ -184,6 +187,7 @@ impl ResourceLoop {
             undo_shown: BTreeSet::new(),
             difference_watcher: None,
             size_watcher: None,
+            observer: None,
             ring,
             post,
             spec,
@@ -220,6 +224,7 @@ impl ResourceLoop {
             self.tell_resync_order();
             self.tell_differences();
             self.report_sizes();
+            self.notify_observer();
             self.tell_manager();
             self.generations.update(&self.resource);
             if self.trim_at <= self.now {
@@ -558,6 +563,7 @@ impl ResourceLoop {
             Control::Differences { ranges_max, answer } => answer(self.differences(ranges_max)),
             Control::WatchSizes(notify) => self.size_watcher = Some(sizes::Watcher::new(notify)),
             Control::WatchDifferences(notify) => self.difference_watcher = Some(differences::Watcher::new(notify)),
+            Control::Observe(notify) => self.observer = Some(observer::Observer::new(notify)),
             Control::Undo { volume, show, answer } => {
                 self.handle_events();
                 self.show_undo(volume, show, answer);

@@ -121,6 +121,7 @@ pub use differences::{DifferenceRequest, DifferenceSample, Differences};
 pub use introduction::{Expectation, Precedence};
 pub use known_generations::KnownGenerations;
 pub use permission::Grant;
+pub(crate) use status::VolumeCondition;
 pub use tenure::{LostCopy, TenureFacts, VolumeTenure};
 
 use self::action::{Action, LogLevel, RequestError};

@@ -23,7 +23,31 @@ const CONGESTED_BYTES: u64 = 1 << 20;
 /// A resync whose oldest mark of progress (of eight, at least three seconds apart) is older has stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(180);
 
+/// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct VolumeCondition {
+    disk: DiskState,
+    connection: Option<ConnectionState>,
+    sectors: u64,
+    is_suspended: bool,
+    pub(crate) is_split_brain: bool,
+    /// When a verify of every block last ended.
+    pub(crate) verified: Option<Instant>,
+}
+
 impl Resource {
+    /// The condition of each volume.
+    pub(crate) fn conditions(&self) -> impl Iterator<Item = VolumeCondition> {
+        self.volumes.iter().enumerate().map(|(index, volume)| VolumeCondition {
+            disk: volume.disk_state,
+            connection: self.peers.first().map(|_| self.view(index, 0).conn),
+            sectors: volume.device_sectors,
+            is_suspended: self.suspended,
+            is_split_brain: self.split_brain(index).is_some(),
+            verified: self.peers.first().and_then(|peer| peer.volumes[index].verified),
+        })
+    }
+
     /// The whole state at `now`, for people and checkers.
     #[must_use]
     pub fn status(&self, now: Instant) -> ResourceStatus {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::check::{Check, Scope, objection};
 use super::{Report, ResourceReport};
+use crate::cluster::isolation::UNKNOWN;
 use crate::cluster::overview::Overview;
 use crate::control::status::events::Promotion;
 use crate::control::status::{PeerStatus, ResourceStatus};
@@ -43,6 +44,7 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("drbd_peerdevice_sent_bytes", "Bytes sent to the peer."),
     ("drbd_peerdevice_received_bytes", "Bytes received from the peer."),
     ("shimai_build_info", "Always 1; the labels give the node name and version."),
+    ("shimai_warnings", "Number of warnings that `shimai top` shows; 0 if healthy."),
     ("shimai_resource_up", "Whether a configured resource is up and responding."),
     ("shimai_resource_ready", "Whether the resource is serving, or is a connected and up-to-date Secondary."),
     ("shimai_resource_copies", "Reachable up-to-date copies of the resource's least redundant volume."),
@@ -63,7 +65,8 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_cluster_quorum", "Whether this node has quorum."),
     ("shimai_cluster_survives_any_loss", "Whether the cluster would continue after the loss of any one member."),
     ("shimai_cluster_member_heard", "Whether this node receives heartbeats from a member."),
-    ("shimai_service_instances", "Running instances of a service."),
+    ("shimai_cluster_member_silent_seconds", "Time since the last heartbeat from a member that is not heard."),
+    ("shimai_service_instances", "Running instances of a service; absent without quorum."),
     ("shimai_service_failures", "Failures of a service since the last cleanup, one for each node and operation."),
 ];
 
@@ -152,6 +155,7 @@ pub fn export(report: &Report, now: Duration) -> String {
 
 fn of_node(samples: &mut Samples<'_>, report: &Report) {
     samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
+    samples.put("shimai_warnings", &[], report.warnings.len() as u64);
     samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
     for name in report.down.iter().chain(&report.silent) {
         samples.all(&[("name", name)], &[("shimai_resource_up", 0), ("shimai_resource_ready", 0)]);
@@ -241,6 +245,13 @@ fn of_cluster(samples: &mut Samples<'_>, report: &Report, cluster: &Overview) {
     for member in &cluster.members {
         let labels = [labels[0], ("member", &member.name)];
         samples.put("shimai_cluster_member_heard", &labels, member.is_heard);
+        if let Some(seconds) = member.silent_for_s.filter(|_| !member.is_heard) {
+            samples.fraction("shimai_cluster_member_silent_seconds", &labels, seconds);
+        }
+    }
+    // A count of this node's instances alone would be read as the cluster's.
+    if cluster.services.iter().any(|service| service.role == UNKNOWN) {
+        return;
     }
     let mut services: BTreeMap<&str, [u64; 2]> = BTreeMap::new();
     cluster.services.iter().for_each(|it| services.entry(&it.service).or_default()[0] += it.nodes.len() as u64);

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::health::{self, Finding};
 use crate::cluster::overview::Overview;
-use crate::cluster::plan::Reason;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
 use crate::model::state::{ConnectionState, DiskState};
@@ -85,6 +85,12 @@ pub struct Warning {
     pub command: Option<String>,
 }
 
+impl Warning {
+    pub(crate) fn of_finding(Finding { subject, fact, rule, command, .. }: Finding) -> Self {
+        Self { subject, fact, rule, command: Some(command) }
+    }
+}
+
 /// What a node remembers across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -116,42 +122,8 @@ impl Report {
         for name in &self.down {
             warn(name, "it is not up here", "a copy that is down gets no writes, and takes nothing over", "why {}");
         }
-        let Some(cluster) = &self.cluster else { return found };
-        if let Some(failure) = &cluster.failure {
-            warn(&self.node, failure, "nothing is started here without the manager", "cluster status");
-        } else if !cluster.has_quorum {
-            warn(
-                &self.node,
-                "no majority is heard",
-                "only who hears more than half of the votes serves",
-                "quorum explain",
-            );
-        } else if !cluster.survives_any_loss {
-            warn(
-                &cluster.cluster,
-                "one more loss may stop it",
-                "a takeover needs a majority, or a power switch",
-                "quorum explain",
-            );
-        }
-        for member in cluster.members.iter().filter(|member| !member.is_heard) {
-            warn(&member.name, "it is not heard", "its vote is missing, and it takes nothing over", "cluster status");
-        }
-        for failure in &cluster.failures {
-            let fact = format!("{} has failed on {}: {}", failure.operation, failure.node, failure.reason);
-            warn(
-                &failure.service,
-                &fact,
-                "failures count against a node until they are cleaned up",
-                "resource cleanup {}",
-            );
-        }
-        let meant = [Reason::Disabled, Reason::EnoughInstances].map(|it| it.to_string());
-        for service in cluster.services.iter().filter(|service| service.nodes.is_empty()) {
-            if let Some(reason) = service.reason.as_ref().filter(|it| !meant.contains(it)) {
-                warn(&service.service, "it does not run", reason, "why {}");
-            }
-        }
+        let of_cluster = self.cluster.iter().flat_map(|cluster| health::of_overview(cluster, &self.node));
+        found.extend(of_cluster.map(Warning::of_finding));
         found
     }
 }

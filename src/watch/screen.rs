@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Report, ResourceReport};
+use crate::cluster::isolation::UNKNOWN;
 use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
 
@@ -60,7 +61,8 @@ fn cluster(report: &Report) -> Vec<String> {
         format!("  {:12} {state:12} {}", member.name, services.join(", "))
     });
     let head = format!("cluster {}, led by {}", cluster.cluster, cluster.leader.as_deref().unwrap_or("nobody"));
-    [head].into_iter().chain(members).collect()
+    let unknown = cluster.services.iter().find(|it| it.role == UNKNOWN).and_then(|it| it.reason.clone());
+    [head].into_iter().chain(unknown).chain(members).collect()
 }
 
 fn replication(resource: &ResourceReport) -> Vec<String> {

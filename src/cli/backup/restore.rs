@@ -8,8 +8,10 @@ use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::{Chain, Restore, Shelf, status};
 use crate::cli::arguments::Common;
+use crate::cli::client::to_manager;
 use crate::cli::consent;
 use crate::cli::nbd::Connection;
+use crate::cluster::storage::RESTORE_NOTE;
 use crate::io::date::date;
 use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
@@ -53,10 +55,19 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
     for (uri, (volume, chain)) in exports(common, name, &chains)?.iter().zip(&mut chains) {
         let written =
             Connection::open(&uri.parse()?).and_then(|connection| write(&mut Pipeline::new(connection), chain));
+        if let Err(error) = &written {
+            report_to_timeline(common, name, "failed", &format!("volume {volume}: {error:#}"));
+        }
         written.with_context(|| format!("{name} is restored in part, and must be again: volume {volume}"))?;
     }
+    report_to_timeline(common, name, "done", &backup);
     tell!("{name} is restored from {backup}");
     Ok(0)
+}
+
+fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) {
+    // The outcome of the restore does not depend on it, and an older daemon refuses the request.
+    let _ = super::ask(common, to_manager([RESTORE_NOTE, name, outcome, detail]));
 }
 
 /// Where each volume is written, if all of them can be.

@@ -11,4 +11,8 @@ pub(crate) struct DaemonInfo {
     pub(crate) version: String,
     /// `uring` or `threads` for each resource that is up. They can differ, because the kernel may refuse a single ring.
     pub(crate) io_backends: BTreeMap<String, String>,
+    /// Whether the node is a cluster member without quorum.
+    pub(crate) lacks_quorum: bool,
+    /// Findings about the daemon's options, for `lint`.
+    pub(crate) warnings: Vec<String>,
 }

@@ -60,7 +60,11 @@ impl<'a> Resource<'a> {
             force_io_failures: false,
             write_ordering: &status.write_ordering,
             io_backend: daemon.io_backends.get(&status.name).map(String::as_str),
-            devices: status.volumes.iter().map(Device::of).collect(),
+            devices: status
+                .volumes
+                .iter()
+                .map(|it| Device { quorum: !daemon.lacks_quorum, ..Device::of(it) })
+                .collect(),
             connections: status.peers.iter().map(|peer| Connection::of(peer, status)).collect(),
         }
     }

@@ -50,7 +50,7 @@ function warnings(all) {
       command && make('p', {}, 'Next: ', make('code', {}, command)))));
 }
 
-function cluster({ cluster: name, members, nodes, services, failures, leader }) {
+function cluster({ cluster: name, members, nodes, services, failures, leader, has_quorum }) {
   const member = ({ name, is_heard, paths }) => {
     const node = nodes.find(node => node.name === name);
     const here = services.filter(service => service.nodes.includes(name));
@@ -62,10 +62,11 @@ function cluster({ cluster: name, members, nodes, services, failures, leader }) 
       make('p', { class: mood }, state),
       make('div', {}, here.map(service => make('p', {}, `${service.service}: ${service.role}`)),
         paths.map(path => make('p', {}, make('small', {}, `${path.address} ${path.is_up ? 'up' : 'down'}`)))),
-      node && is_heard && action(state === 'standby' ? 'unstandby' : 'standby', name));
+      node && is_heard && has_quorum && action(state === 'standby' ? 'unstandby' : 'standby', name));
   };
   const failed = [...new Set(failures.map(failure => failure.service))];
-  return section(`Cluster ${name}`, make('ul', { class: 'row' }, members.map(member)),
+  const unknown = services.find(service => service.role === 'Unknown');
+  return section(`Cluster ${name}`, unknown && make('p', { class: 'bad' }, unknown.reason), make('ul', { class: 'row' }, members.map(member)),
     make('p', {}, failed.map(service => action('cleanup', service))));
 }
 

@@ -1,0 +1,311 @@
+//! Turns the successive states of a resource into storage events, and the latest one into a list of problems.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::status::Moment;
+use crate::cluster::storage::{Condition, Event, Problem};
+use crate::cluster::timeline::StorageKind as Kind;
+use crate::control::split_brain::size;
+use crate::control::status::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
+use crate::engine::{Observation, ObservedVolume};
+use crate::model::state::{ConnectionState as C, DiskState};
+
+/// An event, and which node reports it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    pub(super) event: Event,
+    /// Whether the peer reports it, provided that the peer is a cluster member. The source of a resync or verify does.
+    pub(super) is_left_to_peer: bool,
+}
+
+/// What the previous observations of one resource showed.
+#[derive(Debug, Default)]
+pub(super) struct Tracker {
+    is_connected: bool,
+    is_split_brain: bool,
+    volumes: BTreeMap<u16, TrackedVolume>,
+}
+
+#[derive(Debug, Default)]
+struct TrackedVolume {
+    /// The disk's state while it is in use.
+    disk: Option<DiskState>,
+    size_sectors: u64,
+    activity: Option<Activity>,
+    /// What was marked as out of sync when the running verify started.
+    marked_kib: u64,
+}
+
+/// A running resync or verify.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Activity {
+    Resync { is_source: bool },
+    Verify { is_source: bool },
+}
+
+impl Activity {
+    const fn of(state: C) -> Option<Self> {
+        match state {
+            C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS => Some(Self::Resync { is_source: true }),
+            C::StartingSyncT | C::WfBitMapT | C::WfSyncUuid | C::SyncTarget | C::PausedSyncT => {
+                Some(Self::Resync { is_source: false })
+            }
+            C::VerifyS => Some(Self::Verify { is_source: true }),
+            C::VerifyT => Some(Self::Verify { is_source: false }),
+            _ => None,
+        }
+    }
+}
+
+/// Collects the changes of one observation.
+struct Changes<'a> {
+    status: &'a ResourceStatus,
+    peer: &'a str,
+    at: Moment,
+    found: Vec<Change>,
+}
+
+impl Changes<'_> {
+    fn add(&mut self, kind: Kind, subject: &str, detail: &str) {
+        let event = Event::new(kind, self.at, subject, &self.status.node_name, detail);
+        self.found.push(Change { event, is_left_to_peer: false });
+    }
+
+    /// Adds an event of a resync or verify, whose node is the source. Without a `result` its detail is the target.
+    fn add_of_source(&mut self, is_source: bool, kind: Kind, subject: &str, result: Option<&str>) {
+        let own = self.status.node_name.as_str();
+        let (source, target) = if is_source { (own, self.peer) } else { (self.peer, own) };
+        let event = Event::new(kind, self.at, subject, source, result.unwrap_or(target));
+        self.found.push(Change { event, is_left_to_peer: !is_source });
+    }
+}
+
+impl Tracker {
+    /// The events between the previous observation and this one.
+    pub(super) fn observe(&mut self, observation: &Observation, at: Moment) -> Vec<Change> {
+        let Observation { status, volumes } = observation;
+        let peer = status.peers.first();
+        let mut changes = Changes { status, peer: peer.map_or("", |peer| &peer.name), at, found: Vec::new() };
+        self.observe_link(observation, &mut changes);
+        for (volume, observed) in status.volumes.iter().zip(volumes) {
+            let subject = format!("{}/{}", status.name, volume.number);
+            let (tracked, link) = (self.volumes.entry(volume.number).or_default(), link_of(status, volume));
+            tracked.observe_disk(&subject, volume, observed, link, &mut changes);
+            tracked.observe_size(&subject, volume, &mut changes);
+            if let Some(link) = link {
+                tracked.observe_activity(&subject, volume, observed, link, &mut changes);
+            }
+        }
+        changes.found
+    }
+
+    fn observe_link(&mut self, Observation { status, volumes }: &Observation, changes: &mut Changes<'_>) {
+        let Some(peer) = status.peers.first() else { return };
+        // An attach repeats the handshake on a connection that stays up.
+        let is_connected = peer.connection >= C::Connected || (self.is_connected && peer.is_connected());
+        match (std::mem::replace(&mut self.is_connected, is_connected), is_connected) {
+            (false, true) => changes.add(Kind::LinkConnected, &status.name, &peer.name),
+            (true, false) => {
+                changes.add(Kind::LinkLost, &status.name, peer.reason.as_deref().unwrap_or(peer.connection.name()));
+            }
+            _ => {}
+        }
+        let is_split_brain = volumes.iter().any(|volume| volume.is_split_brain);
+        if !std::mem::replace(&mut self.is_split_brain, is_split_brain) && is_split_brain {
+            changes.add(Kind::SplitBrain, &status.name, &peer.name);
+        }
+    }
+}
+
+impl TrackedVolume {
+    fn observe_disk(
+        &mut self,
+        subject: &str,
+        volume: &VolumeStatus,
+        observed: &ObservedVolume,
+        link: Option<&PeerVolumeStatus>,
+        changes: &mut Changes<'_>,
+    ) {
+        let in_use = Some(volume.disk).filter(|disk| *disk > DiskState::Negotiating);
+        let is_idle = link.is_none_or(|link| link.replication <= C::Connected);
+        match (std::mem::replace(&mut self.disk, in_use), in_use, &observed.error) {
+            (None, Some(_), _) => changes.add(Kind::DiskAttached, subject, ""),
+            (Some(_), None, _) if observed.was_detached => changes.add(Kind::DiskDetached, subject, ""),
+            (Some(_), None, _) => {
+                changes.add(Kind::DiskFailed, subject, volume.reason.as_deref().unwrap_or(volume.disk.name()));
+            }
+            // `on-io-error pass_on` keeps a failed disk attached.
+            (Some(DiskState::UpToDate), Some(DiskState::Inconsistent), Some(error)) if is_idle => {
+                changes.add(Kind::DiskFailed, subject, error);
+            }
+            _ => {}
+        }
+    }
+
+    fn observe_size(&mut self, subject: &str, volume: &VolumeStatus, changes: &mut Changes<'_>) {
+        // The size is 0 while it is not known.
+        if volume.size_sectors > 0 {
+            let before = std::mem::replace(&mut self.size_sectors, volume.size_sectors);
+            if before > 0 && before != volume.size_sectors {
+                let bytes = volume.size_sectors * 512;
+                changes.add(Kind::Resized, subject, &format!("{} ({bytes} bytes)", size(bytes)));
+            }
+        }
+    }
+
+    fn observe_activity(
+        &mut self,
+        subject: &str,
+        volume: &VolumeStatus,
+        observed: &ObservedVolume,
+        link: &PeerVolumeStatus,
+        changes: &mut Changes<'_>,
+    ) {
+        let activity = Activity::of(link.replication);
+        let before = std::mem::replace(&mut self.activity, activity);
+        if before == activity {
+            return;
+        }
+        let is_in_sync = link.replication >= C::Connected && [volume.disk, link.peer_disk] == [DiskState::UpToDate; 2];
+        match before {
+            Some(Activity::Resync { is_source }) => {
+                let kind = if is_in_sync { Kind::ResyncFinished } else { Kind::ResyncInterrupted };
+                changes.add_of_source(is_source, kind, subject, None);
+            }
+            Some(Activity::Verify { is_source }) => {
+                if let Some((kind, result)) = self.verify_result(is_in_sync, observed, link.out_of_sync_kib) {
+                    changes.add_of_source(is_source, kind, subject, Some(&result));
+                }
+            }
+            None => {}
+        }
+        match activity {
+            Some(Activity::Resync { is_source }) => {
+                changes.add_of_source(is_source, Kind::ResyncStarted, subject, None)
+            }
+            Some(Activity::Verify { .. }) => self.marked_kib = link.out_of_sync_kib,
+            None => {}
+        }
+    }
+
+    /// `None` for new differences: their own report adds the event (`daemon::differences`).
+    fn verify_result(&self, is_complete: bool, observed: &ObservedVolume, kib: u64) -> Option<(Kind, String)> {
+        Some(match kib {
+            _ if !is_complete => (Kind::VerifyFailed, "it was interrupted".into()),
+            0 if observed.was_verified => (Kind::VerifyPassed, "no blocks differ".into()),
+            0 => (Kind::VerifyPassed, "no blocks differ in the part that was compared".into()),
+            _ if kib == self.marked_kib => (Kind::VerifyFailed, format!("{kib} KiB differ between the copies")),
+            _ => return None,
+        })
+    }
+}
+
+fn link_of<'a>(status: &'a ResourceStatus, volume: &VolumeStatus) -> Option<&'a PeerVolumeStatus> {
+    status.peers.first()?.volume(volume.number)
+}
+
+/// The current problems of a resource.
+pub(super) fn condition(Observation { status, volumes }: &Observation) -> Condition {
+    let peer = status.peers.first();
+    let mut problems = Vec::new();
+    if volumes.iter().any(|volume| volume.is_split_brain) {
+        problems.push(Problem::SplitBrain);
+    } else if peer.is_some_and(|peer| peer.connection < C::Connected) {
+        problems.push(Problem::Disconnected);
+    }
+    problems.extend(status.suspended.user.then_some(Problem::Suspended));
+    for state in status.volumes.iter().filter(|volume| !volume.client) {
+        let (volume, activity) = (state.number, link_of(status, state).and_then(|link| Activity::of(link.replication)));
+        problems.push(match state.disk {
+            DiskState::UpToDate => continue,
+            disk if disk <= DiskState::Failed => Problem::NoDisk { volume, reason: state.reason.clone() },
+            _ if activity == Some(Activity::Resync { is_source: false }) => Problem::Resync { volume },
+            disk => Problem::NotUpToDate { volume, disk: disk.name().into() },
+        });
+    }
+    Condition::up(peer.map(|peer| peer.name.clone()), problems)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::status::samples;
+    use crate::model::state::DiskState as D;
+
+    fn observation(disk: D, replication: C, peer_disk: D) -> Observation {
+        let mut status = samples::pair();
+        (status.volumes[0].disk, status.peers[0].connection) = (disk, replication);
+        let link = &mut status.peers[0].volumes[0];
+        (link.replication, link.peer_disk) = (replication, peer_disk);
+        Observation { status, volumes: vec![ObservedVolume::default()] }
+    }
+
+    fn healthy() -> Observation {
+        observation(D::UpToDate, C::Connected, D::UpToDate)
+    }
+
+    /// The kinds of event that this node reports for these states, starting from a healthy one.
+    fn events(states: &[Observation]) -> Vec<Kind> {
+        let mut tracker = Tracker::default();
+        tracker.observe(&healthy(), Moment(0));
+        let changes = states.iter().flat_map(|state| tracker.observe(state, Moment(0)));
+        changes.filter(|change| !change.is_left_to_peer).map(|change| change.event.kind).collect()
+    }
+
+    #[test]
+    fn disk_that_fails_and_is_resynced_has_one_event_for_each_step() {
+        let disks = [D::Failed, D::Diskless, D::Attaching, D::Negotiating];
+        let mut states = disks.map(|disk| observation(disk, C::Connected, D::UpToDate)).to_vec();
+        states.extend([observation(D::Inconsistent, C::SyncTarget, D::UpToDate), healthy()]);
+        assert_eq!(events(&states), [Kind::DiskFailed, Kind::DiskAttached]);
+        assert_eq!(condition(&states[4]).problems, [Problem::Resync { volume: 0 }]);
+        assert_eq!(condition(&states[5]).problems, []);
+    }
+
+    #[test]
+    fn io_error_on_a_disk_that_stays_attached_is_a_failure_and_invalidate_is_none() {
+        let mut state = observation(D::Inconsistent, C::Connected, D::UpToDate);
+        assert_eq!(events(&[state.clone()]), []);
+        state.volumes[0].error = Some("EIO".into());
+        assert_eq!(events(&[state]), [Kind::DiskFailed]);
+    }
+
+    #[test]
+    fn source_reports_a_resync_once_through_pauses_and_says_how_it_ended() {
+        let source = |state| observation(D::UpToDate, state, D::Inconsistent);
+        let mut states = [C::WfBitMapS, C::SyncSource, C::PausedSyncS, C::SyncSource].map(source).to_vec();
+        states.extend([C::NetworkFailure, C::WfConnection, C::WfReportParams, C::WfBitMapS].map(source));
+        states.push(healthy());
+        use Kind::{LinkConnected, LinkLost, ResyncFinished, ResyncInterrupted, ResyncStarted};
+        let expected = [ResyncStarted, LinkLost, ResyncInterrupted, LinkConnected, ResyncStarted, ResyncFinished];
+        assert_eq!(events(&states), expected);
+    }
+
+    #[test]
+    fn verify_reports_every_result_but_new_differences() {
+        let state = |replication, kib| {
+            let mut state = observation(D::UpToDate, replication, D::UpToDate);
+            state.status.peers[0].volumes[0].out_of_sync_kib = kib;
+            state
+        };
+        assert_eq!(events(&[state(C::VerifyS, 0), healthy()]), [Kind::VerifyPassed]);
+        assert_eq!(events(&[state(C::VerifyS, 0), state(C::Connected, 4)]), []);
+        assert_eq!(events(&[state(C::VerifyS, 4), state(C::Connected, 4)]), [Kind::VerifyFailed]);
+        assert_eq!(events(&[state(C::VerifyS, 0), state(C::Timeout, 0)]), [Kind::LinkLost, Kind::VerifyFailed]);
+    }
+
+    #[test]
+    fn split_brain_and_resize_are_events_and_an_unknown_size_is_none() {
+        let mut split = observation(D::UpToDate, C::StandAlone, D::Unknown);
+        split.volumes[0].is_split_brain = true;
+        assert_eq!(events(&[split.clone(), split.clone()]), [Kind::LinkLost, Kind::SplitBrain]);
+        assert_eq!(condition(&split).problems, [Problem::SplitBrain]);
+        let sized = |sectors| {
+            let mut state = healthy();
+            state.status.volumes[0].size_sectors = sectors;
+            state
+        };
+        assert_eq!(events(&[sized(0), healthy()]), []);
+        assert_eq!(events(&[sized(8), sized(8)]), [Kind::Resized]);
+    }
+}

@@ -1,0 +1,67 @@
+//! Notifies an observer when a disk, the connection or a volume's size changes.
+//!
+//! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
+
+use super::{ResourceLoop, Stopping};
+use crate::control::status::ResourceStatus;
+use crate::replica::VolumeCondition;
+
+/// The state of a resource after a change.
+#[derive(Clone, Debug)]
+pub(crate) struct Observation {
+    pub(crate) status: ResourceStatus,
+    /// In the order of the status.
+    pub(crate) volumes: Vec<ObservedVolume>,
+}
+
+/// What the status lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ObservedVolume {
+    pub(crate) is_split_brain: bool,
+    /// Whether a verify of every block has ended since the previous observation.
+    pub(crate) was_verified: bool,
+    /// The latest I/O error, also of a disk that is still attached.
+    pub(crate) error: Option<String>,
+    /// Whether an operator's `detach` removed the disk.
+    pub(crate) was_detached: bool,
+}
+
+/// Called on the resource's thread. It is dropped when that thread ends.
+pub(crate) type Observe = Box<dyn FnMut(Observation) + Send>;
+
+pub(super) struct Observer {
+    notify: Observe,
+    seen: Vec<VolumeCondition>,
+}
+
+impl Observer {
+    pub(super) fn new(notify: Observe) -> Self {
+        Self { notify, seen: Vec::new() }
+    }
+}
+
+impl ResourceLoop {
+    /// Called after each pass of the loop. The steps of `down` are not reported.
+    pub(super) fn notify_observer(&mut self) {
+        let Some(observer) = self.observer.as_ref().filter(|_| matches!(self.stopping, Stopping::No)) else { return };
+        if self.resource.conditions().eq(observer.seen.iter().copied()) {
+            return;
+        }
+        let conditions: Vec<VolumeCondition> = self.resource.conditions().collect();
+        let observed = |(index, condition): (usize, &VolumeCondition)| {
+            let was_detached = self.reasons.is_detached(index);
+            ObservedVolume {
+                is_split_brain: condition.is_split_brain,
+                was_verified: condition.verified != observer.seen.get(index).and_then(|seen| seen.verified),
+                error: self.reasons.of(index).filter(|_| !was_detached).map(str::to_owned),
+                was_detached,
+            }
+        };
+        let volumes = conditions.iter().enumerate().map(observed).collect();
+        let status = self.status();
+        if let Some(observer) = &mut self.observer {
+            observer.seen = conditions;
+            (observer.notify)(Observation { status, volumes });
+        }
+    }
+}
