@@ -46,6 +46,7 @@ mod policies;
 mod rack;
 mod random;
 mod recipes;
+mod reports;
 mod rollouts;
 mod services;
 mod site;

@@ -35,6 +35,12 @@ fn documents_inside_control_messages_keep_every_field() {
 }
 
 #[test]
+fn storage_report_keeps_every_field() {
+    let fixture = include_bytes!("fixtures/storage-report.json");
+    crate::samples::assert_survives::<shimai::cluster::storage::StorageReport>("the storage report", fixture);
+}
+
+#[test]
 fn log_entries_and_snapshots_keep_every_field() {
     assert_samples_survive::<state::Entry>("members/entry");
     assert_samples_survive::<state::ClusterState>("members/state");
