@@ -41,7 +41,10 @@ impl Round<'_> {
 
     fn about(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> String {
         let (name, state) = described(&self[node]);
-        let score = scores.get(&node).map_or("no rule allows it there".to_owned(), |score| in_words(*score));
+        // The scores of a clone are from before unavailable nodes are ruled out.
+        let is_out = !self[node].is_available() && !self[node].is_maintained;
+        let score = if is_out { Some(&Score::NEVER) } else { scores.get(&node) };
+        let score = score.map_or("no rule allows it there".to_owned(), |score| in_words(*score));
         let mut reasons = Vec::new();
         if state != "online" {
             reasons.push(format!("the node is {state}"));
