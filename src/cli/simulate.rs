@@ -42,7 +42,8 @@ changes nothing.
 
 With --cib, it reads a Pacemaker configuration and status and runs the built-in scheduler, without a daemon. It prints \
 the nodes, where each service runs and will run, why a service stays stopped, and the actions in a valid order. An \
-unsupported feature is refused with its name and line, and is never skipped.
+unsupported feature is refused with its name and line, and is never skipped. What Pacemaker ignores is ignored with a \
+warning on standard error.
 
 Exit codes: 0 on success, 10 if the file uses an unsupported feature, 20 if it cannot be read.";
 
@@ -62,15 +63,19 @@ pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file the daemon is asked")?.to_string_lossy();
     let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
     let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
-    let cib = match Cib::parse(&String::from_utf8_lossy(&bytes)) {
-        Ok(cib) => cib,
+    let now = Moment(clock::time_of_day().as_secs());
+    let cib = match Cib::read(&String::from_utf8_lossy(&bytes), now) {
+        Ok(reading) => {
+            reading.warnings.iter().for_each(|warning| remark!("{path}: {warning}"));
+            reading.cib
+        }
         Err(error) => {
             remark!("{path}: {error}");
             return Ok(EXIT_CONFIGURATION);
         }
     };
     // What has no date is as it is now.
-    let now = cib.taken.unwrap_or_else(|| Moment(clock::time_of_day().as_secs()));
+    let now = cib.taken.unwrap_or(now);
     write!(
         std::io::stdout(),
         "{}",

@@ -125,6 +125,14 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     status
 }
 
+/// Sets the node attributes `#is_dc` and `#cluster-name`, which rules can test.
+pub fn add_cluster_attributes(status: &mut Status, cluster: &str, leader: Option<&str>) {
+    for (name, node) in &mut status.nodes {
+        node.attributes.insert(crate::round::IS_DC.into(), (leader == Some(name)).to_string());
+        node.attributes.insert("#cluster-name".into(), cluster.into());
+    }
+}
+
 /// The resource that a primitive of the kind `volume` is about: its own name, if it does not say another one. Agents for Pacemaker call
 /// the parameter `drbd_resource`.
 #[must_use]

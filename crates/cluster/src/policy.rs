@@ -179,6 +179,7 @@ fn is_ours(location: &Location) -> bool {
 fn attributes(written: &Configuration, status: &Status, name: &str) -> BTreeMap<String, String> {
     let lasting = written.nodes.iter().filter(|node| node.name == name).flat_map(|node| &node.attributes);
     let passing = status.nodes.get(name).into_iter().flat_map(|node| &node.attributes);
+    let passing = passing.filter(|(name, _)| ![crate::round::IS_DC, "#cluster-name"].contains(&name.as_str()));
     lasting.chain(passing).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 

@@ -8,7 +8,7 @@ use super::advice::{self, Goal};
 use super::configuration::{Configuration, Role};
 use super::effective::{self, LACKING};
 use super::plan::{Fate, Plan, Reason, Task};
-use super::status::{Moment, NodeStatus, Status};
+use super::status::{Moment, NodeStatus, Status, code};
 
 const LOSS: &str = "primary --force discards all data that only the other node has";
 
@@ -38,7 +38,10 @@ pub(super) fn remedy(
     }
     // Something besides those commands is needed.
     let cleanup = || format!("shimai resource cleanup {service}    (after what made it fail is gone)");
-    let otherwise = || match status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service) {
+    let mut records = status.nodes.values().filter_map(|node| node.history.get(service)).flatten();
+    let has_failed = records.any(|record| matches!(record.code, code::NOT_INSTALLED | code::BAD_ARGUMENTS))
+        || status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service);
+    let otherwise = || match has_failed {
         true => cleanup(),
         false => format!("shimai constraint ref {service}    (what a move has left: shimai resource clear {service})"),
     };

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::date::{Date, Unit, next};
+use super::score::leading_integer;
 use super::status::Moment;
 
 /// A condition.
@@ -112,7 +113,13 @@ impl Rule {
             Self::Any(rules) => rules.iter().any(|rule| rule.holds(attributes, now)),
             Self::Defined { attribute, is_defined } => attributes.contains_key(attribute) == *is_defined,
             Self::Attribute { attribute, relation, value, kind } => match attributes.get(attribute) {
-                Some(found) => relation.is(compare(found, value, *kind)),
+                Some(found) => {
+                    // Integer is also the default type of `lt` and `gt` with a whole number, which keeps a fraction.
+                    let is_ordering = !matches!(relation, Relation::Equal | Relation::Different);
+                    let is_default = *kind == ValueKind::Integer && is_ordering && !value.contains('.');
+                    let kind = if is_default && found.contains('.') { ValueKind::Number } else { *kind };
+                    relation.is(compare(found, value, kind))
+                }
                 None => *relation == Relation::Different,
             },
             Self::Between(first, last) => first.is_none_or(|first| now >= first) && last.is_none_or(|last| now <= last),
@@ -188,8 +195,8 @@ fn compare(one: &str, other: &str, kind: ValueKind) -> Ordering {
     let as_text = || one.to_ascii_lowercase().cmp(&other.to_ascii_lowercase());
     match kind {
         ValueKind::Text => as_text(),
-        ValueKind::Integer => match (one.trim().parse::<i64>(), other.trim().parse::<i64>()) {
-            (Ok(one), Ok(other)) => one.cmp(&other),
+        ValueKind::Integer => match (leading_integer(one), leading_integer(other)) {
+            (Some(one), Some(other)) => one.cmp(&other),
             _ => as_text(),
         },
         ValueKind::Number => match (one.trim().parse::<f64>(), other.trim().parse::<f64>()) {
@@ -228,6 +235,22 @@ mod tests {
         // What is not said is different from everything, and nothing else.
         case("rack", Relation::Different, "1", ValueKind::Text, true);
         case("rack", Relation::Less, "1", ValueKind::Integer, false);
+    }
+
+    #[test]
+    fn integer_comparison_drops_fractions_unless_it_is_the_default_type() {
+        let attributes = BTreeMap::from([("load".to_owned(), "10.5".to_owned())]);
+        for (relation, value, expected) in [
+            (Relation::Equal, "10.9", true),
+            (Relation::Equal, "10", true),
+            (Relation::Greater, "10.0", false),
+            (Relation::Greater, "10", true),
+            (Relation::Less, "2", false),
+        ] {
+            let rule =
+                Rule::Attribute { attribute: "load".into(), relation, value: value.into(), kind: ValueKind::Integer };
+            assert_eq!(rule.holds(&attributes, Moment(0)), expected, "{rule:?}");
+        }
     }
 
     #[test]

@@ -33,6 +33,11 @@ impl Score {
         Self(i32::try_from(value.clamp(-end, end)).expect("the ends fit"))
     }
 
+    /// Reads a score as Pacemaker does: up to the first character that is not a digit, and zero if there is no number.
+    pub(crate) fn lenient(text: &str) -> Self {
+        text.parse().unwrap_or_else(|_| Self::new(leading_integer(text).unwrap_or(0)))
+    }
+
     /// Whether a node with this score may be used at all.
     #[must_use]
     pub const fn may_run(self) -> bool {
@@ -61,6 +66,15 @@ impl Score {
             rounded => Self::new(rounded),
         }
     }
+}
+
+/// The integer at the start of a text, such as 7 for `7.9`. One that is too large becomes the largest `i64`.
+pub(crate) fn leading_integer(text: &str) -> Option<i64> {
+    let text = text.trim_start();
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
+    let number = (digits > 0).then(|| unsigned[..digits].parse().unwrap_or(i64::MAX))?;
+    Some(if text.starts_with('-') { -number } else { number })
 }
 
 impl Add for Score {

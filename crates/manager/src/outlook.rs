@@ -46,6 +46,8 @@ impl Manager {
     /// The status that plans are made from, as it looks from here.
     pub(super) fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
         let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
+        let leader = self.consensus().leadership().borrow().leader.clone();
+        effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
         let heard = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
         doubt::note(configuration, &mut status, &heard, (clock::now(), now()), self.timing);

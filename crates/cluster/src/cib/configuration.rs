@@ -8,7 +8,7 @@ use super::values::{boolean, duration, multiple_active, on_fail, requirement, ro
 use super::{CibError, Element, constraints, rules};
 use crate::configuration::{
     Balance, Configuration, Meta, MetaRule, NoQuorum, Node, Operation, OperationDefaults, Options, ParameterRule,
-    Primitive, Role, Service, ServiceKind,
+    Primitive, Requirement, Role, Service, ServiceKind,
 };
 use crate::fencing::topology::{Level, LevelError};
 use crate::rule::Rule;
@@ -20,53 +20,12 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 /// Parts of a configuration that have no say in what is decided.
 const WITHOUT_A_SAY: &[&str] = &["acls", "alerts", "tags"];
 
-/// Options that say when and how fast, or whose value is a fact that the cluster notes down.
-const OPTIONS_OF_TIME: &[&str] = &[
-    "batch-limit",
-    "cluster-delay",
-    "cluster-infrastructure",
-    "cluster-ipc-limit",
-    "cluster-name",
-    "cluster-recheck-interval",
-    "dc-deadtime",
-    "dc-version",
-    "election-timeout",
-    "enable-acl",
-    "fence-reaction",
-    "join-finalization-timeout",
-    "join-integration-timeout",
-    "last-lrm-refresh",
-    "load-threshold",
-    "migration-limit",
-    "node-action-limit",
-    "pe-error-series-max",
-    "pe-input-series-max",
-    "pe-warn-series-max",
-    "shutdown-escalation",
-    "stonith-max-attempts",
-    "stonith-timeout",
-    "transition-delay",
-];
-
-/// How the names of all options of a cluster begin that have a say in Pacemaker's plans, or had one before version 2.
-const OPTIONS_WITH_A_SAY: &str = "concurrent-fencing default- enable-startup-probes have-watchdog is-managed-default maintenance-mode \
-    no-quorum-policy node-health- node-pending-timeout placement-strategy priority-fencing-delay remove-after-stop shutdown-lock \
-    start-failure-is-fatal startup-fencing stonith- stop- symmetric-cluster";
-
-/// The same of `meta_attributes`.
-const METAS_WITH_A_SAY: &str = "allow- clone- collocated container critical failure-timeout globally-unique interleave is-managed \
-    isolation maintenance master- migration-threshold multiple-active notify ordered priority promot provides remote- requires \
-    resource- restart-type target-role";
-
-/// Whether a scheduler may look at this option of the cluster: it has to be understood or refused.
-pub(super) fn is_known_option(name: &str) -> bool {
-    OPTIONS_WITH_A_SAY.split(' ').any(|known| name.replace('_', "-").starts_with(known))
-}
-
-/// The same of an option of a service.
-pub(super) fn is_known_meta(name: &str) -> bool {
-    METAS_WITH_A_SAY.split(' ').any(|known| name.starts_with(known))
-}
+/// Cluster options that only affect timing, or in which the cluster records a fact. Separated by spaces.
+pub(super) const TIMING_PROPERTIES: &str = "batch-limit cluster-delay cluster-infrastructure cluster-ipc-limit cluster-name \
+    cluster-recheck-interval crmd-finalization-timeout crmd-integration-timeout crmd-transition-delay dc-deadtime dc-version \
+    election-timeout enable-acl expected-quorum-votes fence-reaction join-finalization-timeout join-integration-timeout \
+    last-lrm-refresh load-threshold migration-limit node-action-limit pe-error-series-max pe-input-series-max \
+    pe-warn-series-max shutdown-escalation stonith-max-attempts stonith-timeout transition-delay";
 
 /// The options of a set, and when they count.
 type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
@@ -112,8 +71,7 @@ fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
 fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> {
     let mut found: Vec<(Score, &Element)> = Vec::new();
     for set in element.children.iter().filter(|child| child.name == name) {
-        let score = set.attribute("score").unwrap_or("0").parse().map_err(|_| set.refuses_attribute("score"))?;
-        found.push((score, set));
+        found.push((Score::lenient(set.attribute("score").unwrap_or_default()), set));
     }
     found.sort_by_key(|(score, _)| std::cmp::Reverse(*score));
     let mut sets = Vec::new();
@@ -182,9 +140,6 @@ pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
     configuration.services.iter_mut().for_each(|service| limit_operations(service, timeout));
     (configuration.meta_rules, configuration.parameter_rules) = (reader.metas, reader.parameters);
     let known = names(element, &configuration.services)?;
-    if configuration.options.fences && !element.descendants("primitive").iter().any(|primitive| is_device(primitive)) {
-        return Err(CibError::NoDevice);
-    }
     for constraint in element.child("constraints").into_iter().flat_map(|section| &section.children) {
         constraints::read(constraint, &known, &mut configuration)?;
     }
@@ -218,10 +173,6 @@ fn limit_operations(service: &mut Service, timeout: Duration) {
         ServiceKind::Group(members) => members.iter_mut().for_each(|member| limit_operations(member, timeout)),
         ServiceKind::Clone(inner) => limit_operations(inner, timeout),
     }
-}
-
-fn is_device(primitive: &Element) -> bool {
-    primitive.attribute("class") == Some("stonith")
 }
 
 /// The names of all services.
@@ -289,11 +240,14 @@ fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
         "start-failure-is-fatal" => options.is_start_failure_fatal = flag()?,
         "concurrent-fencing" => options.fences_at_once = flag()?,
         // What holds anyway.
-        "have-watchdog" | "remove-after-stop" | "shutdown-lock" if !flag()? => {}
+        "remove-after-stop" | "shutdown-lock" if !flag()? => {}
+        // A fact, and details of features that another option turns on.
+        "have-watchdog" | "shutdown-lock-limit" => {}
+        "node-health-base" | "node-health-green" | "node-health-red" | "node-health-yellow" => {}
         "stop-orphan-actions" if flag()? => {}
         "node-health-strategy" if pair.value == "none" => {}
         "stonith-watchdog-timeout" if duration(pair.value) == Some(Duration::ZERO) => {}
-        name if OPTIONS_OF_TIME.contains(&name) => {}
+        name if TIMING_PROPERTIES.split(' ').any(|known| known == name) => {}
         _ => return Err(pair.refused()),
     }
     Ok(())
@@ -396,12 +350,17 @@ fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
         "clone-min" => meta.clone_min = count()?,
         "ordered" => meta.is_ordered = flag()?,
         "multiple-active" => meta.multiple_active = pair.take(multiple_active(pair.value))?,
+        // Nodes unfence themselves before they run anything.
+        "requires" if pair.value == "unfencing" => meta.requires = Some(Requirement::Fencing),
         "requires" => meta.requires = pair.take(requirement(pair.value))?,
         "critical" => meta.is_critical = flag()?,
         "allow-migrate" => meta.migrates = flag()?,
         "clone-node-max" => meta.clone_node_max = count()?,
         "globally-unique" => meta.is_unique = flag()?,
         "description" => {}
+        "restart-type" if pair.value == "ignore" => {}
+        // Without a node health strategy, every node is healthy.
+        "allow-unhealthy-nodes" => {}
         "collocated" => meta.is_together = flag()?,
         _ => return Err(pair.refused()),
     }
@@ -454,6 +413,9 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
     let class = element.required("class")?;
     let parts = [Some(class), element.attribute("provider"), Some(element.required("type")?)];
     let agent = parts.into_iter().flatten().collect::<Vec<_>>().join(":");
+    if agent == "ocf:pacemaker:remote" {
+        return Err(element.refuses_attribute("type"));
+    }
     let mut primitive = Primitive { agent, ..Primitive::default() };
     for (pairs, rule) in sets(element, "instance_attributes")? {
         let parameters = named_values(pairs);

@@ -9,7 +9,7 @@ use crate::configuration::{
     OrderedAction, OrderedSet, Role, Service, ServiceKind, ServiceSet, Worth,
 };
 use crate::rule::{Relation, Rule, ValueKind};
-use crate::score::Score;
+use crate::score::{Score, leading_integer};
 
 /// Reads one constraint.
 pub(super) fn read(element: &Element, known: &BTreeSet<String>, into: &mut Configuration) -> Result<(), CibError> {
@@ -43,7 +43,9 @@ fn has_no_children(element: &Element) -> Result<(), CibError> {
 }
 
 fn score(element: &Element) -> Result<Score, CibError> {
-    element.required("score")?.parse().map_err(|_| element.refuses_attribute("score"))
+    let text = element.required("score")?;
+    let number = || leading_integer(text).map(Score::new);
+    text.parse().ok().or_else(number).ok_or_else(|| element.refuses_attribute("score"))
 }
 
 /// Yes or no; `default` where nothing is said.

@@ -1,29 +1,44 @@
 //! Import of Pacemaker's CIB: its configuration, and its status with the history of operations.
 //!
-//! Everything that would change a decision is understood or refused by name, never skipped. What only says when or how an
-//! action is carried out (timeouts, limits, alerts) is let through.
+//! The XML is rewritten in stages, and then read strictly:
 //!
-//! Not here: what follows from all that (`schedule`).
+//! ```text
+//! references → legacy → lenient → conditions → simulation or import → shorthands → configuration, status
+//! ```
+//!
+//! Whatever would change a decision is either applied or refused by name. Whatever Pacemaker ignores is ignored with a
+//! warning. Settings that only affect when or how an action runs (timeouts, limits, alerts) are accepted.
+//!
+//! Not here: the decisions themselves (`schedule`).
 
+mod conditions;
 mod configuration;
 mod constraints;
+mod history;
+pub(crate) mod import;
+mod legacy;
+mod lenient;
 mod references;
-mod residue;
 pub(super) mod rules;
 mod shorthands;
+mod simulation;
 mod status;
 pub(crate) mod tag;
 mod templates;
 pub(super) mod values;
 pub(crate) mod write;
+mod warning;
 mod xml;
 
 pub use write::write;
 pub use xml::Element;
 
-use super::configuration::Configuration;
+use super::configuration::{Configuration, Service, ServiceKind};
 use super::status::{Moment, Status};
+use super::words::draft::all;
+use simulation::Features;
 use thiserror::Error;
+use warning::Warning;
 
 /// What stands in a CIB.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +49,16 @@ pub struct Cib {
     pub status: Status,
     /// When it was taken, if it says so; what depends on the time is decided for that moment.
     pub taken: Option<Moment>,
+}
+
+/// A CIB, with warnings about the parts that were ignored or reinterpreted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Reading {
+    /// The configuration and status.
+    pub cib: Cib,
+    /// One sentence for each such part, with its line.
+    pub warnings: Vec<String>,
 }
 
 /// Why a CIB is not taken.
@@ -126,11 +151,19 @@ pub enum CibError {
     },
 }
 
-/// Reads `<configuration>` alone, for a cluster that has a status of its own, and keeps templates.
-pub(super) fn read_configuration(element: &Element) -> Result<Configuration, CibError> {
-    let mut configuration = read_written_out(element)?;
-    templates::keep(element, &mut configuration)?;
-    Ok(configuration)
+/// Runs the stages that simulation and import share on `section`, the `<configuration>` of the document `root`.
+fn prepare(
+    root: &Element,
+    section: &Element,
+    now: Option<Moment>,
+    warnings: &mut Vec<Warning>,
+) -> Result<Element, CibError> {
+    let mut configuration = references::resolve(section)?;
+    if legacy::is_legacy(root) {
+        legacy::upgrade(&mut configuration);
+    }
+    lenient::normalize(&mut configuration, warnings);
+    conditions::evaluate(configuration, now)
 }
 
 fn read_written_out(element: &Element) -> Result<Configuration, CibError> {
@@ -138,33 +171,47 @@ fn read_written_out(element: &Element) -> Result<Configuration, CibError> {
 }
 
 impl Cib {
-    /// Reads a CIB.
+    /// Reads a CIB, and discards the warnings. Date rules in cluster options, node attributes and `op_defaults` need
+    /// its `execution-date`.
     ///
     /// # Errors
-    /// If it is none, or says something that is not supported.
+    /// If the text is not a CIB, or uses an unsupported feature.
     pub fn parse(text: &str) -> Result<Self, CibError> {
+        Self::read_at(text, None).map(|reading| reading.cib)
+    }
+
+    /// Reads a CIB. `now` is the time for date rules if the CIB has no `execution-date`.
+    ///
+    /// # Errors
+    /// If the text is not a CIB, or uses an unsupported feature.
+    pub fn read(text: &str, now: Moment) -> Result<Reading, CibError> {
+        Self::read_at(text, Some(now))
+    }
+
+    fn read_at(text: &str, now: Option<Moment>) -> Result<Reading, CibError> {
         let root = Element::parse(text)?;
         if root.name != "cib" {
             return Err(CibError::NoRoot);
         }
-        let mut written = root.child("configuration").map(references::resolve).transpose()?;
-        let mut history = root.child("status").cloned();
-        if let Some((written, history)) = written.as_mut().zip(history.as_mut()) {
-            residue::remove(written, history);
-        }
-        let configuration = written.as_ref().map(read_written_out).transpose()?.unwrap_or_default();
-        let mut status = status::read(&history.ok_or(CibError::NoStatus)?, &configuration)?;
-        status.has_quorum = match root.attribute("have-quorum") {
-            Some(text) => values::boolean(text).ok_or_else(|| root.refuses_attribute("have-quorum"))?,
-            None => true,
-        };
-        status.had_quorum =
-            status.has_quorum || root.attribute("no-quorum-panic").and_then(values::boolean).unwrap_or(false);
         let taken = match root.attribute("execution-date") {
             Some(text) => Some(Moment(text.parse().map_err(|_| root.refuses_attribute("execution-date"))?)),
             None => None,
         };
-        Ok(Self { configuration, status, taken })
+        let (now, mut warnings, empty) = (taken.or(now), Vec::new(), Element::default());
+        let mut section = prepare(&root, root.child("configuration").unwrap_or(&empty), now, &mut warnings)?;
+        let features = Features::take(&mut section, &mut warnings);
+        let configuration = read_written_out(&section)?;
+        let services = all(&configuration.services);
+        let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(primitive) if primitive.is_device());
+        let can_fence = features.has_watchdog() || services.iter().any(is_device);
+        if configuration.options.fences && !can_fence && !services.is_empty() {
+            return Err(CibError::NoDevice);
+        }
+        let history = root.child("status").ok_or(CibError::NoStatus)?;
+        let status = status::read(&root, history, &configuration, &mut warnings)?;
+        let mut cib = Self { configuration, status, taken };
+        features.apply(&mut cib, history, now);
+        Ok(Reading { cib, warnings: warnings.iter().map(ToString::to_string).collect() })
     }
 }
 

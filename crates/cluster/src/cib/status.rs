@@ -1,103 +1,182 @@
-//! The status of a CIB: nodes, and the history of operations on them.
+//! The status of a CIB: node states, transient attributes, fail counts and operation histories.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::configuration::attributes;
 use super::values::boolean;
-use super::{CibError, Element};
-use crate::configuration::{Configuration, ServiceKind};
-use crate::status::{FailureCount, Join, Moment, NodeStatus, Record, Status, Told};
+use super::warning::Warning;
+use super::{CibError, Element, history};
+use crate::configuration::{Configuration, Node, ServiceKind};
+use crate::round::{IS_DC, STATUS_POSITION};
+use crate::score::{Score, leading_integer};
+use crate::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
+use crate::words::draft::all;
 
-/// Attributes of a node's status that say where it comes from.
-const NODE_ATTRIBUTES: &[&str] =
-    &["id", "uname", "in_ccm", "crmd", "join", "expected", "crm-debug-origin", "remote_node"];
+/// The first `crm_feature_set` (Pacemaker 1.1.17) that counts failures per operation.
+const PER_OPERATION_FAIL_COUNTS: [u64; 3] = [3, 0, 13];
 
-/// Reads `<status>`.
-pub(super) fn read(element: &Element, configuration: &Configuration) -> Result<Status, CibError> {
+struct Reader<'a> {
+    /// Primitives in anonymous clones. Old versions recorded them with an instance number.
+    anonymous: BTreeSet<&'a str>,
+    /// Groups and clones. A history under such a name is from a former primitive.
+    collective: BTreeSet<&'a str>,
+    fences: bool,
+    /// Whether fail counts are per operation; `None` if the document does not say.
+    counts_per_operation: Option<bool>,
+    warnings: &'a mut Vec<Warning>,
+}
+
+/// Reads `element`, the `<status>` of the document `root`.
+pub(super) fn read(
+    root: &Element,
+    element: &Element,
+    configuration: &Configuration,
+    warnings: &mut Vec<Warning>,
+) -> Result<Status, CibError> {
+    let version = |text: &str| text.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u64>>();
+    let collective =
+        all(&configuration.services).into_iter().filter(|it| !matches!(it.kind, ServiceKind::Primitive(_)));
+    let mut reader = Reader {
+        anonymous: anonymous(configuration),
+        collective: collective.map(|service| service.id.as_str()).collect(),
+        fences: configuration.options.fences,
+        counts_per_operation: root
+            .attribute("crm_feature_set")
+            .map(|it| version(it)[..] >= PER_OPERATION_FAIL_COUNTS[..]),
+        warnings,
+    };
+    let properties = root.descendants("cluster_property_set").into_iter().flat_map(|set| &set.children);
+    let cluster =
+        properties.filter(|it| it.attribute("name") == Some("cluster-name")).find_map(|it| it.attribute("value"));
     let mut status = Status::default();
-    let alike = anonymous(configuration);
-    for state in element.children.iter().filter(|child| child.name != "tickets" || !child.children.is_empty()) {
-        if state.name != "node_state" {
-            return Err(state.refused());
-        }
-        let id = state.required("id")?;
-        let node = configuration.nodes.iter().find(|node| node.id == id);
-        let unknown = || CibError::Unknown { line: state.line, what: "node with the id", name: id.into() };
-        let node = node.ok_or_else(unknown)?;
-        status.nodes.insert(node.name.clone(), read_node(state, &alike)?);
+    for (position, state) in element.named("node_state").enumerate() {
+        let (id, name) = (state.attribute("id"), state.attribute("uname"));
+        let by_id = configuration.nodes.iter().find(|node| Some(node.id.as_str()) == id);
+        let by_name = || configuration.nodes.iter().find(|node| id.is_some() && Some(node.name.as_str()) == name);
+        let Some(node) = by_id.or_else(by_name) else {
+            let (element, node) = (state.name.clone(), name.or(id).unwrap_or_default().into());
+            reader.warnings.push(Warning::UnknownNode { line: state.line, element, node });
+            continue;
+        };
+        let mut known = reader.node(state, node)?;
+        known.attributes.insert(STATUS_POSITION.into(), position.to_string());
+        known.attributes.insert(IS_DC.into(), (root.attribute("dc-uuid") == Some(&node.id)).to_string());
+        known.attributes.extend(cluster.map(|name| ("#cluster-name".into(), name.into())));
+        status.nodes.insert(node.name.clone(), known);
     }
+    status.has_quorum = match root.attribute("have-quorum") {
+        Some(text) => boolean(text).ok_or_else(|| root.refuses_attribute("have-quorum"))?,
+        None => true,
+    };
+    status.had_quorum = status.has_quorum || root.attribute("no-quorum-panic").and_then(boolean).unwrap_or(false);
     Ok(status)
 }
 
-/// Primitives whose instances are all the same.
-fn anonymous(configuration: &Configuration) -> Vec<&str> {
-    let mut names = Vec::new();
-    for service in
-        configuration.services.iter().filter(|service| service.meta.or(&configuration.defaults).is_unique != Some(true))
-    {
-        let ServiceKind::Clone(inner) = &service.kind else { continue };
-        match &inner.kind {
-            ServiceKind::Group(members) => names.extend(members.iter().map(|member| member.id.as_str())),
-            _ => names.push(inner.id.as_str()),
-        }
-    }
-    names
+fn anonymous(configuration: &Configuration) -> BTreeSet<&str> {
+    let clones = configuration.services.iter().filter(|service| {
+        matches!(service.kind, ServiceKind::Clone(_))
+            && service.meta.or(&configuration.defaults).is_unique != Some(true)
+    });
+    clones.flat_map(|clone| all(std::slice::from_ref(clone))).map(|service| service.id.as_str()).collect()
 }
 
-fn read_node(element: &Element, alike: &[&str]) -> Result<NodeStatus, CibError> {
-    element.has_only(NODE_ATTRIBUTES)?;
-    let mut node = NodeStatus {
-        is_member: element.attribute("in_ccm").and_then(boolean).unwrap_or(false),
-        has_manager: element.attribute("crmd") == Some("online"),
-        join: match element.attribute("join") {
+/// Whether a value is true, `online`, or the time since which that is so.
+fn is_set(value: &str) -> bool {
+    value == "online" || boolean(value).unwrap_or_else(|| leading_integer(value).is_some_and(|time| time > 0))
+}
+
+impl Reader<'_> {
+    fn node(&mut self, state: &Element, configured: &Node) -> Result<NodeStatus, CibError> {
+        let mut node = NodeStatus::default();
+        for resource in state.descendants("lrm_resource") {
+            self.add_history(&mut node.history, resource.required("id")?, history::read(resource)?);
+        }
+        for set in state.named("transient_attributes").flat_map(|all| &all.children) {
+            self.add_attributes(&mut node, set)?;
+        }
+        self.read_membership(state, configured, &mut node);
+        Ok(node)
+    }
+
+    fn read_membership(&self, state: &Element, configured: &Node, node: &mut NodeStatus) {
+        let has =
+            |name: &str| node.attributes.get(name).or(configured.attributes.get(name)).is_some_and(|it| is_set(it));
+        let (is_shutting_down, is_terminated) = (has("shutdown"), has("terminate"));
+        node.is_member = state.attribute("in_ccm").is_some_and(is_set);
+        node.has_manager = state.attribute("crmd").is_some_and(is_set);
+        node.is_expected = state.attribute("expected") == Some("member");
+        node.join = match state.attribute("join") {
             Some("member") => Join::Member,
-            Some("down") | None => Join::Down,
             Some("pending") => Join::Pending,
-            Some(_) => return Err(element.refuses_attribute("join")),
-        },
-        is_expected: element.attribute("expected") == Some("member"),
-        ..NodeStatus::default()
-    };
-    for child in &element.children {
-        match child.name.as_str() {
-            "transient_attributes" => {
-                for set in &child.children {
-                    read_attributes(set, &mut node)?;
-                }
-            }
-            "lrm" => {
-                for service in child.descendants("lrm_resource") {
-                    let id = service.required("id")?;
-                    // Older clusters gave these a number, too.
-                    let id =
-                        id.rsplit_once(':').map(|(name, _)| name).filter(|name| alike.contains(name)).unwrap_or(id);
-                    if node.history.insert(id.into(), read_history(service)?).is_some() {
-                        return Err(CibError::Twice { line: service.line, name: id.into() });
-                    }
-                }
-            }
-            _ => return Err(child.refused()),
+            _ => Join::Down,
+        };
+        if !self.fences {
+            return;
+        }
+        if is_shutting_down {
+            (node.is_member, node.join) = (node.has_manager, Join::Member);
+        } else if state.attribute("in_ccm").is_none() || state.attribute("join") == Some("banned") {
+            // Pacemaker fences a node that it has never seen or has rejected, like one that it has lost.
+            (node.has_manager, node.is_expected) = (false, true);
+        } else if is_terminated {
+            node.attributes.insert("terminate".into(), "true".into());
+            node.is_expected = node.is_member || node.has_manager || node.join != Join::Down;
+        } else if node.is_member && (!node.is_expected || node.join == Join::Down) {
+            node.join = Join::Pending;
         }
     }
-    Ok(node)
-}
 
-fn read_attributes(set: &Element, node: &mut NodeStatus) -> Result<(), CibError> {
-    let all = attributes(set)?;
-    for (name, value) in &all {
-        if let Some((service, operation, interval)) = name.strip_prefix("fail-count-").and_then(failed_operation) {
-            let last = all.get(&name.replacen("fail-count-", "last-failure-", 1));
+    /// The name without the instance number, for an instance of an anonymous clone.
+    fn base_name<'n>(&self, name: &'n str) -> &'n str {
+        name.rsplit_once(':').map(|(base, _)| base).filter(|base| self.anonymous.contains(base)).unwrap_or(name)
+    }
+
+    /// Histories of several instances of an anonymous clone are joined, with the active one last. A second active
+    /// instance keeps its number, so that the scheduler stops it as an orphan.
+    fn add_history(&self, histories: &mut BTreeMap<String, Vec<Record>>, id: &str, mut records: Vec<Record>) {
+        let name = self.base_name(id);
+        if records.is_empty() || self.collective.contains(name) {
+            return;
+        }
+        let known = histories.entry(name.to_owned()).or_default();
+        if !history::is_active(known) {
+            known.append(&mut records);
+        } else if !history::is_active(&records) {
+            known.splice(0..0, records);
+        } else {
+            histories.insert(if id == name { format!("{id}:{}", histories.len()) } else { id.to_owned() }, records);
+        }
+    }
+
+    fn add_attributes(&mut self, node: &mut NodeStatus, set: &Element) -> Result<(), CibError> {
+        let all = attributes(set)?;
+        for (name, value) in &all {
+            let Some(subject) = name.strip_prefix("fail-count-") else { continue };
+            let per_operation = failed_operation(subject);
+            if self.counts_per_operation.is_some_and(|expected| expected != per_operation.is_some()) {
+                self.warnings.push(Warning::FailCountForm { line: set.line, name: name.clone() });
+                continue;
+            }
+            let service = self.base_name(per_operation.map_or(subject, |(service, ..)| service));
+            // A count for the whole resource is attributed to its last failure, whose `on-fail` decides about expiry.
+            let last_failure =
+                node.history.get(service).and_then(|it| it.iter().rfind(|it| crate::history::is_failure(it)));
+            let (operation, interval) = per_operation
+                .map(|(_, operation, interval)| (operation, interval))
+                .or(last_failure.map(|record| (record.operation.as_str(), record.interval)))
+                .unwrap_or_default();
             node.failures.push(FailureCount {
                 service: service.into(),
                 operation: operation.into(),
                 interval,
-                count: value.parse().unwrap_or_default(),
-                last: last.and_then(|text| text.parse().ok()).map(Moment),
+                count: Score::lenient(value),
+                last: all.get(&format!("last-failure-{subject}")).and_then(|text| text.parse().ok()).map(Moment),
             });
         }
+        node.attributes.extend(all);
+        Ok(())
     }
-    node.attributes.extend(all);
-    Ok(())
 }
 
 /// Service, operation and interval of `SERVICE#OPERATION_MILLISECONDS`.
@@ -105,65 +184,4 @@ fn failed_operation(name: &str) -> Option<(&str, &str, Duration)> {
     let (service, operation) = name.split_once('#')?;
     let (operation, interval) = operation.rsplit_once('_')?;
     Some((service, operation, Duration::from_millis(interval.parse().ok()?)))
-}
-
-fn read_history(service: &Element) -> Result<Vec<Record>, CibError> {
-    let mut records = Vec::new();
-    for element in &service.children {
-        if element.name != "lrm_rsc_op" {
-            return Err(element.refused());
-        }
-        // What an instance said when it was told about others is no matter.
-        if element.attribute("operation") == Some("notify") {
-            continue;
-        }
-        records.push(read_record(element)?);
-    }
-    records.sort_by_key(|record| record.call);
-    Ok(records)
-}
-
-/// What an operation was told; nobody knows where a digest is missing.
-fn read_told(element: &Element) -> Option<Told> {
-    let digest = element.attribute("op-digest")?.to_owned();
-    let names = element.attribute("op-force-restart").unwrap_or_default();
-    let fixed = element.attribute("op-restart-digest").map(|digest| {
-        let names = names.split_ascii_whitespace().map(ToOwned::to_owned).collect();
-        (names, digest.to_owned())
-    });
-    Some(Told { digest, fixed })
-}
-
-fn read_record(element: &Element) -> Result<Record, CibError> {
-    let refused = |name: &str| element.refuses_attribute(name);
-    let number = |name: &str| -> Result<i64, CibError> { element.required(name)?.parse().map_err(|_| refused(name)) };
-    let operation = element.required("operation")?;
-    if !matches!(operation, "monitor" | "start" | "stop" | "promote" | "demote" | "migrate_to" | "migrate_from") {
-        return Err(refused("operation"));
-    }
-    let is_answered = match number("op-status")? {
-        0 | 4 => true,
-        // Timed out.
-        2 => false,
-        _ => return Err(refused("op-status")),
-    };
-    let peer = match operation {
-        "migrate_to" => element.attribute("migrate_target"),
-        "migrate_from" => element.attribute("migrate_source"),
-        _ => None,
-    };
-    // ACTION:TRANSITION:EXPECTED:WHOSE
-    let expected = element.required("transition-key")?.split(':').nth(2).and_then(|code| code.parse().ok());
-    let at = element.attribute("last-rc-change").and_then(|text| text.parse().ok()).map(Moment);
-    Ok(Record {
-        call: number("call-id")?,
-        operation: operation.into(),
-        interval: Duration::from_millis(u64::try_from(number("interval")?).map_err(|_| refused("interval"))?),
-        is_answered,
-        code: u8::try_from(number("rc-code")?).map_err(|_| refused("rc-code"))?,
-        expected: expected.ok_or_else(|| refused("transition-key"))?,
-        at,
-        told: read_told(element),
-        peer: peer.map(ToOwned::to_owned),
-    })
 }

@@ -24,14 +24,13 @@ fn what_is_not_supported_is_refused_by_name() {
             "fencing is on (stonith-enabled), and no service has the class stonith: nothing may be started",
         ),
         (
-            "<crm_config><cluster_property_set id='o'><nvpair name='node-health-strategy' value='custom'/>\
-             </cluster_property_set></crm_config>",
-            "line 3: the option node-health-strategy=\"custom\" is not supported in <cluster_property_set>",
+            "<resources><primitive id='p' class='ocf' provider='pacemaker' type='remote'/></resources>",
+            "line 3: type=\"remote\" of <primitive> is not supported",
         ),
         (
-            "<resources><clone id='c'><meta_attributes id='m'><nvpair name='requires' value='unfencing'/></meta_attributes>\
+            "<resources><clone id='c'><meta_attributes id='m'><nvpair name='remote-node' value='guest'/></meta_attributes>\
              <primitive id='p' class='ocf' type='x'/></clone></resources>",
-            "line 3: the option requires=\"unfencing\" is not supported in <meta_attributes>",
+            "line 3: the option remote-node=\"guest\" is not supported in <meta_attributes>",
         ),
         (
             "<resources><primitive id='f' class='stonith' type='x'/></resources>\

@@ -13,9 +13,12 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// A time in seconds, or with a unit.
+/// A time in seconds, with a unit, or as an ISO 8601 duration.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let text = text.trim();
+    if let Some(period) = text.strip_prefix('P') {
+        return iso_duration(period);
+    }
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: u64 = text[..end].parse().ok()?;
     match text[end..].trim() {
@@ -26,6 +29,31 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
         "h" | "hr" => number.checked_mul(3600).map(Duration::from_secs),
         _ => None,
     }
+}
+
+/// An ISO 8601 duration without its `P`. As in Pacemaker, a month has 30 days, and `T` is needed only before minutes.
+fn iso_duration(text: &str) -> Option<Duration> {
+    const DAY: u64 = 86_400;
+    let (mut seconds, mut is_time) = (None, false);
+    for part in text.split_inclusive(|c: char| !c.is_ascii_digit()) {
+        if part == "T" {
+            is_time = true;
+            continue;
+        }
+        let number = part.trim_end_matches(|c: char| !c.is_ascii_digit());
+        let unit = match &part[number.len()..] {
+            "Y" => 365 * DAY,
+            "M" if !is_time => 30 * DAY,
+            "W" => 7 * DAY,
+            "D" => DAY,
+            "H" => 3600,
+            "M" => 60,
+            "S" => 1,
+            _ => return None,
+        };
+        seconds = Some(number.parse::<u64>().ok()?.checked_mul(unit)?.checked_add(seconds.unwrap_or(0))?);
+    }
+    seconds.map(Duration::from_secs)
 }
 
 /// A role, also under its old name.
@@ -93,10 +121,12 @@ mod tests {
     #[test]
     fn times_have_units() {
         let cases = [("10", 10_000), ("10s", 10_000), ("5 min", 300_000), ("20ms", 20), ("1h", 3_600_000)];
-        for (text, milliseconds) in cases {
+        let iso =
+            [("PT15S", 15_000), ("P40S", 40_000), ("PT1M30S", 90_000), ("P1DT1H", 90_000_000), ("P1M", 2_592_000_000)];
+        for (text, milliseconds) in cases.into_iter().chain(iso) {
             assert_eq!(duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
         }
-        for text in ["", "s", "10 fortnights", "-1", "P1D", "99999999999999999999"] {
+        for text in ["", "s", "10 fortnights", "-1", "P", "PT", "P1", "PS", "P1é", "99999999999999999999"] {
             assert_eq!(duration(text), None, "{text}");
         }
     }

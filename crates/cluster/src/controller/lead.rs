@@ -354,7 +354,8 @@ impl Controller {
         let heard =
             self.state.members.keys().map(|name| (name.clone(), lead.heard(self.sight.contacts.get(name)))).collect();
         let (state, date, timing) = (Arc::clone(&self.state), self.date, self.timing);
-        let request = PlanRequest { state, reign: lead.reign, round: lead.rounds + 1, heard, now, date, timing };
+        let leader = self.node.clone();
+        let request = PlanRequest { state, leader, reign: lead.reign, round: lead.rounds + 1, heard, now, date, timing };
         if self.plans_in_background {
             lead.planning = Planning::Requested(request);
         } else {

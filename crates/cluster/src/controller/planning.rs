@@ -28,6 +28,8 @@ const NODE_ACTIONS_DEFAULT: usize = 32;
 #[non_exhaustive]
 pub struct PlanRequest {
     pub(super) state: Arc<ClusterState>,
+    /// The name of this member.
+    pub(super) leader: String,
     pub(super) reign: Reign,
     /// The number that the plan's transition gets.
     pub(super) round: u64,
@@ -69,6 +71,7 @@ impl PlanRequest {
     pub fn compute(self) -> ComputedPlan {
         let configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
+        effective::add_cluster_attributes(&mut status, &self.state.name, Some(&self.leader));
         let doubt_ends = doubt::note(&configuration, &mut status, &self.heard, (self.now, self.date), self.timing);
         let plan = schedule(&configuration, &status, self.date);
         let settled = domain::settle(&effective::written(&self.state), &status, self.date, &plan);

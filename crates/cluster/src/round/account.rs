@@ -64,6 +64,11 @@ impl Round<'_> {
         if self.can_be_promoted(leaf) && self[node].is_available() {
             reasons.push(self.about_promotion(leaf, node));
         }
+        let history = self.status.nodes.get(&name).and_then(|status| status.history.get(self[leaf].name()));
+        if let Some(probe) = history.into_iter().flatten().find(|record| self.is_unavailable(leaf, record)) {
+            let (result, service) = (crate::agent::answer::words(probe.code), self[leaf].name());
+            reasons.push(format!("its probe returned '{result}' (to probe again: shimai resource cleanup {service})"));
+        }
         let failures = self.failures(leaf, node);
         if failures > Score::ZERO {
             let threshold = self[leaf].meta.migration_threshold.unwrap_or(Score::ALWAYS);

@@ -5,6 +5,13 @@ use std::collections::BTreeMap;
 use crate::configuration::{Configuration, Node, Options};
 use crate::status::{Join, NodeStatus, Status};
 
+/// The node attribute that is `true` on the leader, which Pacemaker calls the DC.
+pub(crate) const IS_DC: &str = "#is_dc";
+
+/// The node attribute with a node's position in the status of a CIB. Pacemaker numbers clone instances in that order,
+/// and the lower number wins a tie.
+pub(crate) const STATUS_POSITION: &str = "#status-position";
+
 /// A node of this round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeIndex(pub(super) usize);
@@ -38,6 +45,9 @@ impl Machine {
         attributes.extend(status.iter().flat_map(|status| status.attributes.clone()));
         let facts = [("#uname", &node.name), ("#id", &node.id), ("#kind", &"cluster".to_owned())];
         attributes.extend(facts.map(|(name, value)| (name.to_owned(), value.clone())));
+        attributes.entry(IS_DC.into()).or_insert_with(|| "false".into());
+        let site = attributes.get("site-name").or(attributes.get("#cluster-name")).cloned();
+        attributes.extend(site.map(|site| ("#site-name".to_owned(), site)));
         let is_set = |name: &str| attributes.get(name).is_some_and(|value| is_true(value));
         let fences = options.fences;
         let mut machine = Self {

@@ -36,6 +36,7 @@ use std::ops::{Index, IndexMut};
 use super::configuration::{Balance, Configuration, Meta, NoQuorum, Primitive, Role, Service, ServiceKind};
 use super::plan::Plan;
 use super::status::{Moment, Status};
+pub(crate) use machine::{IS_DC, STATUS_POSITION};
 use machine::{Machine, NodeIndex};
 use part::{Part, PartIndex};
 use steps::Steps;

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Round;
-use super::machine::NodeIndex;
+use super::machine::{NodeIndex, STATUS_POSITION};
 use super::part::{Change, Kind, PartIndex};
+use crate::agent::name::{Class, Name};
 use crate::configuration::{MultipleActive, OnFail, Operation, Requirement, Role, ServiceKind, TIMEOUT_DEFAULT};
 use crate::digest;
 use crate::plan::Reason;
@@ -30,6 +31,8 @@ struct Replay {
 enum Verdict {
     /// As good as this answer.
     Fine(u8),
+    /// A probe found that the service is stopped and cannot run on this node.
+    Unavailable,
     /// An ordinary failure.
     Failed,
     /// It will not do better on this node.
@@ -42,7 +45,9 @@ impl Round<'_> {
     /// Replays all histories.
     pub(super) fn learn(&mut self) {
         let mut doubts = Vec::new();
-        for node in self.nodes() {
+        let mut nodes: Vec<NodeIndex> = self.nodes().collect();
+        nodes.sort_by_key(|node| self[*node].attributes.get(STATUS_POSITION).and_then(|it| it.parse::<usize>().ok()));
+        for node in nodes {
             let Some(status) = self.status.nodes.get(&self[node].name) else { continue };
             // What a lost node ran is taken as stopped, unless somebody can make sure of it.
             if !self[node].is_online && !self.configuration.options.fences {
@@ -112,8 +117,12 @@ impl Round<'_> {
         if let Some(part) = active.or_else(|| parts.iter().find(|part| host(part).is_empty() && !is_spared)) {
             return Some(*part);
         }
-        let is_active =
-            records.last().is_some_and(|record| self.judge(first, record) != Verdict::Fine(code::NOT_RUNNING));
+        if records.iter().any(|record| self.is_unavailable(first, record)) {
+            self.lean(self.culprit(first), node, Score::NEVER);
+        }
+        let is_active = records.last().is_some_and(|record| {
+            !matches!(self.judge(first, record), Verdict::Fine(code::NOT_RUNNING) | Verdict::Unavailable)
+        });
         let clone = self[instance].parent.filter(|_| is_active)?;
         let surplus = self.add_surplus(clone)?;
         self.leaves(surplus).into_iter().find(|part| self[*part].name() == service)
@@ -135,6 +144,10 @@ impl Round<'_> {
             is_known = true;
             match verdict {
                 Verdict::Fine(answer) => replay.succeed(record, answer, last_failure),
+                Verdict::Unavailable => {
+                    replay = Replay::default();
+                    self.lean(self.culprit(part), node, Score::NEVER);
+                }
                 verdict => {
                     last_failure = Some(record);
                     self.fail(part, node, record, verdict, &mut replay);
@@ -175,7 +188,28 @@ impl Round<'_> {
         is_forgotten && is_failure && can_be_asked
     }
 
+    /// Whether the record is a probe that returned "not installed" or "invalid parameter".
+    ///
+    /// Built-in agents are exempt. What they miss, such as a network interface, can appear without a new probe, and
+    /// their start reports it if it is still missing.
+    pub(super) fn is_unavailable(&self, part: PartIndex, record: &Record) -> bool {
+        let is_built_in = || match &self[part].source.kind {
+            ServiceKind::Primitive(it) => {
+                it.agent.parse::<Name>().is_ok_and(|name| matches!(name.class, Class::Native(_)))
+            }
+            _ => false,
+        };
+        let is_probe = record.operation == "monitor" && record.interval.is_zero();
+        is_probe
+            && record.is_answered
+            && matches!(record.code, code::NOT_INSTALLED | code::BAD_ARGUMENTS)
+            && !is_built_in()
+    }
+
     fn judge(&self, part: PartIndex, record: &Record) -> Verdict {
+        if self.is_unavailable(part, record) {
+            return Verdict::Unavailable;
+        }
         if !record.is_answered {
             return Verdict::Failed;
         }
@@ -222,7 +256,7 @@ impl Round<'_> {
         match verdict {
             Verdict::Hopeless => self.lean(banned, node, Score::NEVER),
             Verdict::HopelessEverywhere => self.ban(banned),
-            Verdict::Fine(_) | Verdict::Failed => {}
+            Verdict::Fine(_) | Verdict::Unavailable | Verdict::Failed => {}
         }
         if on_fail == OnFail::Stop {
             self.ban(banned);

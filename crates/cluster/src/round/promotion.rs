@@ -39,7 +39,7 @@ impl Round<'_> {
         // Older clusters numbered instances that are all the same.
         let is_numbered = |name: &str| name.strip_prefix(&attribute).is_some_and(|rest| rest.starts_with(':'));
         let said = self[node].attributes.iter().find(|(name, _)| **name == attribute || is_numbered(name));
-        said.map(|(_, text)| text).and_then(|text| text.parse().ok())
+        said.map(|(_, text)| Score::lenient(text))
     }
 
     /// What was said about a node counts where the state is known, or if it is known nowhere yet. It belongs to the instance

@@ -125,6 +125,7 @@ impl Round<'_> {
     pub(super) fn requirement(&self, part: PartIndex) -> Requirement {
         let options = &self.configuration.options;
         match self[part].meta.requires {
+            Some(Requirement::Nothing) => Requirement::Nothing,
             _ if self[part].is_device() => Requirement::Quorum,
             Some(requirement) => requirement,
             None if options.fences => Requirement::Fencing,

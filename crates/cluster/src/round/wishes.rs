@@ -68,7 +68,7 @@ impl<'a> Round<'a> {
                     Worth::Score(score) => *score,
                     // Who says nothing is not wanted.
                     Worth::Attribute(name) => match self[node].attributes.get(name) {
-                        Some(text) => text.parse().unwrap_or_default(),
+                        Some(text) => Score::lenient(text),
                         None => Score::NEVER,
                     },
                 };

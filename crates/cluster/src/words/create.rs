@@ -37,7 +37,7 @@ const CLASSES: [&str; 8] = ["ocf", "systemd", "lsb", "service", "nagios", "stoni
 const SECTIONS: [&str; 6] = ["op", "meta", "clone", "promotable", "master", "--group"];
 
 /// Operations that can be configured.
-const OPERATIONS: [&str; 9] =
+pub(crate) const OPERATIONS: [&str; 9] =
     ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
 /// How long an operation may take if nobody says it.

@@ -9,15 +9,12 @@ use thiserror::Error;
 use super::draft::{Draft, all, find};
 use super::options::{self, PROPERTIES};
 use super::{Change, Fault, LineError, WordError, finish, follow_lines, hazards, render, table, text};
-use crate::cib::{self, CibError, Element};
+use crate::cib::import::Source;
+use crate::cib::{CibError, Element};
 use crate::configuration::{Configuration, Node, Options};
 
 /// What the word begins with in which a file's text travels to the daemon.
 pub const TEXT: &str = "--text=";
-
-/// The devices may be the cluster's, and not in the file: so the reader of CIBs is not to miss them.
-const UNFENCED: &str = r#"<crm_config><cluster_property_set id="s">
-<nvpair id="p" name="stonith-enabled" value="false"/></cluster_property_set></crm_config>"#;
 
 /// Why a file is not loaded.
 #[derive(Debug, Error)]
@@ -64,8 +61,15 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Chan
     let empty = Configuration { nodes: before.nodes.iter().map(bare).collect(), ..Configuration::default() };
     let mut draft = Draft::new(if replaces { &empty } else { before });
     let text = text.trim_start_matches('\u{feff}');
+    let mut warnings = Vec::new();
     if text.trim_start().starts_with('<') {
-        for words in commands_of_cib(text)?.into_iter().map(unnumbered) {
+        let source = Source::parse(text)?;
+        warnings.extend(source.warnings.iter().map(ToString::to_string));
+        let mut commands = commands_of_configuration(&source)?;
+        for alert in source.element.descendants("alert") {
+            commands.extend(commands_of_alert(alert)?);
+        }
+        for words in commands.into_iter().map(unnumbered) {
             table::follow(&mut draft, &words).map_err(|source| ImportError::Command {
                 command: words[..words.len().min(3)].join(" "),
                 source: Box::new(source),
@@ -84,6 +88,7 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Chan
     }
     // What single lines have remarked may have been cured by later ones.
     draft.hints = consequences(before, &draft.configuration);
+    draft.hints.extend(warnings);
     let sentence = if replaces { "the configuration is replaced" } else { "the file is loaded" };
     Ok(finish(before, draft, sentence.into())?)
 }
@@ -103,13 +108,10 @@ fn consequences(before: &Configuration, after: &Configuration) -> Vec<String> {
     gone.map(|it| format!("{} is removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
 }
 
-pub(super) fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportError> {
-    let root = Element::parse(text)?;
-    let said =
-        if root.name == "configuration" { &root } else { root.child("configuration").ok_or(CibError::NoRoot)? };
-    let mut unfenced = said.clone();
-    unfenced.children.push(Element::parse(UNFENCED)?);
-    let configuration = Configuration { options: Options::default(), ..cib::read_configuration(&unfenced)? };
+/// The commands for everything in a CIB except its alerts.
+pub(super) fn commands_of_configuration(source: &Source) -> Result<Vec<Vec<String>>, ImportError> {
+    let said = &source.element;
+    let configuration = Configuration { options: Options::default(), ..source.read()? };
     ensure_words(&configuration)?;
     let lines = text::commands(&render(&configuration).join("\n"))?;
     let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, words)| words).collect();
@@ -119,9 +121,6 @@ pub(super) fn commands_of_cib(text: &str) -> Result<Vec<Vec<String>>, ImportErro
     commands.extend(
         pairs(said, "crm_config").into_iter().filter(is_known).map(|pair| vec!["property".into(), "set".into(), pair]),
     );
-    for alert in said.descendants("alert") {
-        commands.extend(commands_of_alert(alert)?);
-    }
     Ok(commands)
 }
 
@@ -139,7 +138,7 @@ fn ensure_words(configuration: &Configuration) -> Result<(), ImportError> {
     first.map_or(Ok(()), |(id, option)| Err(ImportError::Unspeakable { id: id.to_owned(), option }))
 }
 
-fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
+pub(super) fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, CibError> {
     let recipients = alert.descendants("recipient");
     let finer = recipients.iter().flat_map(|recipient| &recipient.children);
     if let Some(element) = finer.chain(alert.descendants("attribute")).chain(alert.descendants("rule")).next() {
@@ -172,6 +171,7 @@ fn pairs(element: &Element, name: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cib;
     use crate::words::{difference, load, without_secret_words};
 
     fn cluster() -> Configuration {

@@ -42,6 +42,7 @@ mod wait;
 mod wish;
 
 pub use check::{Fault, check};
+pub(crate) use create::OPERATIONS;
 pub use difference::difference;
 pub use error::{Unfit, WordError};
 pub use hazard::{Hazard, hazards};

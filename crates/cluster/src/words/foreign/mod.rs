@@ -10,6 +10,7 @@
 //! Not here: DRBD's own files, which are ours already, and hazards that single lines show (`config`).
 
 mod blocks;
+mod cib;
 mod crm;
 mod rgmanager;
 #[cfg(test)]
@@ -19,7 +20,7 @@ mod transcript;
 use std::collections::BTreeMap;
 
 use super::draft::{all, for_each_primitive, parent};
-use super::{Command, Wish, WordError, hazards, import, read, render};
+use super::{Command, Wish, WordError, hazards, read, render};
 use crate::cib::Element;
 use crate::configuration::{Configuration, ServiceKind};
 use crate::effective::volumes;
@@ -207,14 +208,10 @@ impl Importer {
 
 fn steps(text: &str) -> Steps {
     let begins = |word: &str| text.lines().any(|line| line.trim_start().starts_with(word));
-    let whole = |why: String| vec![(0, Step::LeftOut(why))];
     if text.trim_start().starts_with('<') {
         return match Element::parse(text) {
             Ok(root) if root.name == "cluster" => rgmanager::steps(&root),
-            _ => import::commands_of_cib(text).map_or_else(
-                |error| whole(error.to_string()),
-                |all| all.into_iter().map(|it| (0, Step::Command(it))).collect(),
-            ),
+            _ => cib::steps(text),
         };
     }
     if begins("totem") || begins("nodelist") || begins("vrrp_instance") {
