@@ -41,6 +41,7 @@ mod pacemaker_tools;
 mod pairs;
 mod pauses;
 mod policies;
+mod probes;
 #[path = "../rack/mod.rs"]
 #[allow(dead_code, reason = "the torture with a kernel uses the rest")]
 mod rack;

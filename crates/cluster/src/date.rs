@@ -95,7 +95,12 @@ impl Date {
         let numbers = |text: &str, mark: char| -> Option<Vec<i64>> {
             text.split(mark).map(|part| part.parse().ok().filter(|number| *number >= 0)).collect()
         };
-        let [year @ 0..=9999, month @ 1..=12, day @ 1..=31] = numbers(day, '-')?[..] else { return None };
+        let (year, month, day) = match numbers(day, '-')?[..] {
+            [year @ 0..=9999, month @ 1..=12, day @ 1..=31] => (year, month, day),
+            // An ordinal date, such as `2026-356`.
+            [year @ 0..=9999, ordinal @ 1..=366] if day.len() == "2026-356".len() => (year, 1, ordinal),
+            _ => return None,
+        };
         let time = time.trim();
         let (time, zone) = match time.find(['Z', '+', '-']) {
             Some(place) => (&time[..place], &time[place..]),

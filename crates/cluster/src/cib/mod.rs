@@ -26,8 +26,8 @@ mod status;
 pub(crate) mod tag;
 mod templates;
 pub(super) mod values;
-pub(crate) mod write;
 mod warning;
+pub(crate) mod write;
 mod xml;
 
 pub use write::write;

@@ -89,11 +89,19 @@ fn is_set(value: &str) -> bool {
 impl Reader<'_> {
     fn node(&mut self, state: &Element, configured: &Node) -> Result<NodeStatus, CibError> {
         let mut node = NodeStatus::default();
+        let mut active = Vec::new();
         for resource in state.descendants("lrm_resource") {
-            self.add_history(&mut node.history, resource.required("id")?, history::read(resource)?);
+            let (id, records) = (resource.required("id")?, history::read(resource)?);
+            active.extend(history::is_active(&records).then_some(id));
+            self.add_history(&mut node.history, id, records);
         }
         for set in state.named("transient_attributes").flat_map(|all| &all.children) {
             self.add_attributes(&mut node, set)?;
+        }
+        // Of several numbered promotion scores, that of the active instance counts.
+        for id in active {
+            let score = node.attributes.get(&format!("master-{id}")).cloned();
+            node.attributes.extend(score.map(|score| (format!("master-{}", self.base_name(id)), score)));
         }
         self.read_membership(state, configured, &mut node);
         Ok(node)

@@ -112,3 +112,192 @@ fn references_to_a_large_element_do_not_fill_the_memory() {
     let text = format!("<cib><configuration>{large}{}{}</configuration></cib>", level(2), level(3));
     assert!(matches!(Cib::parse(&text), Err(CibError::Depth { .. })));
 }
+
+const WEB: &str = "<primitive id='web' class='ocf' provider='p' type='x'/>";
+
+/// The parts of a CIB with the online nodes `a` and `b`, without fencing.
+#[derive(Clone, Copy, Default)]
+struct Parts<'a> {
+    root: &'a str,
+    properties: &'a [(&'a str, &'a str)],
+    /// [`WEB`] if empty.
+    resources: &'a str,
+    sections: &'a str,
+    /// The contents of the state of `a`.
+    state: &'a str,
+}
+
+fn options(tag: &str, pairs: &[(&str, &str)]) -> String {
+    let pairs = pairs.iter().map(|(name, value)| format!("<nvpair name='{name}' value='{value}'/>"));
+    format!("<{tag} id='s'>{}</{tag}>", pairs.collect::<Vec<_>>().concat())
+}
+
+fn transient(name: &str, value: &str) -> String {
+    format!("<transient_attributes>{}</transient_attributes>", options("instance_attributes", &[(name, value)]))
+}
+
+/// A history of operations, each with its `op-status` and exit code.
+fn history(id: &str, records: &[(&str, i8, u8)]) -> String {
+    let record = |(call, (operation, status, code)): (i32, &(&str, i8, u8))| {
+        let (call, expected) = (if *status == -1 { -1 } else { call }, if *operation == "monitor" { 7 } else { 0 });
+        format!(
+            "<lrm_rsc_op operation='{operation}' interval='0' call-id='{call}' op-status='{status}' rc-code='{code}' \
+             transition-key='1:1:{expected}:x'/>"
+        )
+    };
+    format!(
+        "<lrm><lrm_resource id='{id}'>{}</lrm_resource></lrm>",
+        (1..).zip(records).map(record).collect::<Vec<_>>().concat()
+    )
+}
+
+impl Parts<'_> {
+    fn read(self) -> Reading {
+        let Self { root, sections, state, .. } = self;
+        let properties = options("cluster_property_set", &[self.properties, &[("stonith-enabled", "false")]].concat());
+        let resources = if self.resources.is_empty() { WEB } else { self.resources };
+        let online = "in_ccm='true' crmd='online' join='member' expected='member'";
+        let text = format!(
+            "<cib {root}><configuration><crm_config>{properties}</crm_config><nodes><node id='1' uname='a'/>\
+             <node id='2' uname='b'/></nodes><resources>{resources}</resources>{sections}</configuration><status>\
+             <node_state id='1' {online}>{state}</node_state><node_state id='2' {online}/></status></cib>"
+        );
+        Cib::read(&text, Moment(1_000_000)).unwrap()
+    }
+
+    #[track_caller]
+    fn plans(self, expected: &str) {
+        let Cib { configuration, status, .. } = self.read().cib;
+        let plan = crate::schedule(&configuration, &status, Moment(1_000_000)).to_string();
+        assert!(plan.contains(expected), "{expected:?} is missing in\n{plan}");
+    }
+}
+
+#[test]
+fn failed_probe_bans_the_node_without_a_stop() {
+    for record in [("monitor", 0, 5), ("monitor", 0, 2), ("monitor", 7, 1)] {
+        Parts { state: &history("web", &[record]), ..Parts::default() }.plans("web: Stopped -> Started on b");
+    }
+}
+
+#[test]
+fn pending_start_counts_as_running_and_keeps_an_earlier_failure() {
+    let starting = Parts { state: &history("web", &[("start", -1, 193)]), ..Parts::default() };
+    starting.plans("web: Started on a\n");
+    Parts { state: &history("web", &[("start", 4, 1), ("start", -1, 193)]), ..starting }.plans("stop web on a");
+    Parts { state: &history("web", &[("monitor", -1, 193)]), ..starting }.plans("probe web on a");
+}
+
+#[test]
+fn fail_count_without_an_operation_counts_only_in_old_feature_sets() {
+    let old =
+        Parts { root: "crm_feature_set='3.0.9'", state: &transient("fail-count-web", "INFINITY"), ..Parts::default() };
+    old.plans("web: Stopped -> Started on b");
+    let new = Parts { root: "crm_feature_set='3.0.13'", ..old };
+    new.plans("web: Stopped -> Started on a");
+    assert!(new.read().warnings[0].contains("ignoring fail-count-web"));
+}
+
+#[test]
+fn second_active_instance_of_an_anonymous_clone_is_stopped() {
+    let clone = Parts { resources: &format!("<clone id='c'>{WEB}</clone>"), ..Parts::default() };
+    let running = history("web:0", &[("start", 0, 0)]);
+    Parts { state: &(running.clone() + &history("web:1", &[("monitor", 0, 7)])), ..clone }.plans("web: Started on a\n");
+    Parts { state: &(running + &history("web:1", &[("start", 0, 0)])), ..clone }.plans("stop web:1 on a");
+}
+
+#[test]
+fn ignored_and_reinterpreted_options_give_warnings() {
+    let properties = &[("no_quorum-policy", "ignore"), ("symmetric-cluster", "maybe"), ("stonith-action", "poweroff")];
+    let sections = &format!("<rsc_defaults>{}</rsc_defaults>", options("meta_attributes", &[("priority", "3.9")]));
+    let Reading { cib, warnings } = Parts { properties, sections, ..Parts::default() }.read();
+    let expected = crate::configuration::Options { fences: false, fencing_action: "off".into(), ..Default::default() };
+    assert_eq!((cib.configuration.options, cib.configuration.defaults.priority), (expected, Some(Score::new(3))));
+    assert_eq!(
+        warnings,
+        [
+            "line 1: ignoring the option no_quorum-policy, which Pacemaker's scheduler does not use here",
+            "line 1: ignoring symmetric-cluster=\"maybe\", because the value is not valid",
+            "line 1: reading stonith-action=\"poweroff\" as off, as Pacemaker does",
+            "line 1: reading priority=\"3.9\" as 3, as Pacemaker does",
+        ]
+    );
+}
+
+#[test]
+fn options_of_pacemaker_1_apply_only_under_an_old_schema() {
+    let properties = &[("default_resource_stickiness", "100"), ("default-action-timeout", "90s")];
+    let resources = "<primitive id='web' class='lsb' type='x'><operations><op name='start' requires='nothing'/></operations></primitive>";
+    let old = Parts { root: "validate-with='pacemaker-1.2'", properties, resources, ..Parts::default() };
+    let configuration = old.read().cib.configuration;
+    assert_eq!(configuration.defaults.stickiness, Some(Score::new(100)));
+    assert_eq!(configuration.operation_defaults.timeout.map(|it| it.as_secs()), Some(90));
+    assert_eq!(configuration.services[0].meta.requires, Some(crate::configuration::Requirement::Nothing));
+    let new = Parts { root: "validate-with='pacemaker-3.0'", resources: "", ..old }.read();
+    assert_eq!((new.cib.configuration.defaults.stickiness, new.warnings.len()), (None, 2));
+}
+
+#[test]
+fn defaults_with_rules_reach_only_what_they_select() {
+    let set = |rule: &str, name: &str, value: &str| {
+        format!("<meta_attributes><rule>{rule}</rule><nvpair name='{name}' value='{value}'/></meta_attributes>")
+    };
+    let sections = &format!(
+        "<rsc_defaults>{}</rsc_defaults><op_defaults>{}{}</op_defaults>",
+        set("<rsc_expression class='lsb'/>", "priority", "7"),
+        set("<op_expression name='stop'/>", "timeout", "99s"),
+        set("<date_expression operation='lt' end='1970-002'/>", "timeout", "1s"),
+    );
+    let resources = &format!("{WEB}<primitive id='old' class='lsb' type='x'/>");
+    let configuration = Parts { resources, sections, ..Parts::default() }.read().cib.configuration;
+    let lines = crate::words::render(&configuration).join("\n");
+    assert!(lines.contains("create web ocf:p:x op stop timeout=99s --no-default-ops\n"), "{lines}");
+    assert!(lines.ends_with("create old lsb:x op stop timeout=99s --no-default-ops meta priority=7"), "{lines}");
+    assert_eq!(configuration.operation_defaults.timeout, None);
+}
+
+#[test]
+fn rule_on_the_dc_follows_dc_uuid() {
+    let sections = "<constraints><rsc_location id='l' rsc='web'><rule score='5'>\
+                    <expression attribute='#is_dc' operation='eq' value='true'/></rule></rsc_location></constraints>";
+    Parts { root: "dc-uuid='2'", sections, ..Parts::default() }.plans("web: Stopped -> Started on b");
+}
+
+#[test]
+fn unhealthy_node_is_avoided_only_with_a_strategy() {
+    let red = Parts { state: &transient("#health-disk", "red"), ..Parts::default() };
+    red.plans("web: Stopped -> Started on a");
+    Parts { properties: &[("node-health-strategy", "migrate-on-red")], ..red }.plans("web: Stopped -> Started on b");
+}
+
+#[test]
+fn shutdown_lock_keeps_a_resource_from_moving() {
+    let state = &(transient("shutdown", "1") + &history("web", &[("start", 0, 0)]));
+    Parts { state, ..Parts::default() }.plans("web: Started on a -> Started on b");
+    Parts { state, properties: &[("shutdown-lock", "true")], ..Parts::default() }.plans("web: Started on a -> Stopped");
+}
+
+#[test]
+fn failure_of_a_contained_resource_restarts_its_container() {
+    let inner = options("meta_attributes", &[("container", "web")]);
+    let resources = &format!("{WEB}<primitive id='inner' class='lsb' type='x'>{inner}</primitive>");
+    let state = &(history("web", &[("start", 0, 0)]) + &history("inner", &[("start", 4, 1)]));
+    Parts { resources, state, ..Parts::default() }.plans("stop web on a");
+}
+
+#[test]
+fn start_waits_for_a_node_that_is_still_joining() {
+    let text = "<cib><configuration><nodes><node id='1' uname='a'/><node id='2' uname='b'/></nodes>\
+                <resources><primitive id='power' class='stonith' type='x'/></resources></configuration><status>\
+                <node_state id='1' in_ccm='1700000000' crmd='1700000000' join='member' expected='member'/>\
+                <node_state id='2' in_ccm='true' crmd='online' join='down'/></status></cib>";
+    let Cib { configuration, status, .. } = Cib::parse(text).unwrap();
+    let plan = crate::schedule(&configuration, &status, Moment(0)).to_string();
+    assert!(plan.contains("a: online\n  b: pending") && plan.ends_with("1. probe power on a\n"), "{plan}");
+}
+
+#[test]
+fn failed_probe_is_repeated_after_a_parameter_change() {
+    let state = &history("web", &[("monitor", 0, 2)]).replace("interval=", "op-digest='other' interval=");
+    Parts { state, ..Parts::default() }.plans("1. probe web on a\n   2. probe web on b\n   3. start web on b\n");
+}

@@ -213,6 +213,35 @@ mod tests {
         }
     }
 
+    /// The output of `why` for `web`, which prefers `a`, where its probe returned "not installed".
+    fn why_after_failed_probe(agent: &str) -> String {
+        let text = format!(
+            "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create web {agent}\n\
+             constraint location web prefers a=50\n"
+        );
+        let configuration = words::load(&Configuration::default(), &text).expect("it can be read").configuration;
+        let mut probed = node(Some("web"));
+        for record in probed.history.values_mut().flatten() {
+            (record.operation, record.code, record.expected) =
+                ("monitor".into(), code::NOT_INSTALLED, code::NOT_RUNNING);
+        }
+        let nodes = [("a".to_owned(), probed), ("b".to_owned(), node(None))].into();
+        why(&configuration, &Status { has_quorum: true, had_quorum: true, nodes }, Moment(0), "web").expect("it exists")
+    }
+
+    #[test]
+    fn failed_probe_is_named_with_the_cleanup_command() {
+        let text = why_after_failed_probe("ocf:heartbeat:nginx");
+        assert!(text.starts_with("web: Stopped -> Started on b"), "{text}");
+        assert!(text.contains("probe returned 'not installed'") && text.contains("resource cleanup web"), "{text}");
+    }
+
+    #[test]
+    fn failed_probe_of_a_built_in_agent_does_not_ban_the_node() {
+        let text = why_after_failed_probe("vip ip=192.0.2.1/24");
+        assert!(text.starts_with("web: Stopped -> Started on a"), "{text}");
+    }
+
     #[test]
     fn what_speaks_for_a_node_is_said() {
         let text = "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create db systemd:db\n\

@@ -47,6 +47,14 @@ impl Round<'_> {
         }
     }
 
+    /// Whether a stopped service cannot start yet, because a node that is still joining may be running it.
+    pub(super) fn awaits_probe(&self, part: PartIndex) -> bool {
+        let options = &self.configuration.options;
+        let is_unprobed =
+            |node: NodeIndex| self[node].is_pending && !self.is_known(part, node) && self.is_looked_for(part, node);
+        options.probes && options.fences && self[part].running_on.is_empty() && self.nodes().any(is_unprobed)
+    }
+
     fn is_looked_for(&self, part: PartIndex, node: NodeIndex) -> bool {
         let said = self[part].discovery.get(&node).copied().unwrap_or_default();
         if self.is_exclusive(part) { said == Discovery::Exclusive } else { said == Discovery::Always }

@@ -137,11 +137,13 @@ impl Round<'_> {
         for record in records {
             let verdict = self.judge(part, record);
             let is_failure = !matches!(verdict, Verdict::Fine(_));
-            if self.has_expired(part, node, record, is_failure, latest == Some(record)) {
+            let is_unavailable = verdict == Verdict::Unavailable;
+            if self.has_expired(part, node, record, is_failure, latest == Some(record) && !is_unavailable) {
                 forgotten.push(record);
                 continue;
             }
-            is_known = true;
+            // A failed probe is repeated when the parameters have changed.
+            is_known |= !is_unavailable || self.change_since(part, node, record).is_none();
             match verdict {
                 Verdict::Fine(answer) => replay.succeed(record, answer, last_failure),
                 Verdict::Unavailable => {

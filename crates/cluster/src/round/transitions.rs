@@ -148,6 +148,7 @@ impl Round<'_> {
             },
             _ => is_managed,
         };
+        let is_allowed = is_allowed && !(task == Task::Start && self.awaits_probe(part));
         let is_done_by_fencing = self[node].is_fenced && matches!(task, Task::Stop | Task::Demote);
         let step = &mut self.steps.all[index.0];
         step.is_pretended = is_done_by_fencing;

@@ -1,0 +1,33 @@
+//! What the running manager does with a probe that fails.
+
+use std::fs;
+
+use crate::operations::{Shop, install};
+
+/// Reports "not installed" on alpha until the file `installed` exists.
+const AGENT: &str = r#"#!/bin/sh
+cd "$OCF_ROOT" || exit 1
+node=$OCF_RESKEY_CRM_meta_on_node
+[ "$1" = meta-data ] && echo '<resource-agent name="late"/>' && exit
+[ "$1" = monitor ] || echo "$1 $node" >>diary
+[ "$node" = alpha ] && [ ! -e installed ] && exit 5
+case $1 in
+    monitor) [ -e "late-$node" ] || exit 7 ;;
+    start) : >"late-$node" ;;
+    stop) rm -f "late-$node" ;;
+esac
+"#;
+
+#[test]
+fn node_whose_probe_says_not_installed_is_avoided_until_cleanup() {
+    let shop = Shop::open();
+    install(&shop.lab.scratch().join("resource.d/lab/late"), AGENT);
+    shop.types("resource create late ocf:lab:late --disabled");
+    shop.types("constraint location late prefers alpha");
+    shop.types("resource enable late");
+    shop.does(&["start bravo"]);
+    shop.says("why late", "its probe returned 'not installed'");
+    fs::write(shop.lab.scratch().join("installed"), "").expect("the directory is writable");
+    shop.types("resource cleanup late");
+    shop.does(&["stop bravo", "start alpha"]);
+}
