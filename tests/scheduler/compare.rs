@@ -8,6 +8,7 @@ use shimai::cluster::cib::{Cib, Element};
 use shimai::cluster::status::Moment;
 
 use crate::facts::Facts;
+use crate::forms;
 use crate::generator::{SCHEMA, World};
 use crate::known::{self, Case};
 use crate::oracle;
@@ -16,6 +17,9 @@ use crate::shrink;
 
 /// Rounds of a life.
 const ROUNDS: usize = 5;
+
+/// Clusters up to this seed are also compared in the forms of `forms.rs` (`SHIMAI_SCHEDULER_FORMS`).
+const FORMS_SEED_MAX: u64 = 300;
 
 /// How a life went.
 #[derive(Debug, Default)]
@@ -47,7 +51,7 @@ pub(crate) fn live(seed: u64) -> Life {
     let mut scribe = Scribe::default();
     let mut status = String::from("<status/>");
     for round in 0..ROUNDS {
-        match live_round(&mut world, &mut scribe, &status, &folder, round, &mut life) {
+        match live_round(&mut world, &mut scribe, &status, &folder, (seed, round), &mut life) {
             Ok(Some(next)) => status = next,
             Ok(None) => {
                 life.is_cut_short = true;
@@ -69,7 +73,7 @@ fn live_round(
     scribe: &mut Scribe,
     status: &str,
     folder: &Path,
-    round: usize,
+    (seed, round): (u64, usize),
     life: &mut Life,
 ) -> Result<Option<String>, String> {
     let file = |name: &str| folder.join(format!("{round}-{name}.xml"));
@@ -91,6 +95,9 @@ fn live_round(
             return Err(format!("{events:?}\n{difference}"));
         }
     }
+    if matches!(round, 2 | 4) && seed <= crate::number("SHIMAI_SCHEDULER_FORMS", FORMS_SEED_MAX) {
+        compare_forms(&known, seed * 8 + round as u64, &file("forms"))?;
+    }
     let actual = match world.failing(&theirs) {
         Some(failing) => oracle::decide(&input, Some(&failing), &output)?,
         None => Some(theirs),
@@ -101,6 +108,18 @@ fn live_round(
     let begin = after.find("<status").ok_or("there is no status")?;
     let end = after.find("</cib>").ok_or("there is no end")?;
     Ok(Some(after[begin..end].to_owned()))
+}
+
+/// Rewrites a CIB in the forms of real clusters, and requires the placement that Pacemaker computes for the result.
+fn compare_forms(text: &str, seed: u64, input: &Path) -> Result<(), String> {
+    let text = forms::rewrite(text, seed)?;
+    write(input, &text)?;
+    match compare(&text, input, &input.with_extension("out"))? {
+        Some((_, Verdict::Differs(difference))) if difference.starts_with("  after") => {
+            Err(format!("{}\n{difference}", input.display()))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// What Pacemaker decides for a CIB, which `input` holds too, and how our plan differs; `None` if its own plan is invalid.

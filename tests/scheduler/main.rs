@@ -9,8 +9,10 @@
 //! differs in the same way.
 
 mod compare;
+mod differential;
 mod export;
 mod facts;
+mod forms;
 mod generator;
 mod known;
 mod oracle;

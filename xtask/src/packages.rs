@@ -41,6 +41,14 @@ const GROUPS: &[Group] = &[
         packages: &[("pacemaker", &["/usr/sbin/pacemakerd"]), ("pacemaker-cli-utils", &["/usr/sbin/crm_simulate"])],
     },
     Group {
+        steps: &["scheduler"],
+        packages: &[
+            ("pcs", &["/usr/sbin/pcs"]),
+            ("crmsh", &["/usr/sbin/crm"]),
+            ("resource-agents", &["/usr/lib/ocf/resource.d/heartbeat/pgsql"]),
+        ],
+    },
+    Group {
         steps: &["fencing", "e2e", "cluster"],
         packages: &[
             ("fence-agents", &["/usr/sbin/fence_ipmilan"]),

@@ -134,10 +134,14 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "scheduler",
-        heading: "the manager's plans beside Pacemaker's, many clusters (SHIMAI_SCHEDULER_CASES)",
+        heading: "plans compared with Pacemaker's, imports with pcs and crm (SHIMAI_SCHEDULER_CASES, SHIMAI_IMPORT_LISTS)",
         work: Work::Target {
             target: "scheduler",
-            environment: &[("SHIMAI_SCHEDULER_CASES", "5000"), ("RUST_TEST_NOCAPTURE", "1")],
+            environment: &[
+                ("SHIMAI_SCHEDULER_CASES", "5000"),
+                ("SHIMAI_IMPORT_LISTS", "1000"),
+                ("RUST_TEST_NOCAPTURE", "1"),
+            ],
         },
     },
     Step {
