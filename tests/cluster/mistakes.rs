@@ -110,6 +110,9 @@ fn resource_is_blocked_only_if_it_may_run_where_its_agent_is_missing() {
     assert!(cluster.lab.types(0, "resource enable web --wait").contains("web: Started on bravo"));
     fs::remove_file(cluster.agent(1)).expect("it was installed");
     cluster.lab.wait_to_read(0, "status", "the resource may still be running on this node");
+    cluster.lab.wait_to_read(0, "status", "WARNING: web: it is blocked on bravo");
+    cluster.lab.wait_to_read(0, "why web", "web: Started on bravo: it is blocked");
+    cluster.lab.wait_to_read(0, "why web", "next: shimai resource cleanup web");
     install(&cluster.agent(0), AGENT);
     cluster.lab.types(0, "resource cleanup web");
     cluster.fails("resource disable web --wait", "stop of web failed on bravo");

@@ -45,6 +45,10 @@ fn primary_with_a_full_state_directory_is_replaced_and_returns_with_its_store() 
     exhaust_until_failed(&lab, 0, 1);
     lab.wait_served_by(1);
     lab.wait_to_read(ARBITER, "quorum status", "alpha: MISSING");
+    for line in ["status", "why"] {
+        lab.wait_to_read(ARBITER, line, "alpha: it is not heard, and its vote is missing");
+    }
+    lab.wait_to_read(0, "status", "Health: NO QUORUM");
     directories.free(0);
     wait_for_votes(&lab, 3);
     assert_eq!(number_of(&lab, 0), 1, "the store was intact");

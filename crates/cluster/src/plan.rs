@@ -156,7 +156,7 @@ impl fmt::Display for Reason {
             Self::Leftover => f.write_str("it has left the configuration"),
             Self::Waits(other) => write!(f, "{other} has to come first, and cannot"),
             Self::NoQuorum => f.write_str("there is no quorum"),
-            Self::Blocked => f.write_str("it has failed, and waits for an operator"),
+            Self::Blocked => f.write_str("it is blocked after a failure, and waits for an operator"),
             Self::FailedForGood => f.write_str("it has failed, and its on-fail is stop"),
             Self::Unmanaged => f.write_str("it is not managed"),
             Self::MayRun(node) => {

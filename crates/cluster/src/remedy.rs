@@ -37,6 +37,23 @@ pub(super) fn remedy(
         });
     }
     // Something besides those commands is needed.
+    if let Some(volume) = volume.as_ref().filter(|_| is_new(status, service) && status.has_quorum)
+        && fates.iter().all(|fate| fate.after.nodes.is_empty())
+    {
+        // `primary --force` is refused until the volume runs somewhere.
+        let mut nodes = plan.nodes.iter().map(|(name, _)| name);
+        let start =
+            nodes.find_map(|node| advice::search((written, configuration), status, now, service, Goal::RunsOn(node)));
+        if let Some(commands) = start {
+            let commands = commands.split("    ").next().unwrap_or_default();
+            return Some(format!(
+                "{commands}    (then, on the node whose disk is to count: shimai primary --force {volume}; {LOSS})"
+            ));
+        }
+        if let Some(advice) = plan.nodes.iter().find_map(|(node, _)| advice::define(status, volume, node)) {
+            return Some(advice);
+        }
+    }
     let cleanup = || format!("shimai resource cleanup {service}    (after what made it fail is gone)");
     let mut records = status.nodes.values().filter_map(|node| node.history.get(service)).flatten();
     let has_failed = records.any(|record| matches!(record.code, code::NOT_INSTALLED | code::BAD_ARGUMENTS))
@@ -64,11 +81,17 @@ pub(super) fn remedy(
     })
 }
 
+/// Whether no copy of a volume has been declared up to date yet.
+fn is_new(status: &Status, service: &str) -> bool {
+    let key = format!("master-{service}");
+    !status.nodes.values().any(|node| node.attributes.contains_key(&key))
+}
+
 /// How a copy that counts comes into use; `None` if there is one on a node that could serve it.
 fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
     let key = format!("master-{service}");
     let force = format!("shimai primary --force {volume}");
-    if !status.nodes.values().any(|node| node.attributes.contains_key(&key)) {
+    if is_new(status, service) {
         return Some(format!("{force}    (once, on the node whose disk is to count; {LOSS})"));
     }
     let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != LACKING);

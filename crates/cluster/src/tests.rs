@@ -73,7 +73,7 @@ fn who_waits_for_somebody_that_cannot_start_is_told_so() {
 fn a_failed_stop_without_fencing_waits_for_an_operator() {
     let status = up(1, &record("web", "stop", 1)) + &up(2, &record("web", "monitor", 7));
     let text = plan(WEB, "", &status);
-    assert!(text.contains("web: Started on a (it has failed, and waits") && text.ends_with("none\n"), "{text}");
+    assert!(text.contains("web: Started on a (it is blocked") && text.ends_with("none\n"), "{text}");
 }
 
 #[test]

@@ -308,6 +308,9 @@ impl Manager {
 
     /// `node list`.
     fn node_list(&self) -> String {
+        if self.isolation().is_some() {
+            return self.status(&["nodes".to_owned()]);
+        }
         let ((state, configuration, plan), missing) = (self.plan(), self.missing());
         let table = words::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
         match *self.consensus.has_quorum().borrow() {

@@ -13,7 +13,7 @@ use super::plan::{Fate, Plan, Reason};
 use super::score::Score;
 use super::status::{Moment, Status};
 use super::words::{self, Command, Wish, draft};
-use super::{domain, effective, schedule};
+use super::{domain, effective, schedule, volume_definitions};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
 const CANDIDATES_MAX: usize = 48;
@@ -215,6 +215,9 @@ pub fn start_copy(
     if state.contains("offline") {
         return Some(format!("systemctl start shimaid    (on {node}; if it runs there, check the network)"));
     }
+    if let Some(advice) = define(status, resource, node) {
+        return Some(advice);
+    }
     if Goal::RunsOn(node).is_met(configuration, &plan, &service) {
         let is_running = fates_of(&plan, &service).any(|fate| fate.before.nodes.iter().any(|it| it == node));
         return (!is_running)
@@ -226,6 +229,12 @@ pub fn start_copy(
             format!("shimai status --full    (no command was found that starts {resource} on {node})")
         }),
     )
+}
+
+/// The advice for a node whose `.res` files do not define a resource; `None` if they do.
+pub(crate) fn define(status: &Status, resource: &str, node: &str) -> Option<String> {
+    let is_undefined = volume_definitions::undefined(&status.nodes.get(node)?.attributes).any(|it| it == resource);
+    is_undefined.then(|| format!("shimai lint    (on {node}, after defining {resource} in its .res files)"))
 }
 
 #[cfg(test)]

@@ -174,3 +174,22 @@ fn move_is_reported_as_done_only_if_the_service_has_arrived() {
     assert_eq!(settled(0), "web has moved, and is free again");
     assert_eq!(settled(1), "the move of web has failed: it runs on a; see `shimai why web`");
 }
+
+#[test]
+fn force_is_not_advised_first_for_a_new_volume_that_runs_nowhere() {
+    let new_volume = |obstacles: &[&str]| {
+        let mut sample = with(obstacles);
+        sample.state.grants = Default::default();
+        sample.report(Report::Cleanup { service: None, node: None });
+        sample
+    };
+    let text = why(&new_volume(&["node standby a", "node standby b"]), "data");
+    assert!(text.contains("next: shimai node unstandby a    (then, on the node"), "{text}");
+    let mut sample = new_volume(&[]);
+    for node in ["a", "b"] {
+        let (name, value) = volume_definitions::Definition::Missing(Vec::new()).attribute("data");
+        sample.report(Report::Attribute { node: node.into(), name, value });
+    }
+    let text = why(&sample, "data");
+    assert!(text.ends_with("next: shimai lint    (on a, after defining data in its .res files)"), "{text}");
+}

@@ -93,7 +93,8 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
         let state = cluster.nodes.iter().find(|it| it.name == member.name).map_or("", |it| &it.state);
         if !member.is_heard {
             let rule = "its vote is missing, and it takes nothing over";
-            found.push(finding(&member.name, "it is not heard", rule, status));
+            let fact = if member.is_voter { "it is not heard, and its vote is missing" } else { "it is not heard" };
+            found.push(finding(&member.name, fact, rule, status));
         } else if state == "offline" || state.starts_with("unclean") {
             let fact = format!("the node sends heartbeats, but is {state}");
             found.push(finding(&member.name, fact, "only an online node can take services over", status));

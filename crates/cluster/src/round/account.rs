@@ -80,6 +80,8 @@ impl Round<'_> {
                 _ => format!("it has failed there {failures} times, and may still run there"),
             });
         }
+        let cause = self.status.nodes.get(&name).and_then(|known| known.reasons.get(self[leaf].name()));
+        reasons.extend(cause.filter(|cause| failures > Score::ZERO && !cause.is_empty()).cloned());
         let mut line = format!("  {name}: {score}");
         if !reasons.is_empty() {
             let _ = write!(line, ": {}", reasons.join("; "));
