@@ -12,9 +12,10 @@ use clap::Args;
 
 use super::arguments::Common;
 use super::configuration::{load, node, served};
-use crate::cluster::words::foreign::Importer;
+use crate::cluster::words::foreign::{Imported, Importer};
 use crate::config::{Config, MemoryFiles, lint_foreign};
 use crate::io::files;
+use crate::manager::agents::Host;
 
 /// Exit code: something is not understood.
 const EXIT_CONFIGURATION: u8 = 10;
@@ -38,8 +39,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     let (mut importer, mut volumes, mut hosts, mut others) =
         (Importer::default(), String::new(), Vec::new(), Vec::new());
     for file in &options.files {
-        let text = String::from_utf8(files::read(file).with_context(|| format!("cannot read {file}"))?);
-        let text = text.with_context(|| format!("{file} is no text"))?;
+        let text = decode(file, files::read(file).with_context(|| format!("cannot read {file}"))?)?;
         if !is_drbds(file, &text) {
             others.push((file, text));
             continue;
@@ -60,7 +60,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
         lint_foreign(file, text, &hosts).iter().for_each(|lint| remark!("{lint}"));
         importer.read(file, text);
     }
-    let imported = importer.finish();
+    let imported = finish(importer)?;
     imported.remarks.iter().chain(&imported.left_out).for_each(|line| remark!("{line}"));
     if !imported.left_out.is_empty() && !options.partial {
         remark!("nothing was written; mend these, or give --partial to go without them");
@@ -82,11 +82,46 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     Ok(0)
 }
 
+/// Reads UTF-8, UTF-16 with a byte order mark, or else Windows-1252, which editors on Windows also write.
+fn decode(file: &str, bytes: Vec<u8>) -> anyhow::Result<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&bytes[2..].chunks_exact(2).map(|it| unit([it[0], it[1]])).collect::<Vec<_>>()).ok()
+    };
+    let text = match bytes[..] {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ if bytes.contains(&0) => None,
+        _ => Some(String::from_utf8(bytes).unwrap_or_else(|error| {
+            remark!("{file}: warning: the file is not UTF-8, and is read as Windows-1252");
+            error.into_bytes().into_iter().map(windows_1252).collect()
+        })),
+    };
+    text.with_context(|| format!("{file} is not a text file; save it as UTF-8"))
+}
+
+fn windows_1252(byte: u8) -> char {
+    let special: Vec<char> = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ".chars().collect();
+    usize::from(byte).checked_sub(0x80).and_then(|index| special.get(index).copied()).unwrap_or(char::from(byte))
+}
+
+/// Converts the files with the metadata of this machine's OCF agents, as pcs does.
+fn finish(importer: Importer) -> std::io::Result<Imported> {
+    let mut host = Host::default();
+    host.ocf_root = std::env::var_os("OCF_ROOT").map_or(host.ocf_root, PathBuf::from);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    Ok(importer.finish_with_agents(&host.installed(), &mut |agent| runtime.block_on(host.describe(agent)).ok()))
+}
+
 fn is_drbds(file: &str, text: &str) -> bool {
-    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
+    let first = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))
+        .unwrap_or_default();
     let is_statement =
         matches!(first.split([' ', '\t', '{']).next(), Some("resource" | "global" | "common" | "include"));
-    file.ends_with(".res") || is_statement && text.contains(';')
+    file.ends_with(".res") || is_statement && text.contains(';') && !text.contains("vrrp_instance")
 }
 
 fn name_devices(config: &Config, importer: &mut Importer) {

@@ -59,13 +59,13 @@ fn every_hazard_of_the_guides_is_named_by_its_code() {
 }
 
 #[test]
-fn the_web_cluster_comes_out_cured_and_with_its_device() {
+fn the_web_cluster_keeps_its_order_and_gets_its_device() {
     let (exit, remarks, text) = import("setup.txt web.txt", &resource());
     assert_eq!(exit, 0, "{remarks}");
     let text = text.unwrap();
     let members =
         text.lines().filter(|line| line.ends_with("--group WebGroup")).map(|line| line.split(' ').nth(3).unwrap());
-    assert_eq!(members.collect::<Vec<_>>(), ["WebFS-disk", "WebFS", "WebServer", "VirtualIP"]);
+    assert_eq!(members.collect::<Vec<_>>(), ["VirtualIP", "WebFS-disk", "WebFS", "WebServer"]);
     assert!(text.contains("WebData volume drbd_resource=webdata") && !text.contains("ignore"), "{text}");
 }
 
@@ -145,4 +145,23 @@ fn whatever_word_is_missing_the_result_loads() {
             loaded(&importer.finish().text);
         }
     }
+}
+
+#[test]
+fn pcs_commands_get_the_provider_and_timeouts_of_the_installed_agent() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let root = tempfile::tempdir().unwrap();
+    let (provider, input) = (root.path().join("resource.d/site"), root.path().join("input"));
+    fs::create_dir_all(&provider).unwrap();
+    let metadata = "<resource-agent name='db'><actions><action name='stop' timeout='7min'/></actions></resource-agent>";
+    fs::write(provider.join("db"), format!("#!/bin/sh\necho \"{metadata}\"\n")).unwrap();
+    fs::set_permissions(provider.join("db"), fs::Permissions::from_mode(0o755)).unwrap();
+    // As Notepad saves it: UTF-16 with a byte order mark.
+    let text = "\u{feff}pcs resource create shop db\r\n";
+    fs::write(&input, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_shimai"));
+    let output = command.env("OCF_ROOT", root.path()).arg("import").arg(input).output().unwrap();
+    let expected = "shimai resource create shop ocf:site:db op stop timeout=7min op monitor interval=1min\n";
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
 }

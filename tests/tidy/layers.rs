@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &["model", "io", "metadata", "wire", "config", "control", "replica", "engine", "cluster", "manager", "watch"],
     ),
     // Talks to the daemon over `control`, never to its insides. Of the engine it uses metadata of idle disks, and limits that it
-    // tells people; of the wire the names of algorithms; of the manager block devices, which need no daemon.
+    // tells people; of the wire the names of algorithms; of the manager block devices and the metadata of agents, which need no daemon.
     (
         "cli",
         &[
@@ -46,6 +46,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "engine::offline",
             "engine::PEERS_MAX",
             "manager::Device",
+            "manager::agents::Host",
             "watch",
         ],
     ),

@@ -121,8 +121,9 @@ pub(crate) fn write() -> Result<()> {
     ] {
         copy(target, &golden.join("cluster"), ending)?;
     }
-    for ending in ["conf", "txt"] {
+    for ending in ["conf", "txt", "crm"] {
         copy("cluster_words", &golden.join("guides"), ending)?;
+        copy("cluster_words", &golden.join("import"), ending)?;
     }
     put("address_frame", "unchanged", &[0; 128])?;
     put("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;

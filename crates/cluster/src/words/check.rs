@@ -144,7 +144,8 @@ fn check_operations(id: &str, primitive: &Primitive) -> Result<(), Fault> {
 
 fn references(configuration: &Configuration) -> Result<(), Fault> {
     let missing = |by: &str, what, name: &str| Err(Fault::Missing { by: by.to_owned(), what, name: name.to_owned() });
-    let has_service = |id: &str| find(&configuration.services, id).is_some();
+    let ids: BTreeSet<&str> = all(&configuration.services).into_iter().map(|service| service.id.as_str()).collect();
+    let has_service = |id: &str| ids.contains(id);
     let has_node = |name: &str| configuration.nodes.iter().any(|node| node.name == name);
     for location in &configuration.locations {
         if !has_service(&location.service) {

@@ -23,6 +23,8 @@ pub(super) struct Draft {
     pub(super) forced: BTreeSet<String>,
     /// What agents advise.
     pub(super) catalogue: Catalogue,
+    /// Whether fence devices may be grouped and cloned, as imported configurations do.
+    pub(super) nests_devices: bool,
 }
 
 /// What a service has in it.
@@ -44,12 +46,20 @@ fn parts_mut(service: &mut Service) -> &mut [Service] {
 
 /// All services, what is in one after it.
 pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
-    services.iter().flat_map(|service| std::iter::once(service).chain(all(parts(service)))).collect()
+    fn collect<'a>(services: &'a [Service], into: &mut Vec<&'a Service>) {
+        for service in services {
+            into.push(service);
+            collect(parts(service), into);
+        }
+    }
+    let mut found = Vec::with_capacity(services.len());
+    collect(services, &mut found);
+    found
 }
 
 /// The service of that name.
 pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    all(services).into_iter().find(|service| service.id == id)
+    services.iter().find_map(|service| if service.id == id { Some(service) } else { find(parts(service), id) })
 }
 
 /// The outermost service that it is in, itself if it is in none.
@@ -59,7 +69,8 @@ pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service>
 
 /// What it stands in directly.
 pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    all(services).into_iter().find(|service| parts(service).iter().any(|part| part.id == id))
+    let holds = |service: &Service| parts(service).iter().any(|part| part.id == id);
+    services.iter().find_map(|service| if holds(service) { Some(service) } else { parent(parts(service), id) })
 }
 
 /// The service of that name, to be changed.
@@ -115,6 +126,7 @@ impl Draft {
             reports: Vec::new(),
             forced: BTreeSet::new(),
             catalogue: Catalogue::new(),
+            nests_devices: false,
         }
     }
 
@@ -140,8 +152,8 @@ impl Draft {
 
     /// The service that a word names, to be changed.
     pub(super) fn service_mut(&mut self, word: Word<'_>) -> Result<&mut Service, WordError> {
-        let unknown = self.no_service(word);
-        find_mut(&mut self.configuration.services, word.text).ok_or(unknown)
+        self.service(word)?;
+        Ok(find_mut(&mut self.configuration.services, word.text).expect("it was just found"))
     }
 
     fn no_service(&self, word: Word<'_>) -> WordError {

@@ -121,6 +121,9 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
     let is_address =
         |member: &Service| matches!(&member.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)));
     let first = members.iter().position(is_address);
+    // The address must stay before a member that names it, such as a server that binds to it or a `portblock`.
+    let users = first.and_then(|first| (first..members.len()).find(|at| names_address(&members[*at], &members[first])));
+    let members = &members[..users.unwrap_or(members.len())];
     let last_other = members.iter().rposition(|member| !is_address(member));
     if let (Some(first), Some(last)) = (first, last_other)
         && first < last
@@ -136,6 +139,17 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
             format!("resource group add {group} {address} --after {last}"),
         ));
     }
+}
+
+/// Whether `user` is a `portblock`, or has the address of `holder` in a parameter.
+fn names_address(user: &Service, holder: &Service) -> bool {
+    let (ServiceKind::Primitive(user), ServiceKind::Primitive(holder)) = (&user.kind, &holder.kind) else {
+        return false;
+    };
+    let written = ["ip", "address", "ipv6addr"].into_iter().filter_map(|name| holder.parameters.get(name));
+    let mut addresses = written.filter_map(|value| value.split('/').next());
+    let is_named = |address: &str| user.parameters.values().any(|value| value.contains(address));
+    kind(user) == "portblock" || !ADDRESSES.contains(&kind(user)) && addresses.any(is_named)
 }
 
 /// A file system of many nodes on data that one node may write.

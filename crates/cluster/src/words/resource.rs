@@ -120,7 +120,7 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
     for (place, id) in ids.iter().enumerate() {
         let service = draft.service(*id)?;
         let ServiceKind::Primitive(primitive) = &service.kind else { return Err(id.unfit(Unfit::NotForGroups)) };
-        if primitive.is_device() {
+        if primitive.is_device() && !draft.nests_devices {
             return Err(id.unfit(Unfit::IsDevice));
         }
         if ids[..place].iter().any(|other| other.text == id.text)
@@ -197,7 +197,9 @@ fn into_clone(draft: &mut Draft, phrase: &mut Phrase<'_>, is_promotable: bool) -
     let service = draft.service(id)?;
     match &service.kind {
         ServiceKind::Clone(_) => return Err(id.unfit(Unfit::IsEverywhere)),
-        ServiceKind::Primitive(primitive) if primitive.is_device() => return Err(id.unfit(Unfit::IsDevice)),
+        ServiceKind::Primitive(primitive) if primitive.is_device() && !draft.nests_devices => {
+            return Err(id.unfit(Unfit::IsDevice));
+        }
         _ => {}
     }
     if let Some(outer) = parent(&draft.configuration.services, id.text) {

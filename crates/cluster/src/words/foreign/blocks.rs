@@ -1,31 +1,60 @@
-//! corosync.conf(5) and keepalived.conf(5): lines of words, in blocks with braces. Of the first we want the members, of the second the addresses.
+//! The syntax of corosync.conf(5) and keepalived.conf(5): lines of words, in blocks with braces.
 
-use super::{Step, Steps, command, membership};
+use super::keepalived;
+use super::step::{Member, Step, Steps, at, membership};
 
-/// Either has four at most.
+/// Either format has four levels at most.
 const DEPTH_MAX: usize = 16;
 
+/// The blocks by which the two formats are recognized.
+const KNOWN: [&str; 7] =
+    ["totem", "nodelist", "quorum", "vrrp_instance", "vrrp_sync_group", "vrrp_script", "virtual_server"];
+
+/// A line, with the lines in the braces after it.
 #[derive(Default)]
-struct Block<'a> {
-    line: usize,
-    words: Vec<&'a str>,
-    inner: Vec<Block<'a>>,
+pub(super) struct Block<'a> {
+    pub(super) line: usize,
+    pub(super) words: Vec<&'a str>,
+    pub(super) inner: Vec<Block<'a>>,
+}
+
+/// Splits a line into words and braces. A quoted string is one word, and `#` or `!` starts a comment.
+fn tokens(line: &str) -> Vec<&str> {
+    let (mut found, mut rest) = (Vec::new(), line.trim_start());
+    while !rest.is_empty() && !rest.starts_with(['#', '!']) {
+        let length = match rest.as_bytes()[0] {
+            b'{' | b'}' => 1,
+            quote @ (b'"' | b'\'') => {
+                rest.rfind(char::from(quote)).filter(|end| *end > 0).map_or(rest.len(), |end| end + 1)
+            }
+            _ if rest.starts_with("${") => rest.find(char::is_whitespace).unwrap_or(rest.len()),
+            _ => rest.find(|it: char| it.is_whitespace() || "{}#!".contains(it)).unwrap_or(rest.len()),
+        };
+        found.push(&rest[..length]);
+        rest = rest[length..].trim_start();
+    }
+    found
 }
 
 impl<'a> Block<'a> {
-    fn parse(text: &'a str) -> Result<Self, (usize, &'static str)> {
+    /// With `is_embedded`, the lines outside the known blocks are skipped.
+    fn parse(text: &'a str, is_embedded: bool) -> Result<Self, (usize, &'static str)> {
         let (mut outer, mut open) = (Vec::<Self>::new(), Self::default());
         for (line, text) in (1..).zip(text.lines()) {
-            for piece in text.split(['#', '!']).next().unwrap_or_default().split_inclusive(['{', '}']) {
-                let words: Vec<&str> = piece.trim_end_matches(['{', '}']).split_whitespace().collect();
+            if is_embedded && outer.is_empty() && !starts_block(text) {
+                continue;
+            }
+            for piece in tokens(text).split_inclusive(|token| ["{", "}"].contains(token)) {
+                let words: Vec<&str> =
+                    piece.iter().filter(|it| !["{", "}"].contains(it)).map(|it| it.trim_matches('"')).collect();
                 open.inner.extend((!words.is_empty()).then_some(Self { line, words, inner: Vec::new() }));
-                if piece.ends_with('{') {
+                if piece.ends_with(&["{"]) {
                     let named = open.inner.pop().filter(|_| outer.len() < DEPTH_MAX);
                     outer.push(std::mem::replace(
                         &mut open,
                         named.ok_or((line, "this block has no name, or lies too deep"))?,
                     ));
-                } else if piece.ends_with('}') {
+                } else if piece.ends_with(&["}"]) {
                     let closed = std::mem::replace(&mut open, outer.pop().ok_or((line, "this brace closes nothing"))?);
                     open.inner.push(closed);
                 }
@@ -34,80 +63,71 @@ impl<'a> Block<'a> {
         if outer.is_empty() { Ok(open) } else { Err((open.line, "this block has no end")) }
     }
 
-    fn name(&self) -> &'a str {
-        self.words[0].trim_end_matches(':')
+    pub(super) fn name(&self) -> &'a str {
+        self.words[0].split(':').next().unwrap_or_default()
     }
 
-    fn all(&self, name: &str) -> impl Iterator<Item = &Self> {
+    pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &Self> {
         self.inner.iter().filter(move |block| block.name() == name)
     }
 
-    fn value(&self, name: &str) -> Option<&'a str> {
-        self.all(name).next()?.words.get(1).copied()
+    /// The word after the name. corosync.conf needs no blank after its colon.
+    pub(super) fn argument(&self) -> Option<&'a str> {
+        self.words[0].split_once(':').map(|it| it.1).filter(|it| !it.is_empty()).or(self.words.get(1).copied())
+    }
+
+    pub(super) fn value(&self, name: &str) -> Option<&'a str> {
+        self.all(name).next()?.argument()
     }
 }
 
-pub(super) fn steps(text: &str) -> Steps {
-    let file = match Block::parse(text) {
+fn starts_block(line: &str) -> bool {
+    let tokens = tokens(line);
+    tokens.first().is_some_and(|first| KNOWN.contains(first)) && tokens.contains(&"{")
+}
+
+/// Whether the text has a block of corosync.conf or keepalived.conf.
+pub(super) fn is_present(text: &str) -> bool {
+    text.lines()
+        .any(|line| starts_block(line) || matches!(tokens(line)[..], ["totem" | "nodelist"] | ["vrrp_instance", _]))
+}
+
+/// With `is_embedded`, the blocks stand among commands and their output.
+pub(super) fn steps(text: &str, is_embedded: bool) -> Steps {
+    let file = match Block::parse(text, is_embedded) {
         Ok(file) => file,
         Err((line, why)) => return vec![(line, Step::LeftOut(why.into()))],
     };
-    let mut steps = Vec::new();
-    for block in &file.inner {
-        let of = |step| (block.line, step);
-        match block.name() {
-            "nodelist" => steps.extend(members(block, file.all("totem").find_map(|it| it.value("cluster_name")))),
-            "vrrp_instance" => steps.extend(instance(block).into_iter().map(of)),
-            "virtual_server" => {
-                steps.push(of(Step::Note("keepalived goes on balancing; its HTTP_GET can ask /health".into())))
-            }
-            name @ ("include" | "vrrp_sync_group") => {
-                steps.push(of(Step::LeftOut(format!("`{name}` is not followed"))))
-            }
-            _ => {}
-        }
-    }
+    let mut steps = corosync(&file);
+    steps.extend(keepalived::steps(&file));
     steps
 }
 
-fn members(list: &Block<'_>, cluster: Option<&str>) -> Steps {
-    let members = list.all("node").map(|node| {
-        let rings =
-            node.inner.iter().filter(|it| it.name().ends_with("_addr")).filter_map(|it| it.words.get(1).copied());
-        let name = node.value("name").or(node.value("ring0_addr")).unwrap_or_default();
-        (name, rings.collect(), node.value("quorum_votes").unwrap_or("1"))
-    });
-    membership(list.line, cluster.unwrap_or("NAME"), &members.collect::<Vec<_>>())
-}
-
-/// A group with a `vip` for each address.
-fn instance(block: &Block<'_>) -> Vec<Step> {
-    let (group, mut steps) = (block.words.get(1).copied().unwrap_or_default(), Vec::new());
-    let lists = block.inner.iter().filter(|it| it.name().starts_with("virtual_ipaddress"));
-    for (number, address) in (1..).zip(lists.flat_map(|list| &list.inner)) {
-        let after = |name: &str| address.words.iter().copied().skip_while(|word| *word != name).nth(1);
-        let label = after("label").and_then(|label| label.rsplit(':').next());
-        let interface = after("dev").or(block.value("interface"));
-        let pairs = [
-            ("address", Some(address.words[0])),
-            ("interface", interface),
-            ("label", label),
-            ("broadcast", after("brd")),
-        ];
-        let pairs = pairs.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
-        let words = [format!("{group}-{number}"), "vip".into()].into_iter().chain(pairs);
-        steps.push(command("resource create", words.chain(["--group".into(), group.into()])));
+fn corosync(file: &Block<'_>) -> Steps {
+    let cluster = file.all("totem").find_map(|it| it.value("cluster_name")).unwrap_or("NAME");
+    let mut steps = Steps::new();
+    for list in file.all("nodelist") {
+        let members = list.all("node").map(|node| Member {
+            name: node.value("name").or(node.value("ring0_addr")).unwrap_or_default(),
+            addresses: node
+                .inner
+                .iter()
+                .filter(|it| it.name().ends_with("_addr"))
+                .filter_map(Block::argument)
+                .collect(),
+            votes: node.value("quorum_votes").unwrap_or("1"),
+        });
+        steps.extend(at(list.line, membership(cluster, &members.collect::<Vec<_>>())));
     }
-    if block.inner.iter().any(|it| it.name().starts_with("notify") || it.name().starts_with("track_")) {
-        steps.push(Step::Note(format!(
-            "what the scripts of {group} start and watch: shimai resource create … --group {group}"
-        )));
+    // Corosync 1 lists only addresses, and with multicast nothing at all.
+    if let Some(totem) = file.all("totem").next().filter(|_| steps.is_empty()) {
+        let warning =
+            "corosync.conf has no nodelist: create the cluster with `shimai cluster init` and `shimai cluster join`";
+        steps.push((totem.line, Step::Warning(warning.into())));
     }
-    steps.extend(
-        block.all("virtual_routes").map(|_| Step::LeftOut("for virtual_routes take ocf:heartbeat:Route".into())),
-    );
-    steps.push(Step::Note(format!(
-        "for the priorities of {group}: shimai constraint location {group} prefers NODE=100"
-    )));
+    for device in file.all("quorum").flat_map(|quorum| quorum.all("device")) {
+        let warning = "for a quorum device, add a third member: shimai cluster join --arbiter";
+        steps.push((device.line, Step::Warning(warning.into())));
+    }
     steps
 }

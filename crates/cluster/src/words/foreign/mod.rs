@@ -1,221 +1,197 @@
-//! The configurations of other cluster managers, as one of ours.
+//! Converts the configurations of other cluster managers into shimai commands.
 //!
 //! ```text
-//! lines of pcs, crm · CIB · cluster.conf · corosync.conf · keepalived.conf ─▶ steps in our words ─▶ one configuration
-//!                                                       ─▶ its hazards ─▶ DRBD's agent becomes a volume ─▶ the commands that make it
+//! text ─▶ paste ─▶ transcript (pcs, crm, tools) · xml (cib, rgmanager) · blocks (corosync, keepalived) · heartbeat
+//!      ─▶ steps ─▶ builder ─▶ hazards ─▶ disks ─▶ the commands that create the configuration
 //! ```
 //!
-//! Invariants: every step passes what typed words pass; one that does not is named with its line, and changes nothing.
+//! Invariants: every step passes the checks of a typed command. A step that fails is reported with its line, and changes
+//! nothing. The members of a group keep their order.
 //!
-//! Not here: DRBD's own files, which are ours already, and hazards that single lines show (`config`).
+//! Not here: DRBD's own files, which need no conversion, and hazards that single lines show (`config`).
 
+mod agents;
 mod blocks;
+mod builder;
 mod cib;
 mod crm;
+mod disks;
+mod heartbeat;
+mod keepalived;
+mod lines;
+mod options;
+mod paste;
+mod pcs;
 mod rgmanager;
+mod shell;
+mod step;
 #[cfg(test)]
 mod tests;
+mod tools;
 mod transcript;
+mod xml;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use super::draft::{all, for_each_primitive, parent};
-use super::{Command, Wish, WordError, hazards, read, render};
-use crate::cib::Element;
+use super::draft::{all, for_each_primitive};
+use super::{hazards, render};
+use crate::agent::Metadata;
 use crate::configuration::{Configuration, ServiceKind};
-use crate::effective::volumes;
+use agents::Agents;
+use builder::{Builder, Placed};
+use step::{Step, Steps, command};
 
-/// Each is checked against all before it. More than the daemon takes in one `config load`.
+/// The most changes in one file. That is more than the daemon accepts in one `config load`.
 const STEPS_MAX: usize = 5000;
 
-/// Hazards whose cure needs no decision.
-const CURES: [(&str, Option<&str>); 2] =
-    [("UNSAFE-2NODE", Some("property unset no-quorum-policy")), ("VIP-FIRST", None)];
+/// The one hazard that import fixes, and how. The fix changes nothing while the cluster has quorum.
+const FIXED_HAZARD: (&str, &str) = ("UNSAFE-2NODE", "property unset no-quorum-policy");
 
-type Words = Vec<String>;
-
-/// What a part of a file comes to.
-#[derive(Debug)]
-enum Step {
-    /// For the configuration.
-    Command(Words),
-    /// What people have to know or do.
-    Note(String),
-    /// Why it has no counterpart.
-    LeftOut(String),
-}
-
-/// Each with its line; 0 where that is not known.
-type Steps = Vec<(usize, Step)>;
-
-/// Fixed words, and those that come from a file.
-fn command<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = T>) -> Step {
-    Step::Command(head.split(' ').map(str::to_owned).chain(rest.into_iter().map(Into::into)).collect())
-}
-
-/// Who the members are no configuration says: they are typed on each machine. `members`: name, addresses, votes.
-fn membership(line: usize, cluster: &str, members: &[(&str, Vec<&str>, &str)]) -> Steps {
-    let mut steps = Vec::new();
-    for (place, (name, addresses, votes)) in members.iter().enumerate() {
-        let verb = if place == 0 { format!("init {cluster}") } else { "join".into() };
-        let addresses = addresses.iter().filter(|it| it.parse::<core::net::IpAddr>().is_ok());
-        let addresses: String = addresses.flat_map(|address| [" --address ", address]).collect();
-        steps
-            .extend([command("node add", [*name]), Step::Note(format!("on {name}: shimai cluster {verb}{addresses}"))]);
-        steps.extend((*votes != "1").then(|| Step::Note(format!("then: shimai quorum votes {name} {votes}"))));
-    }
-    let third = "two members take over only with a power switch, or a third vote: shimai cluster join --arbiter";
-    steps.extend((members.len() == 2).then(|| Step::Note(third.into())));
-    steps.into_iter().map(|step| (line, step)).collect()
-}
-
-/// Takes files one after the other.
+/// Collects input files, and converts them together.
 #[derive(Debug, Default)]
 pub struct Importer {
-    configuration: Configuration,
-    /// `RESOURCE/VOLUME` by the path of its device.
-    devices: BTreeMap<String, String>,
-    notes: Vec<String>,
-    imported: Imported,
+    devices: disks::Devices,
+    /// The names of the files, without their directories.
+    files: BTreeSet<String>,
+    steps: Vec<Placed>,
+    remarks: Vec<String>,
 }
 
-/// What has come of them.
+/// The result of an import.
 #[derive(Debug, Default)]
 pub struct Imported {
-    /// For `config load`, with what is left to people as comments; empty if nothing was about a cluster.
+    /// Commands for `config load`, with notes and warnings as comments. Empty if no file configures a cluster.
     pub text: String,
-    /// Hazards by their codes, each with its cure.
+    /// Warnings, and hazards with the commands that fix them.
     pub remarks: Vec<String>,
-    /// What is not in the text, with file and line.
+    /// What is missing from `text`, with file and line.
     pub left_out: Vec<String>,
 }
 
 impl Importer {
-    /// Says which volume a file system on that device is on.
+    /// Declares that the device at `path` belongs to `volume`, written as `RESOURCE/NUMBER`.
     pub fn name_device(&mut self, path: String, volume: String) {
         self.devices.insert(path, volume);
     }
 
-    /// Adds what a file says.
+    /// Adds a file. Its format is detected from the text.
     pub fn read(&mut self, file: &str, text: &str) {
-        let mut steps = steps(text.trim_start_matches('\u{feff}'));
-        match steps.len() {
-            0 => self.imported.remarks.push(format!("{file}: nothing in it configures a cluster")),
-            1..=STEPS_MAX => {}
-            count => steps = vec![(0, Step::LeftOut(format!("{count} commands are more than {STEPS_MAX}")))],
+        let text = paste::clean(text);
+        for (device, volume) in disks::devices_in(&text) {
+            self.devices.entry(device).or_insert(volume);
         }
-        for (line, step) in steps {
-            self.take(&if line == 0 { file.to_owned() } else { format!("{file}:{line}") }, step);
+        self.files.insert(paste::program(file).to_owned());
+        let mut steps = steps(&text);
+        let count = steps.iter().filter(|(_, step)| step.is_change() && !matches!(step, Step::Remove(_))).count();
+        if count > STEPS_MAX {
+            steps = vec![(0, Step::LeftOut(format!("{count} commands are more than {STEPS_MAX}")))];
+        } else if count == 0 && !steps.iter().any(|(_, step)| matches!(step, Step::LeftOut(_))) {
+            self.remarks.push(format!("{file}: nothing in it configures a cluster"));
         }
+        let place = |line| if line == 0 { file.to_owned() } else { format!("{file}:{line}") };
+        self.steps.extend(steps.into_iter().map(|(line, step)| (place(line), step)));
     }
 
-    /// Ends it.
+    /// Converts the files without information about the installed agents.
     #[must_use]
-    pub fn finish(mut self) -> Imported {
-        for hazard in hazards(&self.configuration) {
-            let Some((_, cure)) = CURES.iter().find(|(id, _)| *id == hazard.id) else {
-                continue;
-            };
-            let cure = cure.unwrap_or(&hazard.cure);
-            self.imported.remarks.push(format!("{}: {}\n  cured by: shimai {cure}", hazard.id, hazard.sentence));
-            self.take(hazard.id, command(cure, [""; 0]));
-        }
-        // A cure may bring to light what the greater hazard had stood for.
-        self.imported.remarks.extend(hazards(&self.configuration).iter().map(ToString::to_string));
-        self.adopt_volumes();
-        let comments =
-            self.notes.iter().chain(&self.imported.left_out).map(|it| format!("# {}", it.replace(['\n', '\\'], " ")));
-        self.imported.text = comments.chain(render(&self.configuration)).map(|line| line + "\n").collect();
-        self.imported
+    pub fn finish(self) -> Imported {
+        self.finish_with_agents(&[], &mut |_| None)
     }
 
-    fn take(&mut self, place: &str, step: Step) {
-        let why = match step {
-            Step::Command(words) => self.follow(&words).err().map(|error| error.to_string()),
-            Step::Note(note) => return self.notes.push(note),
-            Step::LeftOut(why) => Some(why),
+    /// Converts the files. `installed` lists the OCF agents as `ocf:PROVIDER:TYPE`, and `describe` returns the metadata
+    /// of one of them. pcs takes the provider of an agent and the default timeouts from there.
+    #[must_use]
+    pub fn finish_with_agents(
+        self,
+        installed: &[String],
+        describe: &mut dyn FnMut(&str) -> Option<Metadata>,
+    ) -> Imported {
+        let Self { devices, files, mut steps, mut remarks } = self;
+        steps.retain(|(_, step)| !matches!(step, Step::Include(file) if files.contains(paste::program(file))));
+        // An operation stores its timeout, so the default must be known before the first resource.
+        let is_default = |words: &[String]| words.iter().take(3).eq(["resource", "op", "defaults"]);
+        steps.sort_by_key(|(_, step)| !matches!(step, Step::Command(words) if is_default(words)));
+        let mut builder = Builder::new(Agents::new(installed, describe));
+        builder.run(&steps);
+        let (id, fix) = FIXED_HAZARD;
+        if let Some(hazard) = hazards(builder.configuration()).into_iter().find(|hazard| hazard.id == id) {
+            remarks.push(format!("{id}: {}\n  cured by: shimai {fix}", hazard.sentence));
+            builder.run(&[(id.into(), command(fix, [""; 0]))]);
+        }
+        remarks.extend(hazards(builder.configuration()).iter().map(ToString::to_string));
+        convert_fence_actions(builder.configuration_mut());
+        disks::adopt(&mut builder, &devices);
+        check_agents(&mut builder);
+        report(&builder, remarks)
+    }
+}
+
+fn report(builder: &Builder<'_>, mut remarks: Vec<String>) -> Imported {
+    let (mut comments, mut left_out, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (place, message) in &builder.messages {
+        let (text, list) = match message {
+            Step::Warning(warning) => (format!("{place}: warning: {warning}"), Some(&mut remarks)),
+            Step::LeftOut(why) => (format!("{place}: LEFT-OUT: {why}"), Some(&mut left_out)),
+            Step::Note(note) => (note.clone(), None),
+            _ => continue,
         };
-        self.imported.left_out.extend(why.map(|why| format!("{place}: LEFT-OUT: {why}")));
-    }
-
-    /// A list of commands names its nodes by the way.
-    fn follow(&mut self, words: &[String]) -> Result<(), WordError> {
-        let mut next = self.configuration.clone();
-        loop {
-            match read(&next, words) {
-                Ok(Command::Edit(change)) => self.configuration = change.configuration,
-                Ok(Command::Wish(Wish::Leave { .. })) => {
-                    self.notes.push(format!("when it runs: shimai {}", words.join(" ")));
-                }
-                Ok(Command::Wish(_) | Command::Show(_)) => {}
-                Err(WordError::Unknown { what: "node", word, .. })
-                    if next.nodes.iter().all(|node| node.name != word) =>
-                {
-                    next = super::edit(&next, &["node".into(), "add".into(), word.clone()])?.configuration;
-                    if next.nodes.iter().any(|node| node.name == word) {
-                        continue;
-                    }
-                }
-                Err(error) => return Err(error),
-            }
-            return Ok(());
+        if seen.insert(text.clone()) {
+            comments.push(format!("# {}", text.replace(['\n', '\\'], " ")));
+            list.into_iter().for_each(|list| list.push(text.clone()));
         }
     }
-
-    /// Under our manager a volume is built in, and its device is a service of its own.
-    fn adopt_volumes(&mut self) {
-        for_each_primitive(&mut self.configuration.services, &mut |primitive| {
-            if ["ocf:linbit:drbd", "ocf:shimai:volume"].contains(&primitive.agent.as_str())
-                && primitive.template.is_none()
-            {
-                primitive.agent = "volume".into();
-                primitive.parameters.retain(|name, _| name == "drbd_resource");
-            }
-        });
-        let services = self.configuration.services.clone();
-        for service in all(&services) {
-            let ServiceKind::Primitive(primitive) = &service.kind else { continue };
-            let is_user = |device: &&String| device.starts_with("/dev/drbd") && primitive.agent != "disk";
-            let Some(device) = primitive.parameters.get("device").filter(is_user) else { continue };
-            let steps = self.disk_for(&service.id, device).unwrap_or_else(|why| vec![Step::LeftOut(why)]);
-            steps.into_iter().for_each(|step| self.take(&service.id, step));
-        }
+    let commands = render(builder.configuration());
+    if commands.is_empty() && left_out.is_empty() {
+        remarks.extend((!comments.is_empty()).then(|| "the imported configuration is empty".to_owned()));
     }
+    Imported { text: comments.into_iter().chain(commands).map(|line| line + "\n").collect(), remarks, left_out }
+}
 
-    fn disk_for(&self, user: &str, device: &str) -> Result<Vec<Step>, String> {
-        let volume = self.devices.get(device).map(String::as_str).or(device.strip_prefix("/dev/drbd/by-res/"));
-        let volume = volume.ok_or_else(|| format!("nothing makes {device}: give the .res file that has it, too"))?;
-        let resource = volume.split('/').next().unwrap_or(volume);
-        let holder = volumes(&self.configuration).into_iter().find(|(_, it)| it == resource).map(|(holder, _)| holder);
-        let holder =
-            holder.ok_or_else(|| format!("nothing makes {device}: no service runs the resource {resource}"))?;
-        let disk = format!("{user}-disk");
-        let create = |place: &[&str]| {
-            let what = [&disk, "disk", &format!("volume={volume}"), &format!("device={device}")];
-            command("resource create", [&what[..], place].concat())
-        };
-        match parent(&self.configuration.services, user).map(|it| (&it.id, &it.kind)) {
-            Some((group, ServiceKind::Group(_))) => Ok(vec![create(&["--group", group, "--before", user])]),
-            Some(_) => Err(format!("nothing makes {device} on several nodes: a volume is served by one")),
-            None => Ok(vec![
-                create(&["--with", &holder]),
-                command("constraint colocation add", [user, "with", &disk]),
-                command("constraint order", [&disk, "then", user]),
-            ]),
+/// Pacemaker reads a fence device's `action=off` as `pcmk_reboot_action=off`. shimai accepts only the latter.
+fn convert_fence_actions(configuration: &mut Configuration) {
+    for_each_primitive(&mut configuration.services, &mut |primitive| {
+        if primitive.is_device()
+            && let Some(action) = primitive.parameters.remove("action").filter(|it| !it.is_empty() && it != "reboot")
+        {
+            primitive.parameters.entry("pcmk_reboot_action".into()).or_insert(action);
         }
+    });
+}
+
+/// Warns about the agents and parameters that `config load` would refuse on this machine.
+fn check_agents(builder: &mut Builder<'_>) {
+    let configuration = builder.configuration().written_out();
+    for service in all(&configuration.services) {
+        let ServiceKind::Primitive(primitive) = &service.kind else { continue };
+        let faults = builder.agents.metadata(&primitive.agent).map(|it| it.judge(&primitive.parameters));
+        let mut faults: Vec<String> = faults.iter().flatten().map(ToString::to_string).collect();
+        faults.extend(
+            builder.agents.is_missing(&primitive.agent).then(|| format!("{} is not installed", primitive.agent)),
+        );
+        let warning = |fault| Step::Warning(format!("`config load` will need --force: {fault}"));
+        builder.messages.extend(faults.into_iter().map(|fault| (service.id.clone(), warning(fault))));
     }
 }
 
 fn steps(text: &str) -> Steps {
-    let begins = |word: &str| text.lines().any(|line| line.trim_start().starts_with(word));
-    if text.trim_start().starts_with('<') {
-        return match Element::parse(text) {
-            Ok(root) if root.name == "cluster" => rgmanager::steps(&root),
-            _ => cib::steps(text),
-        };
+    let is_markup = ["<pre", "<code", "<p>", "<div"].iter().any(|tag| text.trim_start().starts_with(tag));
+    if text.trim_start().starts_with('<') && !is_markup {
+        return xml::steps(text);
     }
-    if begins("totem") || begins("nodelist") || begins("vrrp_instance") {
-        return blocks::steps(text);
+    if heartbeat::is_haresources(text) {
+        return heartbeat::steps(text);
     }
-    transcript::steps(text)
+    let mut steps = transcript::steps(text);
+    let has_commands = steps.iter().any(|(_, step)| step.is_change());
+    if blocks::is_present(text) {
+        let has_prompts = text.lines().any(|line| paste::after_prompt(line).is_some() || line.starts_with("```"));
+        let commands = std::mem::replace(&mut steps, blocks::steps(text, has_commands || has_prompts));
+        steps.extend(commands.into_iter().filter(|_| has_commands || has_prompts));
+    }
+    match xml::embedded(text) {
+        Some(document) if !has_commands => steps.extend(xml::steps(&document)),
+        Some(_) => steps.push((0, Step::Warning("only the commands are imported, not the XML between them".into()))),
+        None => {}
+    }
+    steps
 }

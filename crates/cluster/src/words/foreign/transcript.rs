@@ -1,88 +1,492 @@
-//! Scripts, and what people have copied from their terminals: lines of `pcs` and `crm` among prompts, output and other programs.
+//! Interprets scripts and terminal transcripts: variables, loops over fixed lists, functions and here-documents.
+//!
+//! No command is executed, so the result of a condition is not known. A change that depends on one is left out, unless
+//! the condition only selects the host or tests whether the change was already made.
 
-use super::super::text::commands;
-use super::{Step, Steps, crm, membership};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-/// What `pcs` does that says nothing about the configuration.
-const ERRANDS: [&str; 6] = ["cluster", "host", "config", "status", "pcsd", "client"];
+use super::lines::{self, Document, Entry, Kind};
+use super::paste::{self, PROGRAMS, program};
+use super::shell::{self, Operator, Statement, Variables};
+use super::step::{Origin, Step, Steps, Words, at, unknown_value};
+use super::{crm, pcs, tools};
 
-const PROGRAMS: [&str; 3] = ["pcs", "crm", "shimai"];
-/// After these, what a script does depends on where it runs.
-const BRANCHES: [&str; 6] = ["if", "case", "for", "while", "until", "function"];
-const NO_SHELL: &str = "no shell is run here: write plain commands, one in a line, with their values";
+/// Limits for nested blocks and calls, and for the statements that loops and functions expand to.
+const DEPTH_MAX: usize = 24;
+const STATEMENTS_MAX: usize = 200_000;
+
+/// Programs that run their arguments as a command.
+const WRAPPERS: [&str; 13] =
+    ["sudo", "env", "time", "exec", "nohup", "command", "timeout", "eval", "docker", "podman", "lxc", "RUN", "!"];
+
+/// Programs that run a string or their standard input as a script.
+const SHELLS: [&str; 6] = ["ssh", "sh", "bash", "su", "vagrant", "pdsh"];
 
 pub(super) fn steps(text: &str) -> Steps {
-    // Then what has no program in front of it is what `crm configure show` prints.
-    let is_crm = text.lines().any(|line| line.starts_with("crm(") || line.trim_start().starts_with("primitive "));
-    let (mut steps, mut lines) = (Vec::new(), (1..).zip(text.lines()));
-    while let Some((number, line)) = lines.next() {
-        let mut whole = without_prompt(line).to_owned();
-        while whole.ends_with('\\') {
-            whole.pop();
-            whole.push_str(lines.next().map_or("", |(_, more)| more.trim_end()));
-        }
-        steps.extend(of_line(number, &whole, is_crm).unwrap_or_else(|why| vec![(number, Step::LeftOut(why))]));
+    let mut interpreter = Interpreter::default();
+    interpreter.text(&paste::without_markup(text), 0, text.trim_start().starts_with("#!"));
+    let Interpreter { mut steps, pcs, statements, .. } = interpreter;
+    steps.extend(pcs.finish());
+    if statements > STATEMENTS_MAX {
+        steps = vec![(0, Step::LeftOut(format!("the script runs more than {STATEMENTS_MAX} commands")))];
     }
-    steps
+    crm::definitions_first(steps)
 }
 
-fn of_line(number: usize, line: &str, is_crm: bool) -> Result<Steps, String> {
-    let typed = || line.split_whitespace().take_while(|it| !it.starts_with('#'));
-    let names = || typed().filter(|it| *it != "sudo" && !it.starts_with('-')).filter_map(|it| it.rsplit('/').next());
-    let program = names().next().unwrap_or_default();
-    if PROGRAMS.contains(&program) {
-        let is_shells = |part: &str| part.contains(['$', '`']) || part.contains("; ") || part.contains("&&");
-        if typed().collect::<Vec<_>>().join(" ").split('\'').step_by(2).any(is_shells) {
-            return Err(NO_SHELL.into());
-        }
-    } else if !is_crm {
-        let hides_one =
-            (program == "ssh" || line.contains([';', '&', '|', '='])) && names().any(|it| PROGRAMS.contains(&it));
-        let branches = BRANCHES.contains(&program) || program.ends_with("()");
-        return if hides_one || branches { Err(NO_SHELL.into()) } else { Ok(Vec::new()) };
-    }
-    let line = line.split_once(program).filter(|_| PROGRAMS.contains(&program)).map_or(line, |(_, rest)| rest);
-    // In a rule these are no comments.
-    let line = ["uname", "id", "kind", "site-name", "cluster-name", "is_dc"]
-        .iter()
-        .fold(line.replace("\t#", " #"), |line, name| line.replace(&format!(" #{name} "), &format!(" \\#{name} ")));
-    let found = commands(&line).map_err(|error| error.source.to_string())?;
-    let words = found.iter().flat_map(|(_, words)| words).map(String::as_str);
-    let words: Vec<&str> = words.take_while(|it| !it.starts_with(['|', '>'])).collect();
-    let steps = match (program, &words[..]) {
-        ("pcs" | "shimai", ["-f", _, rest @ ..] | rest) => return Ok(of_pcs(number, rest)),
-        ("crm", all) => crm::typed(all),
-        (_, all) => crm::configure(all),
-    };
-    Ok(steps.into_iter().map(|step| (number, step)).collect())
+#[derive(Default)]
+struct Interpreter {
+    steps: Steps,
+    variables: Variables,
+    /// The text of files that the script writes, by name without directory.
+    files: BTreeMap<String, String>,
+    pcs: pcs::Session,
+    depth: usize,
+    statements: usize,
 }
 
-/// A `#` alone begins a comment: what a script has put aside must not come back.
-fn without_prompt(line: &str) -> &str {
-    let line = line.trim();
-    let is_prompt =
-        |it: &str| it.starts_with('[') && it.ends_with(']') || it.contains(['@', '(']) && !it.contains([' ', '#']);
-    let after = ["# ", "$ "].iter().find_map(|end| line.split_once(end).filter(|(prompt, _)| is_prompt(prompt)));
-    line.strip_prefix("$ ").or(after.map(|(_, rest)| rest)).unwrap_or(line)
+/// The commands of one text, and its block structure.
+struct Script {
+    entries: Vec<Entry>,
+    /// For the first entry of each block, the entry that closes it.
+    ends: BTreeMap<usize, usize>,
+    functions: BTreeMap<String, Range<usize>>,
+    /// Added to line numbers in a text that is part of another.
+    offset: usize,
+    is_script: bool,
 }
 
-fn of_pcs(line: usize, words: &[&str]) -> Steps {
-    match words {
-        ["cluster", "setup", rest @ ..] => {
-            let (mut names, mut members) =
-                (rest.iter().filter(|it| !it.starts_with("--")), Vec::<(&str, Vec<&str>, &str)>::new());
-            let cluster = names.next().unwrap_or(&"NAME");
-            for word in names.take_while(|it| !["transport", "totem", "quorum"].contains(it)) {
-                match (word.strip_prefix("addr="), members.last_mut()) {
-                    (Some(address), Some((_, addresses, _))) => addresses.push(address),
-                    _ => members.push((word.split(',').next().unwrap_or(word), word.split(',').collect(), "1")),
+impl Script {
+    fn new(entries: Vec<Entry>, offset: usize, is_script: bool) -> Self {
+        let mut script = Self { entries, ends: BTreeMap::new(), functions: BTreeMap::new(), offset, is_script };
+        // `if` or `for` opens a block only once `then` or `do` follows; prose has these words too.
+        let (mut open, mut pending) = (Vec::<(usize, &str)>::new(), None);
+        for index in 0..script.entries.len() {
+            let words = script.words(index);
+            match words.first().map_or("", String::as_str) {
+                "if" => pending = Some((index, "fi")),
+                "for" | "while" | "until" => pending = Some((index, "done")),
+                "then" | "do" => open.extend(pending.take()),
+                "case" if words.get(2).is_some_and(|word| word == "in") => open.push((index, "esac")),
+                "{" if index > 0 && function_name(script.words(index - 1)).is_some() => {}
+                _ if function_name(words).is_some() => open.push((index, "}")),
+                "{" => open.push((index, "}")),
+                word => {
+                    if let Some((start, _)) = open.pop_if(|(_, closer)| *closer == word) {
+                        let name = function_name(script.words(start)).map(str::to_owned);
+                        script.functions.extend(name.map(|name| (name, start + 1..index)));
+                        script.ends.insert(start, index);
+                    }
                 }
             }
-            membership(line, cluster, &members)
         }
-        ["cluster", "standby" | "unstandby", ..] => vec![(line, super::command("node", words[1..].iter().copied()))],
-        ["cluster", "node", ..] => vec![(line, Step::LeftOut("members come by `shimai cluster join`".into()))],
-        [first, rest @ ..] if !ERRANDS.contains(first) => vec![(line, super::command(first, rest.iter().copied()))],
-        _ => Vec::new(),
+        script
+    }
+
+    fn words(&self, index: usize) -> &[String] {
+        match &self.entries[index].kind {
+            Kind::Shell(statement, _) => &statement.words,
+            _ => &[],
+        }
+    }
+
+    fn line(&self, index: usize) -> usize {
+        self.entries[index].line + self.offset
+    }
+
+    /// The entries in the range that are one of these keywords, and are not inside a nested block.
+    fn keywords(&self, range: Range<usize>, wanted: &[&str]) -> Vec<usize> {
+        let (mut found, mut index) = (Vec::new(), range.start);
+        while index < range.end {
+            found
+                .extend(self.words(index).first().is_some_and(|word| wanted.contains(&word.as_str())).then_some(index));
+            index = self.ends.get(&index).unwrap_or(&index) + 1;
+        }
+        found
+    }
+
+    /// Whether a condition only selects the host, or queries the cluster.
+    fn is_guard(&self, condition: Range<usize>) -> bool {
+        let marks = ["hostname", "HOSTNAME", "uname", "pcs", "crm", "cibadmin"];
+        condition.flat_map(|index| self.words(index)).any(|word| marks.iter().any(|mark| word.contains(mark)))
+    }
+}
+
+fn function_name(words: &[String]) -> Option<&str> {
+    let words: Vec<&str> = words.iter().take(5).map(String::as_str).collect();
+    let name = match words[..] {
+        ["function", name] | ["function", name, "{" | "()"] | ["function", name, "()", "{"] => name,
+        [name, "()" | "(){"] | [name, "()", "{", ..] => name,
+        [name] | [name, "{", ..] if name.ends_with("()") || name.ends_with("(){") => name,
+        _ => return None,
+    };
+    Some(name.trim_end_matches(['(', ')', '{']))
+}
+
+fn unknown_condition() -> Step {
+    Step::LeftOut(
+        "this condition or loop cannot be evaluated, because no shell is run; keep only the commands that apply".into(),
+    )
+}
+
+impl Interpreter {
+    fn text(&mut self, text: &str, offset: usize, is_script: bool) {
+        let (entries, warnings) = lines::entries(text, is_script);
+        self.steps.extend(warnings);
+        let script = Script::new(entries, offset, is_script);
+        self.run(&script, 0..script.entries.len());
+        let used: BTreeSet<&String> = (0..script.entries.len())
+            .filter(|index| function_name(script.words(*index)).is_none())
+            .flat_map(|index| script.words(index))
+            .collect();
+        for (name, body) in script.functions.iter().filter(|(name, _)| !used.contains(name)) {
+            if !self.branch(&script, body.clone()).is_empty() {
+                let why = format!("the function {name} is never called; add the call, or delete the function");
+                self.steps.push((script.line(body.start - 1), Step::LeftOut(why)));
+            }
+        }
+    }
+
+    fn run(&mut self, script: &Script, range: Range<usize>) {
+        if self.depth >= DEPTH_MAX {
+            return self.steps.push((script.offset, unknown_condition()));
+        }
+        self.depth += 1;
+        let (mut index, mut chain) = (range.start, range.start);
+        while index < range.end && self.statements <= STATEMENTS_MAX {
+            self.statements += 1;
+            let end = script.ends.get(&index).copied().unwrap_or(index);
+            let operator = match &script.entries[index].kind {
+                Kind::Shell(statement, _) => statement.operator,
+                _ => Operator::Sequence,
+            };
+            chain = if operator == Operator::Sequence { index } else { chain };
+            let is_test =
+                ["[", "[[", "test", "grep"].iter().any(|it| script.words(chain).first().is_some_and(|word| word == it));
+            if operator == Operator::Or || operator == Operator::And && is_test {
+                let variables = self.variables.clone();
+                let steps = self.collect(|this| this.entry(script, index, end));
+                self.variables.retain(|name, value| variables.get(name) == Some(value));
+                self.conditional(
+                    script.line(index),
+                    vec![steps],
+                    script.is_guard(chain.max(index.saturating_sub(8))..index),
+                );
+            } else if script.is_script
+                && self.depth == 1
+                && operator == Operator::Sequence
+                && script.words(index).first().is_some_and(|it| it == "exit")
+            {
+                if !self.branch(script, index + 1..range.end).is_empty() {
+                    let warning = "the script exits here, so the commands below are not imported";
+                    self.steps.push((script.line(index), Step::Warning(warning.into())));
+                }
+                break;
+            } else {
+                self.entry(script, index, end);
+            }
+            index = end + 1;
+        }
+        self.depth -= 1;
+    }
+
+    fn collect(&mut self, run: impl FnOnce(&mut Self)) -> Steps {
+        let start = self.steps.len();
+        run(self);
+        self.steps.split_off(start)
+    }
+
+    /// Returns the steps of commands that may or may not run. The variables that they change become unknown.
+    fn branch(&mut self, script: &Script, range: Range<usize>) -> Steps {
+        let variables = self.variables.clone();
+        let steps = self.collect(|this| this.run(script, range));
+        self.variables.retain(|name, value| variables.get(name) == Some(value));
+        steps
+    }
+
+    /// Keeps the first branch that has steps, so that `--partial` drops only the condition.
+    fn conditional(&mut self, line: usize, mut branches: Vec<Steps>, is_guard: bool) {
+        branches.retain(|steps| !steps.is_empty());
+        let Some(first) = branches.first() else { return };
+        let removes = first.iter().any(|(_, step)| matches!(step, Step::Remove(_)));
+        if is_guard && branches.len() == 1 && !removes {
+            let warning = "this condition is not evaluated; the commands that depend on it are imported";
+            self.steps.push((line, Step::Warning(warning.into())));
+        } else {
+            self.steps.push((line, unknown_condition()));
+        }
+        self.steps.extend(branches.swap_remove(0).into_iter().filter(|(_, step)| !matches!(step, Step::Remove(_))));
+    }
+
+    fn entry(&mut self, script: &Script, index: usize, end: usize) {
+        if end > index {
+            return self.block(script, index, end);
+        }
+        let (entry, line) = (&script.entries[index], script.line(index));
+        let steps = self.collect(|this| match &entry.kind {
+            Kind::Shell(statement, _) => this.statement(script, index, statement),
+            Kind::Typed(level, text) => this.steps.extend(at(line, crm::Session::at(level, Origin::Crm).line(text))),
+            Kind::Listed(text) => this.steps.extend(at(line, crm::Session::at("", Origin::Listing).line(text))),
+            Kind::Unclosed(text, quote) if paste::is_cluster_command(text) => {
+                this.steps.push((line, Step::LeftOut(format!("the quote {quote} has no end"))));
+            }
+            Kind::Unclosed(text, _) => this.mention(line, text),
+        });
+        if entry.has_failed && steps.iter().any(|(_, step)| !matches!(step, Step::Warning(_))) {
+            let warning = "the next line shows that this command failed, so it is not imported";
+            return self.steps.push((line, Step::Warning(warning.into())));
+        }
+        self.steps.extend(steps);
+    }
+
+    fn block(&mut self, script: &Script, start: usize, end: usize) {
+        let (words, line) = (script.words(start), script.line(start));
+        let marks = script.keywords(start + 1..end, &["then", "do", "elif", "else"]);
+        let body = marks.first().map_or(start, |mark| *mark);
+        let list =
+            words.get(2).filter(|word| words[0] == "for" && *word == "in").and_then(|_| self.expand(&words[3..]).ok());
+        match (words[0].as_str(), list) {
+            ("{", _) => self.run(script, start + 1..end),
+            (_, Some(list)) if !list.iter().any(|word| word.contains(['*', '?'])) => {
+                for value in list {
+                    self.statements += 1;
+                    self.variables.insert(words[1].clone(), value);
+                    self.run(script, body + 1..end);
+                }
+            }
+            ("if" | "for" | "while" | "until" | "case", _) => {
+                words.get(1).filter(|_| words[0] == "for").and_then(|name| self.variables.remove(name));
+                self.run(script, start + 1..body);
+                let ends = marks.iter().skip(1).copied().chain([end]);
+                let starts = [body].into_iter().chain(marks.iter().skip(1).copied());
+                let branches = starts.zip(ends).map(|(from, to)| self.branch(script, from + 1..to)).collect();
+                self.conditional(line, branches, script.is_guard(start..body));
+            }
+            // A function runs where it is called.
+            _ => {}
+        }
+    }
+
+    fn expand(&self, words: &[String]) -> Result<Words, String> {
+        Ok(words.iter().map(|word| shell::expand(word, &self.variables)).collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// Applies assignments. Returns false if the words are something else.
+    fn assign(&mut self, words: &[String]) -> bool {
+        let first = words[0].as_str();
+        if ["read", "unset"].contains(&first) {
+            words.iter().for_each(|name| drop(self.variables.remove(name)));
+            return true;
+        }
+        if let ("set", Some(Ok(arguments))) =
+            (first, words.get(1).filter(|it| *it == "--").map(|_| self.expand(&words[1..])))
+        {
+            self.set_arguments(&arguments);
+            return true;
+        }
+        let declares = ["export", "readonly", "local", "declare", "typeset"].contains(&first);
+        if let Some((name, _)) = first.split_once("+=") {
+            self.variables.remove(name);
+        }
+        if !declares && !words.iter().all(|word| shell::assignment(word).is_some()) {
+            return false;
+        }
+        for (name, value) in words.iter().filter_map(|word| shell::assignment(word)) {
+            match shell::value(value, &self.variables) {
+                Some(value) => self.variables.insert(name.to_owned(), value),
+                None => self.variables.remove(name),
+            };
+        }
+        true
+    }
+
+    fn statement(&mut self, script: &Script, index: usize, statement: &Statement) {
+        let line = script.line(index);
+        let mut raw = statement.words.clone();
+        // Parentheses of a subshell, or the pattern of a `case` branch.
+        if raw.len() > 1 && raw[0].ends_with(')') && !raw[0].contains('(') {
+            raw.remove(0);
+        }
+        raw[0] = raw[0].trim_start_matches('(').to_owned();
+        let text = raw.join(" ");
+        if let Some(last) = raw.last_mut().filter(|_| text.ends_with(')') && !text.contains('(')) {
+            last.pop();
+        }
+        if self.assign(&raw) {
+            return self.mention(line, text.split_once("$(").map_or("", |(_, inner)| inner));
+        }
+        // A word with an unknown value stays as it is written. That matters only in a command that changes something.
+        let mut unknown = None;
+        let mut expand = |word: &String| {
+            shell::expand(word, &self.variables).unwrap_or_else(|part| {
+                unknown.get_or_insert(part);
+                vec![shell::unquoted(word)]
+            })
+        };
+        let first = raw.iter().position(|word| shell::assignment(word).is_none()).unwrap_or_default();
+        let words: Words = raw[first..].iter().flat_map(&mut expand).collect();
+        let Some(name) = words.first().map(|word| program(word)) else { return };
+        if let Some(body) = script.functions.get(name) {
+            return self.call(script, body.clone(), &words, unknown.is_none());
+        }
+        let is_wrapper = WRAPPERS.contains(&name) || SHELLS.contains(&name);
+        let start = words.iter().position(|word| PROGRAMS.contains(&program(word))).filter(|at| *at == 0 || is_wrapper);
+        let input = self.input(script, index);
+        let steps = self.collect(|this| match start {
+            Some(start) => this.cluster_command(line, &words[start..], statement, input),
+            None => this.other_command(script, index, &words, input),
+        });
+        match unknown.filter(|_| start.is_some() && steps.iter().any(|(_, step)| !matches!(step, Step::Warning(_)))) {
+            Some(part) => self.steps.push((line, unknown_value(&part))),
+            None => self.steps.extend(steps),
+        }
+    }
+
+    /// Sets `$1` and the others. The first word is `$0`.
+    fn set_arguments(&mut self, words: &[String]) {
+        self.variables.extend(words.iter().enumerate().map(|(place, word)| (place.to_string(), word.clone())));
+        self.variables.extend(["@", "*"].map(|name| (name.to_owned(), words[1..].join(" "))));
+    }
+
+    fn call(&mut self, script: &Script, body: Range<usize>, words: &[String], are_known: bool) {
+        let is_argument =
+            |name: &String| name.starts_with(|first: char| first.is_ascii_digit() || "@*".contains(first));
+        let outer: Variables =
+            self.variables.iter().filter(|it| is_argument(it.0)).map(|(a, b)| (a.clone(), b.clone())).collect();
+        self.variables.retain(|name, _| !is_argument(name));
+        if are_known {
+            self.set_arguments(words);
+        } else if words.iter().any(|word| PROGRAMS.contains(&program(word))) {
+            self.mention(script.line(body.start), &words.join(" "));
+        }
+        self.run(script, body);
+        self.variables.retain(|name, _| !is_argument(name));
+        self.variables.extend(outer);
+    }
+
+    /// The standard input of a statement, with the number of its first line.
+    fn input(&self, script: &Script, index: usize) -> Option<(usize, String)> {
+        let Kind::Shell(statement, document) = &script.entries[index].kind else { return None };
+        if let Some(document) = document {
+            return Some(self.document(script, document));
+        }
+        let line = script.line(index);
+        if let Some(word) = statement.redirection(&["<<<"]) {
+            return shell::value(word, &self.variables).map(|text| (line, text));
+        }
+        match &script.entries[index.checked_sub(1).filter(|_| statement.operator == Operator::Pipe)?].kind {
+            Kind::Shell(_, Some(document)) => Some(self.document(script, document)),
+            Kind::Shell(before, None) => self.printed(&before.words).map(|text| (line, text)),
+            _ => None,
+        }
+    }
+
+    fn document(&self, script: &Script, Document { first_line, text, is_literal }: &Document) -> (usize, String) {
+        (first_line + script.offset, if *is_literal { text.clone() } else { shell::expand_text(text, &self.variables) })
+    }
+
+    /// What `echo` or `printf` prints.
+    fn printed(&self, words: &[String]) -> Option<String> {
+        let arguments = words.split_first().filter(|(name, _)| ["echo", "printf"].contains(&name.as_str()))?.1;
+        let arguments = self.expand(arguments).ok()?;
+        let options = arguments.iter().take_while(|word| ["-e", "-n"].contains(&word.as_str())).count();
+        Some(arguments[options..].join(" ").replace("\\n", "\n"))
+    }
+
+    fn cluster_command(
+        &mut self,
+        line: usize,
+        words: &[String],
+        statement: &Statement,
+        input: Option<(usize, String)>,
+    ) {
+        let arguments: Vec<&str> = words[1..].iter().map(String::as_str).collect();
+        let file = |operator| statement.redirection(&[operator]).and_then(|word| shell::value(word, &self.variables));
+        let steps = match program(&words[0]) {
+            "shimai" => vec![Step::Command(words[1..].to_vec())],
+            "pcs" => self.pcs.command(line, &arguments, file(">")),
+            "crm" => {
+                let mut session = crm::Session::at("", Origin::Crm);
+                let steps = session.invocation(&arguments);
+                let is_piped = statement.operator == Operator::Pipe && input.is_none();
+                let source = file("<").or(is_piped.then(|| "-".to_owned())).filter(|_| session.reads_input());
+                if let Some((first_line, text)) = input.filter(|_| session.reads_input()) {
+                    return self.steps.extend(session.text(&text, first_line));
+                }
+                steps.into_iter().chain(source.map(Step::Include)).collect()
+            }
+            name => tools::steps(name, &arguments, input.map(|(_, text)| text), &self.files),
+        };
+        // The statements of a file that the script writes were imported there.
+        let is_written = |step: &Step| matches!(step, Step::Include(file) if self.files.contains_key(program(file)));
+        let steps: Vec<Step> = steps.into_iter().filter(|step| !is_written(step)).collect();
+        match shell::placeholder(words).filter(|_| steps.iter().any(Step::is_change) && !words[0].ends_with("cibadmin"))
+        {
+            Some(word) => self.steps.push((line, unknown_value(word))),
+            None => self.steps.extend(at(line, steps)),
+        }
+    }
+
+    fn other_command(&mut self, script: &Script, index: usize, words: &[String], input: Option<(usize, String)>) {
+        let (line, Kind::Shell(statement, _)) = (script.line(index), &script.entries[index].kind) else { return };
+        let name = words.iter().map(|word| program(word)).find(|word| *word != "sudo" && !word.starts_with('-'));
+        let name = name.unwrap_or_default();
+        let is_piped_on = matches!(script.entries.get(index + 1).map(|it| &it.kind), Some(Kind::Shell(next, _)) if next.operator == Operator::Pipe);
+        if SHELLS.contains(&name) || name == "eval" {
+            let strings = words.iter().filter(|word| word.contains(' ')).map(|word| (line, word.clone()));
+            for (first_line, text) in strings.chain(input) {
+                self.text(&text, first_line - 1, true);
+            }
+            return;
+        }
+        let target = statement.redirection(&[">", ">>"]).and_then(|word| shell::value(word, &self.variables));
+        let target = target.or(words.last().filter(|_| name == "tee").cloned());
+        let content = input.or_else(|| self.printed(&statement.words).map(|text| (line, text)));
+        match (target, content) {
+            (Some(target), Some((first_line, text))) => {
+                if text.lines().any(crm::is_listing) {
+                    self.steps.extend(crm::Session::at("", Origin::Listing).text(&text, first_line));
+                } else {
+                    (first_line..).zip(text.lines()).for_each(|(line, text)| self.mention(line, text));
+                }
+                if text.lines().any(crm::is_listing) || text.trim_start().starts_with('<') {
+                    self.files.insert(program(&target).to_owned(), text);
+                }
+            }
+            _ if is_piped_on || ["echo", "printf", "logger", "man", "Usage:", "usage:"].contains(&name) => {}
+            _ if words[0].starts_with('$')
+                && script.is_script
+                && words.get(1).is_some_and(|it| pcs::is_noun(it) || it == "configure") =>
+            {
+                self.steps.push((line, unknown_value(&words[0])));
+            }
+            _ => self.mention(line, &words.join(" ")),
+        }
+    }
+
+    /// Reports a complete command that stands inside other text, where it may or may not have run.
+    fn mention(&mut self, line: usize, text: &str) {
+        let words: Vec<&str> =
+            text.split_whitespace().map(|word| word.trim_matches(['`', '"', '\'', '(', ')'])).collect();
+        let tool = |word: &str| {
+            PROGRAMS
+                .into_iter()
+                .find(|name| word.rsplit(|it: char| !it.is_ascii_alphabetic() && it != '_').next() == Some(name))
+        };
+        let Some((start, name)) = words.iter().enumerate().find_map(|(at, word)| Some((at, tool(word)?))) else {
+            return;
+        };
+        let arguments = &words[start + 1..];
+        let steps = match name {
+            "pcs" => pcs::Session::default().command(line, arguments, None),
+            "crm" => crm::Session::at("", Origin::Crm).invocation(arguments),
+            "shimai" => Vec::new(),
+            name => tools::steps(name, arguments, None, &self.files),
+        };
+        let is_complete = arguments.len() > 3 || arguments.iter().any(|word| word.contains('='));
+        if is_complete && !text.trim_start().starts_with('#') && steps.iter().any(Step::is_change) {
+            let why = format!("a {name} command stands inside other text; put it on a line of its own, or delete it");
+            self.steps.push((line, Step::LeftOut(why)));
+        }
     }
 }

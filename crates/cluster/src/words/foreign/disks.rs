@@ -1,0 +1,277 @@
+//! Replaces DRBD's agent by the built-in `volume`, and adds the `disk` resources that create the block devices.
+//!
+//! Kernel DRBD has its devices wherever it runs. A shimai volume has one only where a `disk` resource runs, so each
+//! volume that anything depends on gets one, before its first user.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::draft::{all, for_each_primitive, parts, root, unused_name};
+use super::agents::DRBD_AGENTS;
+use super::builder::{Builder, Placed};
+use super::step::{Step, command, identifier};
+use crate::configuration::{Configuration, OrderedAction, Primitive, Role, Service, ServiceKind};
+use crate::effective::volumes;
+use crate::score::Score;
+
+/// Agents that may reach a DRBD device without naming it: by volume group, label or configuration file.
+const STORAGE_AGENTS: [&str; 9] =
+    ["LVM", "LVM-activate", "Filesystem", "mount", "iSCSILogicalUnit", "VirtualDomain", "Xen", "Raid1", "ZFS"];
+
+/// `RESOURCE/VOLUME` by the path of its device.
+pub(super) type Devices = BTreeMap<String, String>;
+
+/// Finds the devices of the DRBD resources that a transcript shows.
+pub(super) fn devices_in(text: &str) -> Devices {
+    let text = text.replace('{', " { ").replace(';', " ");
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
+    let words: Vec<&str> = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"')).collect();
+    let (mut devices, mut resource, mut volume) = (Devices::new(), None, "0");
+    for window in words.windows(3) {
+        let device = match *window {
+            ["resource", name, "{"] => {
+                (resource, volume) = (Some(name), "0");
+                continue;
+            }
+            ["volume", number, "{"] => {
+                volume = number;
+                continue;
+            }
+            ["device", "minor", minor] => format!("/dev/drbd{minor}"),
+            ["device", path, _] if path.starts_with("/dev/drbd") => path.to_owned(),
+            _ => continue,
+        };
+        devices.extend(resource.map(|resource| (device, format!("{resource}/{volume}"))));
+    }
+    devices
+}
+
+fn primitive(service: &Service) -> Option<&Primitive> {
+    match &service.kind {
+        ServiceKind::Primitive(primitive) => Some(primitive),
+        _ => None,
+    }
+}
+
+fn resource_of(volume: &str) -> &str {
+    volume.split('/').next().unwrap_or(volume)
+}
+
+/// The DRBD device paths in a parameter's value.
+fn paths(value: &str) -> impl Iterator<Item = &str> {
+    let parts = value.split(|it: char| !it.is_ascii_alphanumeric() && !"/_-.".contains(it));
+    // `/dev/drbdpool/x` is a logical volume.
+    parts.filter(|part| {
+        part.strip_prefix("/dev/drbd").is_some_and(|rest| {
+            rest.starts_with(|it: char| it.is_ascii_digit() || it == '/')
+                || rest.starts_with('_') && !rest.contains('/')
+        })
+    })
+}
+
+pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
+    let replaced = replace_agents(builder);
+    let mut users = direct_users(builder, devices);
+    let known: BTreeSet<String> = volumes(builder.configuration()).into_values().collect();
+    let missing: BTreeSet<String> =
+        users.keys().map(|it| resource_of(it).to_owned()).filter(|it| !known.contains(it)).collect();
+    for resource in missing {
+        let id = unused_name(builder.configuration(), &identifier(&resource));
+        let warning = format!("no cluster resource runs the DRBD resource {resource}, so the volume {id} is added");
+        let create = command("resource create", [&id, "volume", &format!("drbd_resource={resource}"), "promotable"]);
+        builder.run(&[(id.clone(), create), (id, Step::Warning(warning))]);
+    }
+    for (holder, resource) in volumes(builder.configuration()) {
+        let mut own: BTreeMap<String, String> = BTreeMap::new();
+        let named = devices.iter().rev().filter(|(_, volume)| resource_of(volume) == resource);
+        own.extend(named.map(|(device, volume)| (volume.clone(), device.clone())));
+        let used: Vec<String> = users.keys().filter(|volume| resource_of(volume) == resource).cloned().collect();
+        for (volume, (device, users)) in used.iter().filter_map(|volume| users.remove_entry(volume)) {
+            own.remove(&volume);
+            let steps = disk(builder.configuration(), &holder, &volume, &device, &users);
+            builder.run(&steps);
+        }
+        if !replaced.contains(&holder) {
+            continue;
+        }
+        let users = indirect_users(builder.configuration(), &holder);
+        if own.is_empty() && used.is_empty() && !users.is_empty() {
+            own.insert(format!("{resource}/0"), format!("/dev/drbd/by-res/{resource}/0"));
+            let warning = format!(
+                "the devices of {resource} are not known, so only its volume 0 gets a disk; import its .res file too"
+            );
+            builder.run(&[(holder.clone(), Step::Warning(warning))]);
+        }
+        for (volume, device) in own.iter().filter(|_| !users.is_empty()) {
+            let mut steps = disk(builder.configuration(), &holder, volume, device, &users);
+            let warning = format!(
+                "{} may use {device} without naming it, so it starts after a disk for {volume}; that is a loop device, which an LVM filter must accept",
+                users.join(", ")
+            );
+            steps.extend(
+                steps.iter().any(|(_, step)| step.is_change()).then(|| (holder.clone(), Step::Warning(warning))),
+            );
+            builder.run(&steps);
+        }
+        if users.is_empty() && used.is_empty() {
+            let warning = format!("no resource depends on {holder}, so it gets no disk and has no block device");
+            builder.run(&[(holder, Step::Warning(warning))]);
+        }
+    }
+}
+
+/// Returns the resources that had DRBD's own agent.
+fn replace_agents(builder: &mut Builder<'_>) -> BTreeSet<String> {
+    let is_drbd = |it: &Primitive| DRBD_AGENTS.contains(&it.agent.as_str());
+    let services = all(&builder.configuration().services);
+    let replaced =
+        services.into_iter().filter(|it| primitive(it).is_some_and(is_drbd)).map(|it| it.id.clone()).collect();
+    let mut dropped = BTreeSet::new();
+    let mut replace = |primitive: &mut Primitive| {
+        if is_drbd(primitive) || primitive.agent == "ocf:shimai:volume" {
+            primitive.agent = "volume".into();
+            dropped.extend(primitive.parameters.keys().filter(|name| !name.ends_with("resource")).cloned());
+            primitive.parameters.retain(|name, _| name == "drbd_resource" || name == "resource");
+        }
+    };
+    let configuration = builder.configuration_mut();
+    for_each_primitive(&mut configuration.services, &mut replace);
+    configuration.templates.iter_mut().for_each(|template| replace(&mut template.primitive));
+    let warning =
+        |name| ("volume".to_owned(), Step::Warning(format!("{name} is not imported: shimai has no such setting")));
+    builder.messages.extend(dropped.into_iter().map(warning));
+    replaced
+}
+
+/// By volume: its device, and the resources whose parameters name that device.
+fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String, (String, Vec<String>)> {
+    let (mut users, mut provided, mut messages) =
+        (BTreeMap::<_, (String, Vec<String>)>::new(), BTreeSet::new(), Vec::new());
+    let configuration = builder.configuration().written_out();
+    let primitives: Vec<_> =
+        all(&configuration.services).into_iter().filter_map(|it| Some((&it.id, primitive(it)?))).collect();
+    provided.extend(
+        primitives.iter().filter(|(_, it)| it.agent == "disk").filter_map(|(_, it)| it.parameters.get("device")),
+    );
+    for (id, primitive) in &primitives {
+        let named: BTreeSet<&str> = primitive.parameters.values().flat_map(|value| paths(value)).collect();
+        for device in named.into_iter().filter(|device| !provided.iter().any(|it| it == device)) {
+            let by_name = device
+                .strip_prefix("/dev/drbd/by-res/")
+                .map(|it| if it.contains('/') { it.to_owned() } else { format!("{it}/0") });
+            let Some(volume) = devices.get(device).cloned().or(by_name) else {
+                let why = format!("nothing makes {device}: give the .res file that has it, too");
+                messages.push(((*id).clone(), Step::LeftOut(why)));
+                continue;
+            };
+            match users.entry(volume).or_insert_with(|| (device.to_owned(), Vec::new())) {
+                (known, users) if known == device => users.push((*id).clone()),
+                (known, _) => {
+                    let why =
+                        format!("a disk has one path, but {device} is also named {known}; use one of them everywhere");
+                    messages.push(((*id).clone(), Step::LeftOut(why)));
+                }
+            }
+        }
+    }
+    builder.messages.append(&mut messages);
+    users
+}
+
+/// The resources that must run with the promoted volume or after it. Where some of them are storage, only those.
+fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
+    let outermost = |id: &str| root(&configuration.services, id).map(|it| it.id.as_str());
+    let own = outermost(holder);
+    // Each pair: a resource, and one that depends on it.
+    let mut edges: Vec<(&str, &str)> = Vec::new();
+    let together = configuration
+        .colocations
+        .iter()
+        .filter(|it| it.score == Score::ALWAYS && it.primary_role != Some(Role::Unpromoted));
+    edges.extend(
+        together.flat_map(|it| {
+            [(it.primary.as_str(), it.dependent.as_str()), (it.dependent.as_str(), it.primary.as_str())]
+        }),
+    );
+    let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
+    let orders = configuration.orders.iter().filter(|it| is_up(it.first_action) && is_up(it.then_action));
+    let mut ordered: Vec<(&str, &str)> = orders.map(|it| (it.first.as_str(), it.then.as_str())).collect();
+    for order in &configuration.order_sets {
+        let members: Vec<&String> =
+            order.sets.iter().filter(|it| is_up(it.action)).flat_map(|it| &it.set.services).collect();
+        ordered.extend(members.windows(2).map(|pair| (pair[0].as_str(), pair[1].as_str())));
+    }
+    for colocation in configuration.colocation_sets.iter().filter(|it| it.score == Score::ALWAYS) {
+        let members: Vec<&String> = colocation.sets.iter().flat_map(|(set, _)| &set.services).collect();
+        edges.extend(
+            members.windows(2).flat_map(|it| [(it[0].as_str(), it[1].as_str()), (it[1].as_str(), it[0].as_str())]),
+        );
+    }
+    let reachable = |edges: &mut dyn Iterator<Item = (&str, &str)>| {
+        let mut next = BTreeMap::<_, Vec<_>>::new();
+        edges.for_each(|(from, to)| next.entry(outermost(from)).or_default().push(outermost(to)));
+        let (mut found, mut left) = (BTreeSet::new(), vec![own]);
+        while let Some(id) = left.pop() {
+            left.extend(next.get(&id).into_iter().flatten().filter(|it| found.insert(**it)));
+        }
+        found
+    };
+    // What starts before the volume cannot use it.
+    let before = reachable(&mut ordered.iter().map(|(first, then)| (*then, *first)));
+    let after = reachable(&mut edges.iter().chain(&ordered).copied());
+    let is_user = |it: &&Service| {
+        Some(it.id.as_str()) != own && after.contains(&Some(it.id.as_str())) && !before.contains(&Some(it.id.as_str()))
+    };
+    let members = configuration.services.iter().filter(is_user).flat_map(|it| all(std::slice::from_ref(it)));
+    let members: Vec<(&String, &Primitive)> = members.filter_map(|it| Some((&it.id, primitive(it)?))).collect();
+    let is_other = |it: &Primitive| ["volume", "disk"].contains(&it.agent.as_str()) || it.is_device();
+    let names_device = |it: &Primitive| it.parameters.values().any(|value| paths(value).next().is_some());
+    let is_storage =
+        |it: &Primitive| STORAGE_AGENTS.contains(&it.agent.rsplit(':').next().unwrap_or_default()) && !names_device(it);
+    let has_storage = members.iter().any(|(_, it)| is_storage(it));
+    members
+        .into_iter()
+        .filter(|(_, it)| if has_storage { is_storage(it) } else { !is_other(it) })
+        .map(|(id, _)| id.clone())
+        .collect()
+}
+
+/// The steps that add a disk before `users`: in their group if they share one, and otherwise with constraints.
+fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str, users: &[String]) -> Vec<Placed> {
+    let mut roots: Vec<&Service> = users.iter().filter_map(|user| root(&configuration.services, user)).collect();
+    roots.dedup_by_key(|it| &it.id);
+    let Some(first) = users.first() else { return Vec::new() };
+    let id = unused_name(configuration, &format!("{first}-disk"));
+    let create = |place: &[&str]| {
+        let what = [&id, "disk", &format!("volume={volume}"), &format!("device={device}")];
+        command("resource create", [&what[..], place].concat())
+    };
+    let is_clone = |it: &&Service| matches!(it.kind, ServiceKind::Clone(_));
+    let steps = match roots[..] {
+        _ if roots.iter().any(is_clone) => {
+            vec![Step::LeftOut(format!("nothing makes {device} on several nodes: a volume is served by one"))]
+        }
+        [group] if !parts(group).is_empty() => {
+            let mut steps = vec![create(&["--group", &group.id, "--before", first])];
+            let outer = root(&configuration.services, holder).map_or(holder, |it| &it.id);
+            // With DRBD's auto-promote, nothing ties the group to the volume yet.
+            let in_set =
+                configuration.colocation_sets.iter().flat_map(|it| &it.sets).flat_map(|(set, _)| &set.services);
+            let mut tied = configuration.colocations.iter().flat_map(|it| [&it.primary, &it.dependent]).chain(in_set);
+            if outer != holder && !tied.any(|it| it == outer || it == holder) {
+                steps.push(command("constraint colocation add", [&group.id, "with", "Promoted", outer]));
+                steps.push(command("constraint order promote", [outer, "then", "start", &group.id]));
+            }
+            steps
+        }
+        _ => {
+            let tie = |it: &&Service| {
+                [
+                    command("constraint colocation add", [&it.id, "with", &id]),
+                    command("constraint order", [&id, "then", &it.id]),
+                ]
+            };
+            [create(&["--with", holder])].into_iter().chain(roots.iter().flat_map(tie)).collect()
+        }
+    };
+    steps.into_iter().map(|step| (first.clone(), step)).collect()
+}

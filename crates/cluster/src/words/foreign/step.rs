@@ -1,0 +1,192 @@
+//! What the readers of all formats produce: changes to a configuration, and messages about the input.
+
+pub(super) type Words = Vec<String>;
+
+/// Names and values, in the order of the input.
+pub(super) type Pairs = Vec<(String, String)>;
+
+/// Steps with their line numbers; 0 where the line is not known.
+pub(super) type Steps = Vec<(usize, Step)>;
+
+/// Where a definition comes from. The tools differ in their defaults, and in what a second definition means.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A pcs command. It adds the operations that the agent recommends.
+    Pcs,
+    /// A crmsh command.
+    Crm,
+    /// The output of `crm configure show`. It replaces an earlier definition with the same ID.
+    Listing,
+    /// A format without operations. Resources get shimai's default monitor.
+    #[default]
+    Other,
+}
+
+/// An operation as it is written.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Operation {
+    pub(super) name: String,
+    pub(super) options: Pairs,
+}
+
+/// A primitive or a template as it is written.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Definition {
+    pub(super) id: String,
+    pub(super) agent: String,
+    pub(super) parameters: Pairs,
+    pub(super) operations: Vec<Operation>,
+    pub(super) meta: Pairs,
+    pub(super) origin: Origin,
+    pub(super) is_template: bool,
+    /// pcs's `--no-default-ops`, which still adds the monitors.
+    pub(super) adds_only_monitors: bool,
+}
+
+/// What a removal applies to.
+#[derive(Clone, Debug)]
+pub(super) enum Removal {
+    /// A resource, template, tag or constraint. crmsh keeps the members of a group or clone, and pcs does not.
+    Id(String, Origin),
+    /// The location constraints of a resource on a node.
+    Locations(String, String),
+    /// The colocations between two resources.
+    Colocations(String, String),
+    /// The orders that name a resource.
+    Orders(String),
+    /// Everything but the nodes.
+    All,
+}
+
+/// What one part of an input file means.
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    /// A shimai command.
+    Command(Words),
+    Create(Box<Definition>),
+    /// `pcs resource update`. The agent is empty.
+    Update(Box<Definition>),
+    AddOperation(String, Operation),
+    /// Adds members to a group. `position` is empty, or `--before` or `--after` with a member.
+    Group {
+        id: String,
+        members: Words,
+        position: Words,
+        origin: Origin,
+    },
+    Clone {
+        id: Option<String>,
+        inner: String,
+        is_promotable: bool,
+        meta: Pairs,
+        origin: Origin,
+    },
+    /// A shimai command that adds a constraint. It may name tags, templates and `regexp%PATTERN`.
+    Constraint(Words, Origin),
+    Tag(String, Words),
+    Rename(String, String),
+    Remove(Removal),
+    /// `pcs cluster destroy`. Guides end with it, so it removes nothing.
+    Teardown,
+    /// The input loads this file, which must be among the imported files.
+    Include(String),
+    /// Something to do by hand. It becomes a comment in the output.
+    Note(String),
+    /// A difference that does not stop the import.
+    Warning(String),
+    /// Something that cannot be imported, and why.
+    LeftOut(String),
+}
+
+impl Step {
+    /// Whether the step is more than a message.
+    pub(super) const fn is_change(&self) -> bool {
+        !matches!(self, Self::Note(_) | Self::Warning(_) | Self::LeftOut(_))
+    }
+}
+
+/// Joins fixed words, separated by blanks, and words from the input.
+pub(super) fn words<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = T>) -> Words {
+    head.split(' ').map(str::to_owned).chain(rest.into_iter().map(Into::into)).collect()
+}
+
+pub(super) fn command<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = T>) -> Step {
+    Step::Command(words(head, rest))
+}
+
+pub(super) fn owned(words: &[&str]) -> Words {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+pub(super) fn pair(name: &str, value: &str) -> (String, String) {
+    (name.to_owned(), value.to_owned())
+}
+
+/// Splits each `NAME=VALUE`. The error is a message about the first other word.
+pub(super) fn pairs(words: &[&str]) -> Result<Pairs, String> {
+    let split = |word: &&str| match word.split_once('=') {
+        Some((name, value)) if !name.is_empty() => Ok(pair(name, value)),
+        _ => Err(format!("expected NAME=VALUE, found {word:?}")),
+    };
+    words.iter().map(split).collect()
+}
+
+pub(super) fn joined(pairs: &[(String, String)]) -> impl Iterator<Item = String> + '_ {
+    pairs.iter().map(|(name, value)| format!("{name}={value}"))
+}
+
+/// The message for a command or form that the readers do not know.
+pub(super) fn unsupported(form: &str) -> String {
+    format!("this form of `{form}` is not supported; import the output of `cibadmin --query` instead")
+}
+
+/// The message for a feature that shimai does not have.
+pub(super) fn no_equivalent(feature: &str) -> String {
+    format!("shimai has no equivalent of `{feature}`")
+}
+
+/// The step for a variable or placeholder in a command that changes something.
+pub(super) fn unknown_value(part: &str) -> Step {
+    let part = part.replace(super::shell::UNKNOWN, "$");
+    Step::LeftOut(format!("the value of {part} is not known, because no shell is run; write the value in its place"))
+}
+
+/// Turns any name into a valid resource ID.
+pub(super) fn identifier(name: &str) -> String {
+    let id = name.replace(|it: char| !it.is_ascii_alphanumeric() && it != '_', "-");
+    if id.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_') { id } else { format!("_{id}") }
+}
+
+/// A cluster member.
+pub(super) struct Member<'a> {
+    pub(super) name: &'a str,
+    pub(super) addresses: Vec<&'a str>,
+    pub(super) votes: &'a str,
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn new(name: &'a str) -> Self {
+        Self { name, addresses: vec![name], votes: "1" }
+    }
+}
+
+/// Declares the nodes. A configuration cannot add members, so notes give the commands to run on each machine.
+pub(super) fn membership(cluster: &str, members: &[Member<'_>]) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (place, Member { name, addresses, votes }) in members.iter().enumerate() {
+        let verb = if place == 0 { format!("init {cluster}") } else { "join".into() };
+        let addresses = addresses.iter().filter(|it| it.parse::<core::net::IpAddr>().is_ok());
+        let addresses: String = addresses.flat_map(|address| [" --address ", address]).collect();
+        steps
+            .extend([command("node add", [*name]), Step::Note(format!("on {name}: shimai cluster {verb}{addresses}"))]);
+        steps.extend((*votes != "1").then(|| Step::Note(format!("then: shimai quorum votes {name} {votes}"))));
+    }
+    let third = "two members take over only with a power switch, or a third vote: shimai cluster join --arbiter";
+    steps.extend((members.len() == 2).then(|| Step::Note(third.into())));
+    steps
+}
+
+/// Gives all steps the same line number.
+pub(super) fn at(line: usize, steps: impl IntoIterator<Item = Step>) -> impl Iterator<Item = (usize, Step)> {
+    steps.into_iter().map(move |step| (line, step))
+}
