@@ -35,7 +35,7 @@ pub(super) fn run(program: &str, words: &[String]) -> u8 {
         Ok(other) => failure(format!("not supported: {other:?}"), EXIT_FAILED),
         Err(output) => output,
     };
-    let _ = std::io::stdout().write_all(output.text.as_bytes());
+    let _ = std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&output.text).as_bytes());
     if !output.complaint.is_empty() {
         remark!("{}", output.complaint);
     }
