@@ -23,7 +23,7 @@ mod perform;
 mod thread;
 mod veto;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -209,6 +209,7 @@ impl Member {
         member.watch_definitions();
         member.on_quorum(seen(&mut quorum));
         member.on_leader(&seen(&mut leaders));
+        let mut overtaken = VecDeque::<Call>::new();
         loop {
             let deadline = member.controller.next_deadline();
             tokio::select! {
@@ -229,7 +230,10 @@ impl Member {
                     }
                     None => return,
                 },
-                Some(call) = calls.recv() => member.on_call(call),
+                Some(call) = calls.recv(), if overtaken.is_empty() => member.on_call(call),
+                () = std::future::ready(()), if !overtaken.is_empty() => {
+                    overtaken.pop_front().into_iter().for_each(|call| member.on_call(call));
+                }
                 Some(word) = words.recv() => member.tell_controller(controller::Event::Word(word)),
                 Some(ask) = asks.recv() => member.on_ask(ask),
                 Some(report) = reports.recv() => member.on_fencing(report),
@@ -237,6 +241,17 @@ impl Member {
                 Ok(()) = leaders.changed() => member.on_leader(&seen(&mut leaders)),
                 Ok(()) = quorum.changed() => member.on_quorum(seen(&mut quorum)),
                 () = alarm.at(deadline) => {}
+            }
+            // Lease renewals overtake all other work, so a backlog delays each of their steps by one turn at most.
+            while overtaken.len() < calls.max_capacity()
+                && let Ok(call) = calls.try_recv()
+            {
+                member.state = member.consensus.latest();
+                if call.kind == message::RENEW { member.on_call(call) } else { overtaken.push_back(call) }
+            }
+            while let Ok(event) = lease_inbox.try_recv() {
+                member.state = member.consensus.latest();
+                member.tell_controller(event);
             }
             member.state = member.consensus.latest();
             member.settle();
