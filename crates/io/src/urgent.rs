@@ -24,7 +24,7 @@ impl UrgentThread {
         let runtime = Builder::new_current_thread().thread_name(name).enable_all().build()?;
         let ((end, ended), handle) = (oneshot::channel(), runtime.handle().clone());
         std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            prefer();
+            set_niceness(NICENESS);
             let _ = runtime.block_on(ended);
         })?;
         Ok(Self { runtime: handle, _end: end })
@@ -37,8 +37,24 @@ impl UrgentThread {
     }
 }
 
+/// Runs long work on a new thread of ordinary priority.
+///
+/// The blocking threads of an [`UrgentThread`]'s runtime inherit its priority. Seconds of work there would leave little processor
+/// time for the daemon's other threads.
+///
+/// # Errors
+/// No thread can be started, or the work has panicked.
+pub async fn run_unhurried<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    std::thread::Builder::new().name("unhurried".to_owned()).spawn(move || {
+        set_niceness(0);
+        let _ = sender.send(work());
+    })?;
+    receiver.await.map_err(io::Error::other)
+}
+
 #[expect(unsafe_code, reason = "nix does not have this call")]
-fn prefer() {
+fn set_niceness(niceness: i32) {
     // SAFETY: it takes numbers and touches no memory. On Linux process 0 is the calling thread.
-    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, NICENESS) };
+    unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, niceness) };
 }

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Inner;
 use shimai_cluster::limits;
+use shimai_io::urgent::run_unhurried;
 
 /// How often the store's files are compared with what was written. The log is also checked before each write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -79,8 +80,8 @@ impl Inner {
                 return;
             };
             trimmed = state.revision();
-            let measured = spawn_blocking(move || (limits::surplus_revisions(&state, &mut sizes), sizes)).await;
-            let Ok((surplus, known)) = measured else { return };
+            let measured = run_unhurried(move || (limits::surplus_revisions(&state, &mut sizes), sizes)).await;
+            let (surplus, known) = measured.unwrap_or_default();
             sizes = known;
             if !surplus.is_empty() {
                 self.machine.drop_revisions(&surplus);

@@ -20,6 +20,7 @@ use super::journal::LogEntry;
 use super::snapshot::{Image, SnapshotFile};
 use super::{StoreError, Types, from_json, held};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
+use shimai_io::urgent::run_unhurried;
 
 /// The pause before a snapshot that could not be written is tried again.
 const SAVE_RETRY: Duration = Duration::from_secs(2);
@@ -171,7 +172,8 @@ pub(crate) struct Painter {
 impl RaftSnapshotBuilder<Types> for Painter {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let state = Arc::clone(&self.state);
-        let data = aside(move || Ok(serde_json::to_vec(&*state)?)).await.map_err(failed(ErrorVerb::Write))?;
+        let encoded = run_unhurried(move || serde_json::to_vec(&*state)).await;
+        let data = encoded.and_then(|data| Ok(data?)).map_err(failed(ErrorVerb::Write))?;
         let image = Arc::new((self.meta.clone(), data));
         // An error would stop Raft. The log is not purged before this returns, so waiting for free space loses nothing.
         for attempt in 0_u64.. {

@@ -10,6 +10,8 @@
 //! where a sector never reached the disk, and no record follows it. Nobody was ever told that it is durable, so it may be
 //! cut off. A damaged one may have been promised to others, so the store must not be used.
 
+use std::io;
+
 use thiserror::Error;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"smRC");
@@ -39,17 +41,20 @@ pub(super) struct Records<'a> {
 
 /// A payload as a record.
 pub(super) fn encode(payload: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity((HEADER_SIZE + payload.len()).next_multiple_of(HEADER_SIZE));
+    write(&mut bytes, payload).expect("writing to memory cannot fail");
+    bytes
+}
+
+/// Writes a payload as a record, without copying it.
+pub(super) fn write(to: &mut impl io::Write, payload: &[u8]) -> io::Result<()> {
     debug_assert!(!payload.contains(&0), "payloads are text");
     let length = u32::try_from(payload.len()).expect("messages of more than 64 MiB are refused long before this");
-    let mut bytes = Vec::with_capacity((HEADER_SIZE + payload.len()).next_multiple_of(HEADER_SIZE));
-    for number in [MAGIC, length, crc32c::crc32c(payload)] {
-        bytes.extend_from_slice(&number.to_le_bytes());
-    }
-    let sum = crc32c::crc32c(&bytes);
-    bytes.extend_from_slice(&sum.to_le_bytes());
-    bytes.extend_from_slice(payload);
-    bytes.resize(bytes.len().next_multiple_of(HEADER_SIZE), 0);
-    bytes
+    let fields = [MAGIC, length, crc32c::crc32c(payload)].map(u32::to_le_bytes).concat();
+    let padding = &[0; HEADER_SIZE][..payload.len().next_multiple_of(HEADER_SIZE) - payload.len()];
+    [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), payload, padding]
+        .iter()
+        .try_for_each(|part| to.write_all(part))
 }
 
 /// Takes a file apart.

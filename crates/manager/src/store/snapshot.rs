@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use openraft::{EmptyNode, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
-use super::folder::Stamp;
-use super::{held, record, replace};
+use super::folder::{self, Stamp};
+use super::{held, record};
 
 /// A serialized state, and the log position that it belongs to.
 pub(super) type Image = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
@@ -97,9 +97,10 @@ impl SnapshotFile {
         if writer.is_closed {
             return Err(io::Error::other("the cluster store is closed"));
         }
-        let mut bytes = record::encode(&serde_json::to_vec(&Header { number: self.number, meta: meta.clone() })?);
-        bytes.extend(record::encode(data));
-        replace(&self.path, &bytes)?;
+        let header = serde_json::to_vec(&Header { number: self.number, meta: meta.clone() })?;
+        let mut file = folder::begin(&self.path)?;
+        let written = [&header, data].into_iter().try_for_each(|payload| record::write(&mut file, payload));
+        written.and_then(|()| folder::put_in_place(&file, &self.path)).inspect_err(|_| folder::abandon(&self.path))?;
         writer.stamp = Stamp::of(&self.path);
         Ok(())
     }
