@@ -103,7 +103,9 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<Implied> {
         let is_reversed = colocations.needed_by(&[&provider.id]).contains(root.id.as_str());
         let colocation = Some(colocation(&cause.user, root, provider)).filter(|new| {
             let mut known = configuration.colocations.iter().chain(found.iter().flat_map(|it| &it.colocation));
-            !is_reversed && !known.any(|it| Colocation { id: new.id.clone(), ..it.clone() } == *new)
+            !is_reversed
+                && !known
+                    .any(|it| it.dependent == new.dependent && Colocation { id: new.id.clone(), ..it.clone() } == *new)
         });
         if !is_reversed {
             colocations.add(&[&root.id], &[&provider.id]);
@@ -121,7 +123,7 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<Implied> {
                 Order { id: new.id.clone(), then, ..it.clone() } == *new
             };
             let mut known = configuration.orders.iter().chain(found.iter().flat_map(|it| &it.order));
-            !is_contradicted && !known.any(is_same)
+            !is_contradicted && !known.any(|it| (it.then == new.then || it.then == root.id) && is_same(it))
         });
         found.push(Implied { cause, provider: provider.id.clone(), colocation, order, is_contradicted });
     }
