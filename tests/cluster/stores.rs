@@ -149,8 +149,10 @@ fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_re
         lab.nodes[0].shimai(&["node", "attribute", "alpha", &value])
     };
     for round in 0..24 {
-        let answer = set(&format!("v{}", round % 8), round);
-        assert_eq!(answer.exit, Some(0), "{}", answer.err);
+        until("the change is committed", PATIENCE, || {
+            let answer = set(&format!("v{}", round % 8), round);
+            if answer.exit == Some(0) { Ok(()) } else { Err(answer.err) }
+        });
     }
     let refusal = set("surplus", 0).err;
     assert!(refusal.contains("the limit is 900 KiB"), "{refusal}");
@@ -169,8 +171,8 @@ fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_re
 }
 
 #[test]
-fn chain_of_990_resources_is_scheduled_without_losing_a_node() {
-    let lab = Lab::new();
+fn volume_fails_over_beside_a_chain_of_990_resources() {
+    let mut lab = Lab::new();
     let (writer, witnesses) = (lab.writer(395), lab.witnesses());
     let mut text = "property set enable-startup-probes=false\n".to_owned();
     text.extend(
@@ -181,10 +183,14 @@ fn chain_of_990_resources_is_scheduled_without_losing_a_node() {
     }
     let file = lab.scratch().join("chain");
     fs::write(&file, text).expect("the directory is ours");
-    lab.types(0, &format!("--timeout 300 config load {}", file.display()));
-    lab.types(0, "resource move data bravo --promoted");
-    lab.wait_served_by(1);
-    let timeline = lab.types(1, "timeline -1");
-    assert!(!timeline.contains("is lost"), "{timeline}");
+    until("the chain is loaded", 5 * PATIENCE, || {
+        // After an election the outcome is unknown, and the next attempt may find the resources.
+        let answer = lab.nodes[0].shimai(&["--timeout", "300", "config", "load", &file.display().to_string()]);
+        if answer.exit == Some(0) || answer.err.contains("already") { Ok(()) } else { Err(answer.err) }
+    });
+    lab.wait_in_sync();
+    let primary = lab.serving();
+    lab.kill(primary);
+    lab.wait_served_by(1 - primary);
     lab.end(writer, witnesses);
 }

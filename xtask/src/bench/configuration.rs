@@ -58,7 +58,10 @@ impl Cluster {
         fs::write(cluster.path("shimai.conf")?, text + "}\n")?;
         for (node, host) in HOSTS.iter().enumerate() {
             let mut daemon = cluster.command("shimaid", node)?;
-            daemon.arg("--state-dir").arg(cluster.path(&format!("{host}-state"))?).env("SHIMAI_LOG", "warn");
+            daemon
+                .arg("--state-dir")
+                .arg(cluster.path(&format!("{host}-state"))?)
+                .env("SHIMAI_LOG", "warn,openraft=off");
             if node == ARBITER {
                 daemon.arg("--arbiter");
             } else {
@@ -198,7 +201,8 @@ fn reconfigure(cluster: &Cluster, file: &Path, changes: usize) -> Result<(f64, f
         }
         Ok(())
     })?;
-    let change = |number| seconds(|| cluster.ask(0, &format!("resource meta x1 priority={number}")).map(drop));
+    // An election leaves the outcome of a change unknown. The daemons log it, and the change is repeated.
+    let change = |number| seconds(|| cluster.wait_for(0, &format!("resource meta x1 priority={number}"), ""));
     Ok((load, probes, (1..=changes).map(change).collect::<Result<_>>()?))
 }
 
