@@ -41,8 +41,10 @@ fn upgrade_properties(configuration: &mut Element) {
     for set in configuration.named_mut("crm_config").flat_map(|section| &mut section.children) {
         let rule = set.child("rule").cloned();
         set.children.retain_mut(|pair| {
-            let name = pair.attribute("name").unwrap_or_default().replace('_', "-");
-            if !UNDERSCORE_PROPERTIES.split(' ').any(|known| known == name) {
+            let written = pair.attribute("name").unwrap_or_default();
+            let name = written.replace('_', "-");
+            let is_misspelt = written.contains('_') && written.contains('-');
+            if is_misspelt || !UNDERSCORE_PROPERTIES.split(' ').any(|known| known == name) {
                 return true;
             }
             let place = match MOVED_PROPERTIES.iter().find(|(old, ..)| *old == name) {
