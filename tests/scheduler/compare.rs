@@ -144,8 +144,9 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
 }
 
 fn decide(text: &str) -> Result<Facts, String> {
-    let cib = Cib::parse(text).map_err(|error| format!("the import refuses it: {error}"))?;
-    let now = cib.taken.unwrap_or_else(|| Moment(now()));
+    let now = Moment(now());
+    let cib = Cib::read(text, now).map_err(|error| format!("the import refuses it: {error}"))?.cib;
+    let now = cib.taken.unwrap_or(now);
     Ok(Facts::of(&cluster::schedule(&cib.configuration, &cib.status, now)))
 }
 

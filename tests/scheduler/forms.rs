@@ -97,7 +97,12 @@ fn numbered_instances(cib: &mut Element, random: &mut Random) {
             );
             let mut second = Element { children: vec![probe], ..history.clone() };
             set(&mut second, &[("id", &format!("{id}:7"))]);
-            set(history, &[("id", &format!("{id}:{}", random.below(3)))]);
+            let numbered = format!("{id}:{}", random.below(3));
+            set(history, &[("id", &numbered)]);
+            for record in &mut history.children {
+                let key = record.attribute("operation_key").unwrap_or_default().replacen(id.as_str(), &numbered, 1);
+                set(record, &[("operation_key", &key)]);
+            }
             probes.push(second);
         }
         all.children.splice(0..0, probes);
