@@ -258,6 +258,10 @@ fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str,
                 configuration.colocation_sets.iter().flat_map(|it| &it.sets).flat_map(|(set, _)| &set.services);
             let mut tied = configuration.colocations.iter().flat_map(|it| [&it.primary, &it.dependent]).chain(in_set);
             if outer != holder && !tied.any(|it| it == outer || it == holder) {
+                steps.push(Step::Warning(format!(
+                    "{} uses {device}, so constraints are added that start it where {outer} is promoted",
+                    group.id
+                )));
                 steps.push(command("constraint colocation add", [&group.id, "with", "Promoted", outer]));
                 steps.push(command("constraint order promote", [outer, "then", "start", &group.id]));
             }

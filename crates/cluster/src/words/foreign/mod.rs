@@ -188,6 +188,10 @@ fn steps(text: &str) -> Steps {
         let commands = std::mem::replace(&mut steps, blocks::steps(text, has_commands || has_prompts));
         steps.extend(commands.into_iter().filter(|_| has_commands || has_prompts));
     }
+    if !has_commands && text.contains("(class=") {
+        let hint = "the output of `pcs config` is not read; import the output of `pcs cluster cib` instead";
+        steps.push((0, Step::LeftOut(hint.into())));
+    }
     match xml::embedded(text) {
         Some(document) if !has_commands => steps.extend(xml::steps(&document)),
         Some(_) => steps.push((0, Step::Warning("only the commands are imported, not the XML between them".into()))),

@@ -18,7 +18,7 @@ pub(super) const PROGRAMS: [&str; 10] = [
 const PROMPT_BYTES_MAX: usize = 120;
 
 /// Markup that stays in commands copied from the source of a web page, and its replacement.
-const MARKUP: [(&str, &str); 16] = [
+const MARKUP: [(&str, &str); 20] = [
     ("<pre>", ""),
     ("</pre>", ""),
     ("<code>", ""),
@@ -27,8 +27,12 @@ const MARKUP: [(&str, &str); 16] = [
     ("</b>", ""),
     ("<strong>", ""),
     ("</strong>", ""),
-    ("<br>", ""),
-    ("<br/>", ""),
+    ("<p>", ""),
+    ("</p>", ""),
+    ("<br>\n", "\n"),
+    ("<br/>\n", "\n"),
+    ("<br>", "\n"),
+    ("<br/>", "\n"),
     ("&nbsp;", " "),
     ("&quot;", "\""),
     ("&#39;", "'"),
@@ -70,6 +74,8 @@ fn without_controls(line: &str) -> Vec<char> {
             }
             '\u{8}' => drop(visible.pop()),
             '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{ad}' => {}
+            // Printed guides mark a wrapped line with an arrow.
+            '\u{21aa}' => {}
             _ if character.is_control() && character != '\t' => {}
             _ => visible.push(character),
         }
@@ -115,7 +121,8 @@ pub(super) fn program(word: &str) -> &str {
 
 /// Whether the text starts with one of [`PROGRAMS`] and an argument, possibly after `sudo`.
 pub(super) fn is_cluster_command(text: &str) -> bool {
-    let mut words = text.split_whitespace().skip_while(|word| *word == "sudo" || word.starts_with('-'));
+    let has_sudo = text.trim_start().starts_with("sudo");
+    let mut words = text.split_whitespace().skip_while(|word| has_sudo && (*word == "sudo" || word.starts_with('-')));
     words.next().is_some_and(|word| PROGRAMS.contains(&program(word))) && words.next().is_some()
 }
 
@@ -133,7 +140,7 @@ pub(super) fn after_prompt(line: &str) -> Option<&str> {
         return None;
     }
     let marks = line.char_indices().take_while(|(at, _)| *at < PROMPT_BYTES_MAX);
-    for (at, mark) in marks.filter(|(_, mark)| "#$>%]:*-.)`\u{279c}\u{276f}\u{2022}".contains(*mark)) {
+    for (at, mark) in marks.filter(|(_, mark)| "#$>%]:*+-.)`\u{279c}\u{276f}\u{2022}".contains(*mark)) {
         let (before, after) = (&line[..at], &line[at + mark.len_utf8()..]);
         let is_bracketed = before.starts_with(['[', '(', '~']) && before.trim_end().ends_with(']');
         let words = before.split_whitespace().count();

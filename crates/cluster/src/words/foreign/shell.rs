@@ -17,10 +17,10 @@ const RULE_ATTRIBUTES: [&str; 8] =
 /// Names that crmsh writes after a `$`.
 const CRM_NAMES: [&str; 2] = ["id", "role"];
 
-/// Stands for the `$` of a variable with an unknown value. [`placeholder`] finds it.
+/// The value of a variable that is set to something unknown. In a here-document, it replaces the `$` of such a variable.
 pub(super) const UNKNOWN: &str = "{{$}}";
 
-/// Variables by name. A variable whose value is not known has no entry.
+/// The variables that a script has set, by name.
 pub(super) type Variables = BTreeMap<String, String>;
 
 /// The operator before a statement.
@@ -113,8 +113,8 @@ fn placeholder_length(text: &str) -> Option<usize> {
 /// The first word that is a placeholder of a guide or a template engine.
 pub(super) fn placeholder(words: &[String]) -> Option<&String> {
     let is_one = |word: &&String| {
-        let value = word.split_once('=').map_or(word.as_str(), |(_, value)| value);
-        word.contains("{{") || word.contains("<%") || placeholder_length(value).is_some()
+        let has_brackets = word.match_indices('<').any(|(at, _)| placeholder_length(&word[at..]).is_some());
+        word.contains("{{") || word.contains("<%") || has_brackets
     };
     words.iter().find(is_one)
 }
@@ -266,6 +266,7 @@ fn substitution<'a>(text: &'a str, variables: &'a Variables) -> Result<(&'a str,
     let (name, default) = default.map_or((name, None), |(name, it)| (name, Some(it.trim_matches(['"', '\'']))));
     let value = variables.get(name).map(String::as_str).filter(|value| !value.is_empty() || default.is_none());
     match value.or(default) {
+        Some(UNKNOWN) => Err(text[..length].to_owned()),
         Some(value) => Ok((value, length)),
         None if name.is_empty() || CRM_NAMES.contains(&name) && rest[name.len()..].starts_with(['=', '-']) => {
             Ok((&text[..length], length))

@@ -62,6 +62,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
         ("pcs resource create ip IPaddr2 ip=<your address>", "<your address>"),
         ("pcs resource create ip IPaddr2 ip={{ address }}", "ip={{"),
         ("f() {\npcs node standby a\n}", "the function f is never called"),
+        ("Resource: a (class=ocf provider=heartbeat type=Dummy)", "pcs cluster cib"),
         ("retry 3 pcs property set stonith-enabled=false", "inside other text"),
         ("cibadmin --modify --xml-text '<a/>'", "cibadmin --query"),
         ("crm configure load update other.crm", "other.crm, which is not among"),
@@ -119,6 +120,21 @@ fn transcripts_skip_output_and_failed_commands() {
             "Stopped",
             "!create b",
         ],
+    );
+}
+
+#[test]
+fn conditions_on_known_values_are_evaluated() {
+    let text = "for n in a b c; do\nif [ $n = a ]; then pcs node standby $n\nelif [ $n = b ]; then :\nelse pcs node maintenance $n; fi\ndone";
+    check(text, &["a standby=on", "c maintenance=on", "!add b"]);
+    assert!(import("A=$(cat x)\npcs node standby ${A:-a}").left_out.concat().contains("is not known"));
+}
+
+#[test]
+fn xml_in_a_quoted_mail_keeps_its_attributes() {
+    check(
+        "Hello\n> <rm><service name='s'\n> recovery='disable'><ip address='192.0.2.1'/></service>\n> </rm>",
+        &["recovery=disable"],
     );
 }
 
@@ -189,6 +205,9 @@ fn constraints_mean_what_their_tool_means() {
             "date-spec hours=9-16 and '#uname' eq n",
         ),
         ("crm configure tag t a-clone c\ncrm configure location l t 5: n", "add l-c c n 5"),
+        ("crm configure order o : c a-clone", "order c then a-clone id=o"),
+        ("cibadmin -C -X '<rsc_location id=\"l\" rsc=\"c\" node=\"n\" score=\"5\"/>'", "add l c n 5"),
+        ("sudo -u root sh -c 'true; pcs constraint order c then a-clone'", "order c then a-clone"),
         ("crm resource move c n", "add cli-prefer-c c n INFINITY\n"),
         ("crm configure location l c 5: n\ncrm configure group g c", "add l g n 5"),
         ("crm configure delete a-clone", "!a-clone"),
@@ -261,6 +280,12 @@ fn one_disk_serves_all_users_of_a_device() {
 fn groups_keep_their_order() {
     let text = "primitive ip IPaddr2 ip=192.0.2.1\nprimitive fs Filesystem\nprimitive db mysql options=--bind=192.0.2.1\ngroup g ip fs db";
     check(text, &["create ip", "create fs", "create db"]);
+    let repeated =
+        "pcs resource create a db --group g\npcs resource create b db group g\npcs resource create a db --group g";
+    check(
+        &format!("{repeated}\nStop it with the `pcs resource disable` and `pcs resource enable` commands."),
+        &["create a", "--group g", "create b", "--group g"],
+    );
     assert!(import(text).remarks.concat().contains("resource group add g ip --after fs"));
 }
 

@@ -1,14 +1,14 @@
 //! Interprets scripts and terminal transcripts: variables, loops over fixed lists, functions and here-documents.
 //!
-//! No command is executed, so the result of a condition is not known. A change that depends on one is left out, unless
-//! the condition only selects the host or tests whether the change was already made.
+//! No command is executed, so a condition has a result only if it compares known values. A change that depends on
+//! another one is left out, unless the condition only selects the host or tests whether the change was already made.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::lines::{self, Document, Entry, Kind};
 use super::paste::{self, PROGRAMS, program};
-use super::shell::{self, Operator, Statement, Variables};
+use super::shell::{self, Operator, Statement, UNKNOWN, Variables};
 use super::step::{Origin, Step, Steps, Words, at, unknown_value};
 use super::{crm, pcs, tools};
 
@@ -24,8 +24,9 @@ const WRAPPERS: [&str; 13] =
 const SHELLS: [&str; 6] = ["ssh", "sh", "bash", "su", "vagrant", "pdsh"];
 
 pub(super) fn steps(text: &str) -> Steps {
-    let mut interpreter = Interpreter::default();
-    interpreter.text(&paste::without_markup(text), 0, text.trim_start().starts_with("#!"));
+    let is_script = text.trim_start().starts_with("#!");
+    let mut interpreter = Interpreter { is_script, ..Interpreter::default() };
+    interpreter.text(&if is_script { text.to_owned() } else { paste::without_markup(text) }, 0, is_script);
     let Interpreter { mut steps, pcs, statements, .. } = interpreter;
     steps.extend(pcs.finish());
     if statements > STATEMENTS_MAX {
@@ -41,6 +42,8 @@ struct Interpreter {
     /// The text of files that the script writes, by name without directory.
     files: BTreeMap<String, String>,
     pcs: pcs::Session,
+    /// Whether the file starts with `#!`, and so has no prose.
+    is_script: bool,
     depth: usize,
     statements: usize,
 }
@@ -166,7 +169,7 @@ impl Interpreter {
             if operator == Operator::Or || operator == Operator::And && is_test {
                 let variables = self.variables.clone();
                 let steps = self.collect(|this| this.entry(script, index, end));
-                self.variables.retain(|name, value| variables.get(name) == Some(value));
+                self.forget_changes(&variables);
                 self.conditional(
                     script.line(index),
                     vec![steps],
@@ -200,8 +203,44 @@ impl Interpreter {
     fn branch(&mut self, script: &Script, range: Range<usize>) -> Steps {
         let variables = self.variables.clone();
         let steps = self.collect(|this| this.run(script, range));
-        self.variables.retain(|name, value| variables.get(name) == Some(value));
+        self.forget_changes(&variables);
         steps
+    }
+
+    fn forget_changes(&mut self, before: &Variables) {
+        let changed = self.variables.iter_mut().filter(|(name, value)| before.get(*name) != Some(&**value));
+        changed.for_each(|(_, value)| UNKNOWN.clone_into(value));
+    }
+
+    /// The result of a condition that only compares known values.
+    fn evaluate(&self, script: &Script, condition: Range<usize>) -> Option<bool> {
+        let words = self.expand(script.words(condition.start)).ok().filter(|_| condition.len() == 1)?;
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        let (["[" | "[[", test @ .., "]" | "]]"] | ["test", test @ ..]) = &words[..] else { return None };
+        let number = |text: &str| text.parse::<i64>().ok();
+        match *test {
+            [left, operator @ ("=" | "==" | "!="), right] if !right.contains(['*', '?', '[']) => {
+                Some((left == right) == (operator != "!="))
+            }
+            [left, operator @ ("-eq" | "-ne"), right] => Some((number(left)? == number(right)?) == (operator == "-eq")),
+            [operator @ ("-z" | "-n"), text] => Some(text.is_empty() == (operator == "-z")),
+            _ => None,
+        }
+    }
+
+    /// The branch of an `if` that runs, if all conditions up to it are known. `marks` are its keywords and its end.
+    fn known_branch(&self, script: &Script, mut start: usize, mut marks: &[usize]) -> Option<Range<usize>> {
+        while let [then, next, rest @ ..] = marks {
+            if self.evaluate(script, start + 1..*then)? {
+                return Some(then + 1..*next);
+            }
+            match rest {
+                [] => return Some(0..0),
+                [end] => return Some(next + 1..*end),
+                _ => (start, marks) = (*next, rest),
+            }
+        }
+        None
     }
 
     /// Keeps the first branch that has steps, so that `--partial` drops only the condition.
@@ -245,6 +284,11 @@ impl Interpreter {
         let body = marks.first().map_or(start, |mark| *mark);
         let list =
             words.get(2).filter(|word| words[0] == "for" && *word == "in").and_then(|_| self.expand(&words[3..]).ok());
+        if let Some(branch) =
+            self.known_branch(script, start, &[&marks[..], &[end]].concat()).filter(|_| words[0] == "if")
+        {
+            return self.run(script, branch);
+        }
         match (words[0].as_str(), list) {
             ("{", _) => self.run(script, start + 1..end),
             (_, Some(list)) if !list.iter().any(|word| word.contains(['*', '?'])) => {
@@ -255,12 +299,16 @@ impl Interpreter {
                 }
             }
             ("if" | "for" | "while" | "until" | "case", _) => {
-                words.get(1).filter(|_| words[0] == "for").and_then(|name| self.variables.remove(name));
+                self.variables
+                    .extend(words.get(1).filter(|_| words[0] == "for").map(|name| (name.clone(), UNKNOWN.into())));
                 self.run(script, start + 1..body);
                 let ends = marks.iter().skip(1).copied().chain([end]);
                 let starts = [body].into_iter().chain(marks.iter().skip(1).copied());
                 let branches = starts.zip(ends).map(|(from, to)| self.branch(script, from + 1..to)).collect();
-                self.conditional(line, branches, script.is_guard(start..body));
+                // `$?` is the result of the pipeline before the condition.
+                let tests_status = script.words(start + 1).iter().any(|word| word.contains("$?"));
+                let condition = start.saturating_sub(if tests_status { 2 } else { 0 })..body;
+                self.conditional(line, branches, script.is_guard(condition));
             }
             // A function runs where it is called.
             _ => {}
@@ -275,7 +323,7 @@ impl Interpreter {
     fn assign(&mut self, words: &[String]) -> bool {
         let first = words[0].as_str();
         if ["read", "unset"].contains(&first) {
-            words.iter().for_each(|name| drop(self.variables.remove(name)));
+            self.variables.extend(words[1..].iter().map(|name| (name.clone(), UNKNOWN.into())));
             return true;
         }
         if let ("set", Some(Ok(arguments))) =
@@ -286,16 +334,14 @@ impl Interpreter {
         }
         let declares = ["export", "readonly", "local", "declare", "typeset"].contains(&first);
         if let Some((name, _)) = first.split_once("+=") {
-            self.variables.remove(name);
+            self.variables.insert(name.to_owned(), UNKNOWN.into());
         }
         if !declares && !words.iter().all(|word| shell::assignment(word).is_some()) {
             return false;
         }
         for (name, value) in words.iter().filter_map(|word| shell::assignment(word)) {
-            match shell::value(value, &self.variables) {
-                Some(value) => self.variables.insert(name.to_owned(), value),
-                None => self.variables.remove(name),
-            };
+            let value = shell::value(value, &self.variables).unwrap_or_else(|| UNKNOWN.into());
+            self.variables.insert(name.to_owned(), value);
         }
         true
     }
@@ -420,7 +466,8 @@ impl Interpreter {
         // The statements of a file that the script writes were imported there.
         let is_written = |step: &Step| matches!(step, Step::Include(file) if self.files.contains_key(program(file)));
         let steps: Vec<Step> = steps.into_iter().filter(|step| !is_written(step)).collect();
-        match shell::placeholder(words).filter(|_| steps.iter().any(Step::is_change) && !words[0].ends_with("cibadmin"))
+        match shell::placeholder(words)
+            .filter(|_| steps.iter().any(|step| !matches!(step, Step::Warning(_))) && !words[0].ends_with("cibadmin"))
         {
             Some(word) => self.steps.push((line, unknown_value(word))),
             None => self.steps.extend(at(line, steps)),
@@ -432,7 +479,9 @@ impl Interpreter {
         let name = words.iter().map(|word| program(word)).find(|word| *word != "sudo" && !word.starts_with('-'));
         let name = name.unwrap_or_default();
         let is_piped_on = matches!(script.entries.get(index + 1).map(|it| &it.kind), Some(Kind::Shell(next, _)) if next.operator == Operator::Pipe);
-        if SHELLS.contains(&name) || name == "eval" {
+        let is_wrapped =
+            WRAPPERS.contains(&program(&words[0])) && words.iter().any(|word| SHELLS.contains(&program(word)));
+        if SHELLS.contains(&name) || is_wrapped || name == "eval" {
             let strings = words.iter().filter(|word| word.contains(' ')).map(|word| (line, word.clone()));
             for (first_line, text) in strings.chain(input) {
                 self.text(&text, first_line - 1, true);
@@ -464,29 +513,37 @@ impl Interpreter {
         }
     }
 
-    /// Reports a complete command that stands inside other text, where it may or may not have run.
+    /// Reports a command that stands inside other text, where it may or may not have run.
     fn mention(&mut self, line: usize, text: &str) {
-        let words: Vec<&str> =
-            text.split_whitespace().map(|word| word.trim_matches(['`', '"', '\'', '(', ')'])).collect();
+        let found =
+            text.split('`').filter(|_| !text.trim_start().starts_with('#')).find_map(|part| self.mentioned(part));
+        let Some((name, is_certain)) = found else { return };
+        let why = format!("a {name} command stands inside other text; put it on a line of its own, or delete it");
+        self.steps.push((line, if is_certain { Step::LeftOut(why) } else { Step::Warning(why) }));
+    }
+
+    /// The program that the text calls to change something, and whether the text can be anything but prose.
+    fn mentioned(&self, text: &str) -> Option<(&'static str, bool)> {
+        if crm::is_listing(text) {
+            return Some(("crm", true));
+        }
+        let words: Vec<&str> = text.split_whitespace().map(|word| word.trim_matches(['"', '\'', '(', ')'])).collect();
         let tool = |word: &str| {
-            PROGRAMS
-                .into_iter()
-                .find(|name| word.rsplit(|it: char| !it.is_ascii_alphabetic() && it != '_').next() == Some(name))
+            let last = word.rsplit(|it: char| !it.is_ascii_alphabetic() && it != '_').next();
+            PROGRAMS.into_iter().find(|name| last.is_some_and(|last| last.eq_ignore_ascii_case(name)))
         };
-        let Some((start, name)) = words.iter().enumerate().find_map(|(at, word)| Some((at, tool(word)?))) else {
-            return;
-        };
+        let (start, name) = words.iter().enumerate().find_map(|(at, word)| Some((at, tool(word)?)))?;
         let arguments = &words[start + 1..];
         let steps = match name {
-            "pcs" => pcs::Session::default().command(line, arguments, None),
+            "pcs" => pcs::Session::default().command(0, arguments, None),
             "crm" => crm::Session::at("", Origin::Crm).invocation(arguments),
             "shimai" => Vec::new(),
             name => tools::steps(name, arguments, None, &self.files),
         };
-        let is_complete = arguments.len() > 3 || arguments.iter().any(|word| word.contains('='));
-        if is_complete && !text.trim_start().starts_with('#') && steps.iter().any(Step::is_change) {
-            let why = format!("a {name} command stands inside other text; put it on a line of its own, or delete it");
-            self.steps.push((line, Step::LeftOut(why)));
-        }
+        let has_syntax =
+            arguments.iter().any(|word| word.contains(['=', ':']) || ["then", "with", "prefers"].contains(word));
+        let is_certain = self.is_script || has_syntax;
+        let matters = |step: &Step| step.is_change() || is_certain && name == "pcs" && matches!(step, Step::LeftOut(_));
+        (arguments.len() > 2 && steps.iter().any(matters)).then_some((name, is_certain))
     }
 }

@@ -1,6 +1,9 @@
 //! Recognizes XML input: a CIB, a part of one, or cluster.conf, alone or inside other text.
 
-use super::step::Steps;
+use std::collections::BTreeSet;
+
+use super::super::spelling::is_name;
+use super::step::{Step, Steps};
 use super::{cib, rgmanager};
 use crate::cib::Element;
 
@@ -21,17 +24,21 @@ pub(super) fn steps(text: &str) -> Steps {
     let text = embedded(text).unwrap_or_else(|| text.to_owned());
     match Element::parse(&text) {
         Ok(root) if root.name == "cluster" => rgmanager::steps(&root),
+        Ok(root) if root.name == "rm" => rgmanager::steps(&Element { children: vec![root], ..Element::default() }),
         _ => fragment(&text).unwrap_or_else(|| cib::steps(&text)),
     }
 }
 
 /// The first whole CIB or cluster.conf in a text, with its line numbers kept.
 pub(super) fn embedded(text: &str) -> Option<String> {
-    ["cib", "cluster", "configuration"].into_iter().find_map(|name| {
+    ["cib", "cluster", "configuration", "rm"].into_iter().find_map(|name| {
         let start = [" ", ">", "\n"].iter().filter_map(|after| text.find(&format!("<{name}{after}"))).min()?;
         let closing = format!("</{name}>");
         let end = start + text[start..].find(&closing)? + closing.len();
-        Some("\n".repeat(text[..start].matches('\n').count()) + &text[start..end])
+        // In a quoted mail, each line starts with `>`, which would end a tag that spans lines.
+        let is_quoted = text[..start].rsplit('\n').next().is_some_and(|before| before.trim() == ">");
+        let document = if is_quoted { text[start..end].replace("\n>", "\n") } else { text[start..end].to_owned() };
+        Some("\n".repeat(text[..start].matches('\n').count()) + &document)
     })
 }
 
@@ -40,6 +47,9 @@ pub(super) fn fragment(text: &str) -> Option<Steps> {
     let body = text.split_once("?>").map_or(text, |(_, body)| body);
     let roots = Element::parse(&format!("<configuration>{body}</configuration>")).ok()?.children;
     let are_all = |names: &[&str]| !roots.is_empty() && roots.iter().all(|root| names.contains(&root.name.as_str()));
+    if are_all(SECTIONS[1].1) || are_all(&["constraints"]) {
+        return Some(constraints(&roots, body));
+    }
     let wrapped = match SECTIONS.iter().find(|(_, elements)| are_all(elements)) {
         Some((section, _)) => format!("<configuration><{section}>{body}</{section}></configuration>"),
         None if are_all(&SECTIONS.map(|(section, _)| section)) => format!("<configuration>{body}</configuration>"),
@@ -47,4 +57,19 @@ pub(super) fn fragment(text: &str) -> Option<Steps> {
         None => return None,
     };
     Some(cib::steps(&wrapped))
+}
+
+/// Reads constraints whose resources are defined elsewhere. The CIB reader needs those, so it gets stand-ins.
+fn constraints(roots: &[Element], body: &str) -> Steps {
+    let section = Element { children: roots.to_vec(), ..Element::default() };
+    let all = SECTIONS[1].1.iter().flat_map(|name| section.descendants(name));
+    let sides = all.flat_map(|it| ["rsc", "with-rsc", "first", "then"].map(|side| it.attribute(side)));
+    let members = section.descendants("resource_ref").into_iter().map(|it| it.attribute("id"));
+    let ids: BTreeSet<&str> = sides.chain(members).flatten().filter(|id| is_name(id)).collect();
+    let resources: String = ids.iter().flat_map(|id| ["<primitive class='lsb' type='x' id='", *id, "'/>"]).collect();
+    let body =
+        if roots[0].name == "constraints" { body.to_owned() } else { format!("<constraints>{body}</constraints>") };
+    let mut steps = cib::steps(&format!("<configuration><resources>{resources}</resources>{body}</configuration>"));
+    steps.retain(|(_, step)| !matches!(step, Step::Command(words) if words[0] != "constraint"));
+    steps
 }

@@ -201,7 +201,11 @@ impl Builder<'_> {
         // Adding all members again would leave the group empty for a moment, and that deletes it.
         let mut adding: Vec<&[String]> =
             if before.is_some() && position.is_empty() { present.chunks(1).collect() } else { vec![&present] };
-        adding.retain(|_| before.as_ref() != Some(&present));
+        // pcs refuses to add a member again, so a repeated command must not move it to the end.
+        let stays = |members: &[String]| {
+            !is_definition && position.is_empty() && before.as_ref().is_some_and(|it| it.contains(&members[0]))
+        };
+        adding.retain(|members| before.as_ref() != Some(&present) && !stays(members));
         for members in adding {
             self.follow(&words("resource group add", [&[id.to_owned()], members, position].concat()))?;
         }

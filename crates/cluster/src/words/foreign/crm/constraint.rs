@@ -172,6 +172,8 @@ fn order(id: &str, rest: &[&str]) -> Result<Words, String> {
     let kind = match kind.parse::<Score>() {
         Ok(Score::ZERO) => "Optional",
         Ok(_) => "Mandatory",
+        // Old versions print only the colon where the CIB has neither.
+        Err(_) if kind.is_empty() => "Mandatory",
         Err(_) => &kind,
     };
     let (symmetrical, rest): (Vec<&str>, Vec<&str>) = rest.iter().partition(|word| word.starts_with("symmetrical="));

@@ -104,6 +104,13 @@ impl<'a> Arguments<'a> {
             let name = longer.next().filter(|_| longer.next().is_none()).unwrap_or(name);
             match name {
                 "--" => {}
+                // With `--future`, pcs 0.11 takes these options of `resource create` as keywords.
+                "group" | "before" | "after"
+                    if words.get(1) == Some(&"create") && words.len() > 3 && value.is_none() =>
+                {
+                    let name = ["--group", "--before", "--after"].into_iter().find(|option| option.ends_with(name));
+                    options.extend(name.zip(rest.next()));
+                }
                 _ if !word.starts_with('-') || is_score || word.eq_ignore_ascii_case("-inf") => words.push(word),
                 "--clone" | "--master" | "--cloneopt" if words.get(1) == Some(&"create") => {
                     words.push(if name == "--master" { "--master" } else { "clone" });

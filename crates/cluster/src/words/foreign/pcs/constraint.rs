@@ -16,7 +16,7 @@ pub(super) fn steps(all: &[&str], arguments: &Arguments<'_>) -> Result<Vec<Step>
     // A location on a node replaces earlier ones of the same resource on that node.
     let replace = |id: &str, node: &str| Step::Remove(Removal::Locations(id.into(), node.into()));
     Ok(match *all {
-        [_] | ["all"] => Vec::new(),
+        [_] => Vec::new(),
         ["location" | "order" | "colocation" | "ticket", verb, ..] if QUERIES.contains(&verb) => Vec::new(),
         ["remove" | "delete" | "rm", ref ids @ ..] | ["location", "remove" | "delete" | "rm", ref ids @ ..] => {
             ids.iter().map(remove).collect()

@@ -190,6 +190,18 @@ fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
             warning(format!("{} is not imported: shimai has no such setting", typed(2)))
         }
         ["tag", "create", id, ref members @ ..] => Ok(vec![Step::Tag(id.into(), super::step::owned(members))]),
+        ["alert", "recipient", "add", alert, value, ref rest @ ..] => {
+            // pcs 0.9 takes the value without its name.
+            let first = if value.contains('=') { value.to_owned() } else { format!("value={value}") };
+            let count = rest.iter().take_while(|word| word.contains('=')).count();
+            let pairs = [first.as_str()].into_iter().chain(rest[..count].iter().copied());
+            let add = command(
+                "alert recipient add",
+                [alert].into_iter().chain(pairs.filter(|word| !word.starts_with("description="))),
+            );
+            let options = (count < rest.len()).then(|| Step::LeftOut(no_equivalent(&rest[count..].join(" "))));
+            Ok([add].into_iter().chain(options).collect())
+        }
         ["alert", ref rest @ ..] => {
             let rest = rest.iter().copied().filter(|word| !word.starts_with("description="));
             Ok(vec![command("alert", rest)])

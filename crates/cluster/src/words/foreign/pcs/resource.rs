@@ -53,6 +53,8 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
     let each = |verb: &str, ids: &[&str]| ids.iter().map(|id| command("resource", [verb, id])).collect();
     Ok(match *words {
         [verb, ..] if OPERATIONS.contains(&verb) => Vec::new(),
+        // Guides name commands without arguments, and pcs only prints their usage.
+        [_] => Vec::new(),
         ["create", id, agent, ref rest @ ..] => {
             let is_device = noun == "stonith" && !agent.starts_with("stonith:");
             create(id, if is_device { format!("stonith:{agent}") } else { agent.to_owned() }, rest, arguments)?
@@ -86,7 +88,7 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
             let ((id, name), interval) = parts.ok_or_else(|| unsupported("pcs resource op remove"))?;
             vec![command("resource op remove", [id, name, &format!("interval={interval}")])]
         }
-        ["group"] | ["group", "list"] | ["utilization"] | ["utilization", _] | ["level"] => Vec::new(),
+        ["group", "list"] | ["utilization", _] => Vec::new(),
         ["group", "add", id, ref members @ ..] => {
             vec![Step::Group { id: id.into(), members: owned(members), position: arguments.position(), origin }]
         }
@@ -116,7 +118,7 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         [verb @ ("move" | "move-with-constraint" | "ban" | "clear" | "unmove"), id, ref rest @ ..] => {
             relocation(verb, id, rest, arguments)
         }
-        ["clear"] | ["level", "verify"] => Vec::new(),
+        ["level", "verify"] => Vec::new(),
         ["utilization", ..] => vec![command("resource", words.iter().copied())],
         ["level" | "sbd", verb, ..] if QUERIES.contains(&verb) => Vec::new(),
         ["level", ..] => vec![command("stonith", words.iter().copied())],
