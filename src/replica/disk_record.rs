@@ -11,6 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Resource;
 use super::action::LogLevel;
+use super::introduction::Precedence;
 use super::stale_disk::{self, Party, Staleness};
 use super::verify::is_verify;
 use crate::generation::{Outcome, Strategy, Tuple, Verdict};
@@ -161,7 +162,22 @@ impl Resource {
             let is_equal = GenerationId(own.generation).same_as(GenerationId(theirs.generation));
             let is_only_stale_one =
                 stale_disk::staleness(&own, &theirs).is_some() && stale_disk::staleness(&theirs, &own).is_none();
-            self.volumes[volume].record.is_stale = is_equal && is_only_stale_one && theirs.is_consistent;
+            // A peer in the in-sync set has every acknowledged write, unless this disk has been used alone since.
+            let is_behind =
+                self.are_both_in_sync_set(peer) && self.own_tuple(volume, peer).is_some_and(|it| it.bitmap.is_none());
+            self.volumes[volume].record.is_stale = (is_equal || is_behind) && is_only_stale_one && theirs.is_consistent;
+        }
+    }
+
+    fn are_both_in_sync_set(&self, peer: usize) -> bool {
+        self.expected.get(peer).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
+    }
+
+    /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
+    /// not promote it until this has happened.
+    pub(super) fn note_records_compared(&mut self, peer: usize) {
+        if self.are_both_in_sync_set(peer) && self.volumes.iter().all(|volume| !volume.record.is_stale) {
+            self.is_counted.get_or_insert(true);
         }
     }
 

@@ -44,3 +44,34 @@ fn reverted_secondary_has_every_write_before_it_counts_again() {
     lab.check_copies();
     assert_eq!(read_at(&lab.nodes[1].disks[0], 12 << 20, 1), [0x22], "the acknowledged write is lost");
 }
+
+/// Both copies stay in the in-sync set, and no Primary decides which one is the source.
+fn check_revert_while_both_nodes_are_down(reverted: usize) {
+    let mut lab = Lab::new();
+    let image = fs::read(&lab.nodes[reverted].disks[0]).expect("the disk is a file");
+    let mut nbd = Nbd::open(&lab.nodes[0].nbd_socket(), RESOURCE).expect("alpha serves");
+    nbd.write(12 << 20, &[0x22; 4096]).expect("the write is done");
+    nbd.flush().expect("the flush is done");
+    drop(nbd);
+    // A revert by more than this is detected.
+    crate::pause(Duration::from_secs(10));
+    (0..2).for_each(|side| lab.stand_still(side, true));
+    (0..2).for_each(|side| lab.kill(side));
+    wait_until_free(&lab.nodes[reverted].disks[0]);
+    fs::write(&lab.nodes[reverted].disks[0], image).expect("the disk is a file");
+    [reverted, 1 - reverted].into_iter().for_each(|side| lab.start(side));
+    lab.serving();
+    lab.wait_in_sync();
+    lab.check_copies();
+    assert_eq!(read_at(&lab.nodes[reverted].disks[0], 12 << 20, 1), [0x22], "the acknowledged write is lost");
+}
+
+#[test]
+fn reverted_primary_is_resynced_after_both_nodes_restart() {
+    check_revert_while_both_nodes_are_down(0);
+}
+
+#[test]
+fn reverted_secondary_is_resynced_after_both_nodes_restart() {
+    check_revert_while_both_nodes_are_down(1);
+}

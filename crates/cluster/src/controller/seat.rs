@@ -20,6 +20,8 @@ use shimai_model::ids::Ticket;
 use shimai_model::member::Introduction;
 use shimai_model::time::Instant;
 
+mod comparison;
+
 /// How long to wait before a step that has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(200);
 
@@ -51,6 +53,8 @@ pub(super) struct Seat {
     /// What it was told of that.
     told_standing: Option<bool>,
     acquainted: Option<Acquaintance>,
+    /// Since when the disks wait to be compared with the other in-sync copy.
+    uncompared_since: Option<Instant>,
     /// The generations that the record wants to be durable, and has not heard of yet.
     advancing: Option<BTreeMap<u16, u64>>,
     /// The step that is under way.
@@ -135,6 +139,7 @@ impl Controller {
     pub(super) fn on_begun(&mut self, resource: &str) {
         let seat = self.seats.entry(resource.to_owned()).or_default();
         (seat.is_up, seat.told_standing, seat.acquainted) = (true, None, None);
+        seat.uncompared_since = seat.watched.is_none().then_some(self.now);
         if let Some(permit) = seat.permit.clone() {
             self.order(resource, Order::Permit(permit));
         }
@@ -266,6 +271,10 @@ impl Controller {
             if seat.looking.take_if(|(_, since)| self.now.since(*since) >= GRANT_LAG_MAX).is_some() {
                 self.release_for_want_of_disk(resource);
             }
+            return;
+        }
+        if let Some((_, since)) = seat.looking.as_mut().filter(|_| seat.uncompared_since.is_some()) {
+            *since = self.now;
             return;
         }
         // A generation that is on its way to a disk is no reason to call the disk another one.
@@ -400,9 +409,11 @@ impl Controller {
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.incarnation);
         for resource in self.resources(|seat| seat.is_up && seat.watched.is_none()) {
+            self.settle_comparison(&resource, is_certain);
             let known = self.acquaintance(&resource);
             let seat = self.seats.get_mut(&resource).expect("it has just been seen");
-            let standing = seat.standing.filter(|standing| is_certain && seat.told_standing != Some(*standing));
+            let is_due = is_certain && seat.uncompared_since.is_none();
+            let standing = seat.standing.filter(|standing| is_due && seat.told_standing != Some(*standing));
             let is_new = seat.acquainted.as_ref() != Some(&known);
             seat.told_standing = standing.or(seat.told_standing);
             seat.acquainted = Some(known.clone());
@@ -484,7 +495,8 @@ impl Controller {
         if seat.lost_disk.is_some_and(|since| !seat.is_serving || is_overdue(since)) {
             self.release_for_want_of_disk(resource);
         }
-        self.announce(&diskless(resource), is_diskless.then(|| "true".to_owned()));
+        let is_barred = is_diskless || self.must_not_take_over(resource);
+        self.announce(&diskless(resource), is_barred.then(|| "true".to_owned()));
     }
 }
 

@@ -37,6 +37,45 @@ impl Table {
         state.apply(LEADER, &Entry::Grant { resource: "data".into(), entry }).unwrap();
         let disk =
             Volume { has_disk: true, is_consistent: true, is_current: true, generation: Some(4), ..Volume::default() };
+        Self::started(state, disk, sticks_at)
+    }
+
+    /// Node `a` has restarted. Its earlier daemon held `data`, with both copies in sync. With `is_regranted`, that daemon
+    /// released the resource and the new one holds it.
+    fn restarted(is_regranted: bool) -> Self {
+        let earlier = Incarnation { counter: 0, random: 7 };
+        let grantee = |node: &str, incarnation| Grantee { node: node.into(), incarnation };
+        let claim = |version| grants::Claim { epoch: 1, incarnation: earlier, version };
+        let mut state = ClusterState::default();
+        let apply = |state: &mut ClusterState, entry, start| {
+            state.grants.apply(LEADER, "data", &entry, |_| Some(start)).unwrap();
+        };
+        let (lost, found, generations) = (BTreeSet::new(), [(0, 2)].into(), [(0, 4)].into());
+        let force =
+            grants::Entry::Force { grantee: grantee("a", earlier), lost, version: 0, found, generations, judged: None };
+        apply(&mut state, force, earlier);
+        apply(&mut state, grants::Entry::Count { claim: claim(1), replica: grantee("b", earlier) }, earlier);
+        if is_regranted {
+            apply(&mut state, grants::Entry::Release { claim: claim(2), is_unfit: false }, earlier);
+            let generations = [(0, 6)].into();
+            let grant = grants::Entry::Grant { grantee: grantee("a", START), after: 1, generations, judged: None };
+            apply(&mut state, grant, START);
+        }
+        let (addresses, fingerprint) = (Vec::new(), String::new());
+        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(START) };
+        state.members.insert("a".into(), member);
+        let disk = Volume { has_disk: true, is_consistent: true, generation: Some(4), ..Volume::default() };
+        Self::started(state, disk, None)
+    }
+
+    /// The replica reports a change of its disk.
+    fn change_disk(&mut self, change: impl FnOnce(&mut Volume)) {
+        change(self.facts.volumes.get_mut(&0).unwrap());
+        self.handle(Event::Word(Word::Facts { resource: "data".into(), facts: self.facts.clone() }));
+        self.pass(Duration::from_secs(1));
+    }
+
+    fn started(state: ClusterState, disk: Volume, sticks_at: Option<Order>) -> Self {
         let mut table = Self {
             controller: Controller::new("a".into(), START, Timing::ORDINARY, true),
             state: Arc::new(state),
@@ -149,4 +188,32 @@ fn a_primary_that_was_forced_and_is_not_granted_steps_down() {
     assert!(table.facts.is_serving, "the grant may still come");
     table.pass(FORCE_PATIENCE);
     assert!(!table.facts.is_serving);
+}
+
+#[test]
+fn restarted_copy_does_not_take_over_before_it_is_compared() {
+    let mut table = Table::restarted(false);
+    assert!(table.controller.must_not_take_over("data"));
+    table.change_disk(|disk| disk.is_current = true);
+    assert!(!table.controller.must_not_take_over("data"));
+}
+
+#[test]
+fn granted_copy_serves_only_after_the_comparison_or_its_timeout() {
+    let [mut compared, mut alone] = [(); 2].map(|()| Table::restarted(true));
+    assert!(!compared.facts.is_serving);
+    compared.change_disk(|disk| disk.is_current = true);
+    assert!(compared.facts.is_serving);
+    alone.pass(comparison::COMPARISON_TIMEOUT / 2);
+    assert!(!alone.facts.is_serving);
+    alone.pass(comparison::COMPARISON_TIMEOUT / 2);
+    assert!(alone.facts.is_serving);
+}
+
+#[test]
+fn granted_copy_that_was_reverted_releases_the_grant_and_leaves_the_peer_in_sync() {
+    let mut table = Table::restarted(true);
+    table.change_disk(|disk| *disk = Volume { has_disk: true, is_inconsistent: true, ..Volume::default() });
+    let record = table.state.grants.record("data").unwrap();
+    assert!(!table.facts.is_serving && record.holder.is_none() && record.counted.contains_key("b"));
 }
