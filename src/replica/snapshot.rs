@@ -13,7 +13,7 @@
 //! connection, the disk or the process before that leaves the disk as it was, and the unfinished snapshot is thrown away.
 //!
 //! Blocks that a verify found to differ are kept in the same way. An online repair and a resync without a bitmap exchange make their
-//! snapshots while the peer's writes arrive (`Online`); a repair does not hold those up, and skips `Draining`.
+//! snapshots while the peer's writes arrive (`Online`); a repair skips `Draining`, and holds writes only from `Holding` until the seal.
 //!
 //! A snapshot is worth something as long as every write to its disk passes here. Which generation the disk names is known to
 //! the store *before* it is in the superblock; a disk that names another one when it is attached has been written elsewhere,
@@ -164,6 +164,8 @@ enum Stage {
     Draining,
     /// Every differing block before this one has been asked for.
     Copying(u64),
+    /// Repair only: new writes are held, and those in flight must end. Otherwise they would change the sealed image.
+    Holding,
     /// Nothing that is left on the disk may be lost with its cache: it is part of the image.
     Flushing,
     Sealing,
@@ -190,6 +192,8 @@ struct Making {
     /// The disk was declared worthless before: every bit is set, and none says what differs.
     is_invalidated: bool,
     online: Option<Online>,
+    /// Writes that wait for the seal of a repair's snapshot.
+    held: Vec<(Ticket, DiskOperation)>,
 }
 
 /// A whole snapshot.
@@ -256,7 +260,14 @@ impl Snapshots {
     pub(super) fn take_held(&mut self) -> Vec<Ticket> {
         let live = self.live.iter_mut().flat_map(|live| live.held.drain(..)).map(|held| held.ticket);
         let over = self.over.iter_mut().flat_map(|(_, held)| held.drain(..)).map(|(ticket, _)| ticket);
-        live.chain(over).collect()
+        let making = self.making.iter_mut().flat_map(|making| making.held.drain(..)).map(|(ticket, _)| ticket);
+        live.chain(over).chain(making).collect()
+    }
+
+    /// The queue for new writes, while a repair's snapshot is being sealed.
+    pub(super) fn held_until_sealed(&mut self) -> Option<&mut Vec<(Ticket, DiskOperation)>> {
+        let making = self.making.as_mut().filter(|making| making.online == Some(Online::Repair))?;
+        matches!(making.stage, Stage::Holding | Stage::Flushing | Stage::Sealing).then_some(&mut making.held)
     }
 
     /// The copies of the snapshot with that number, whole or not.
@@ -321,8 +332,8 @@ impl Resource {
         snapshots.last += 1;
         let number = snapshots.last;
         let copies = Copies::new(sectors);
-        snapshots.making =
-            Some(Making { number, peer, sectors, stage: Stage::Opening, mark, copies, is_invalidated, online });
+        let (stage, held) = (Stage::Opening, Vec::new());
+        snapshots.making = Some(Making { number, peer, sectors, stage, mark, copies, is_invalidated, online, held });
         let volume_number = self.volumes[volume].settings.number;
         self.log(
             LogLevel::Info,
@@ -399,6 +410,7 @@ impl Resource {
             return;
         };
         let (stage, online, conn) = (making.stage, making.online, self.view(volume, making.peer).conn);
+        let held = making.held.len();
         let is_awaited = match online {
             None => conn == ConnectionState::WfBitMapT,
             Some(Online::Repair) => self.volumes[volume].repair.is_saving(),
@@ -411,22 +423,26 @@ impl Resource {
             return self.pump_copies(volume);
         }
         match stage {
-            Stage::Draining if online == Some(Online::Repair) || !self.writes_data(volume) => self.copy_on(volume, 0),
+            Stage::Draining if online == Some(Online::Repair) || self.data_writes(volume) == 0 => {
+                self.copy_on(volume, 0)
+            }
+            Stage::Holding if self.data_writes(volume) <= held => self.flush_for_snapshot(volume),
             Stage::Copying(cursor) => self.copy_on(volume, cursor),
-            Stage::Opening | Stage::Draining | Stage::Flushing | Stage::Sealing => {}
+            Stage::Opening | Stage::Draining | Stage::Holding | Stage::Flushing | Stage::Sealing => {}
         }
         self.pump_copies(volume);
     }
 
-    /// Whether a write to the data is under way.
-    fn writes_data(&self, volume: usize) -> bool {
-        self.pending.iter().any(|(_, ticketed)| match &ticketed.pending {
+    /// The number of writes to the data that are in flight or held.
+    fn data_writes(&self, volume: usize) -> usize {
+        let writes = self.pending.iter().filter(|(_, ticketed)| match &ticketed.pending {
             Pending::LocalWrite(write) => self.writes[*write].volume == volume,
             Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
             Pending::TargetWrite(write) => self.target_write_volume(*write) == volume,
             Pending::Repair(run) => self.run_volume(*run) == volume,
             _ => false,
-        })
+        });
+        writes.count()
     }
 
     /// Asks for more of what differs; when all of it is in the store, seals.
@@ -465,10 +481,28 @@ impl Resource {
         }
         making.stage = Stage::Copying(cursor);
         if making.copies.is_idle() && next(cursor).is_none() {
-            making.stage = Stage::Flushing;
-            let number = making.number;
-            let operation = DiskOperation::Flush { area: Area::Data };
-            self.disk_operation(volume, Pending::SnapshotFlush(volume, number), operation);
+            if making.online == Some(Online::Repair) {
+                making.stage = Stage::Holding;
+                self.stirred = true;
+            } else {
+                self.flush_for_snapshot(volume);
+            }
+        }
+    }
+
+    fn flush_for_snapshot(&mut self, volume: usize) {
+        let Some(making) = self.volumes[volume].snapshots.making.as_mut() else { return };
+        making.stage = Stage::Flushing;
+        let pending = Pending::SnapshotFlush(volume, making.number);
+        self.disk_operation(volume, pending, DiskOperation::Flush { area: Area::Data });
+    }
+
+    /// Begins writes that were held, unless the volume's present snapshot must hold them too.
+    fn resubmit_held(&mut self, volume: usize, held: impl IntoIterator<Item = (Ticket, DiskOperation)>) {
+        for (ticket, operation) in held {
+            if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
+                self.begin_held(volume, ticket, operation);
+            }
         }
     }
 
@@ -527,21 +561,18 @@ impl Resource {
     fn on_sealed(&mut self, volume: usize, number: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(making) = snapshots.making.take_if(|making| making.number == number) else { return };
-        let Making { peer, sectors, mark, copies, online, .. } = making;
+        let Making { peer, sectors, mark, copies, online, held, .. } = making;
         let kib = copies.saved_blocks() * 4;
         let live = Live::new(number, sectors, (vec![mark], mark), copies);
         if let Some(old) = snapshots.live.replace(live) {
             debug_assert!(old.held.is_empty() || online.is_some(), "no write is under way while a snapshot is made");
-            for Held { ticket, operation, .. } in old.held {
-                if let Some(operation) = self.volumes[volume].hold_for_snapshot(ticket, operation) {
-                    self.begin_held(volume, ticket, operation);
-                }
-            }
+            self.resubmit_held(volume, old.held.into_iter().map(|held| (held.ticket, held.operation)));
             let sentence = format!("snapshot {} is over: a younger one takes its place", old.number);
             self.log(LogLevel::Warn, sentence);
             // Should it be found again, the younger one is, too.
             self.remove_store(volume, old.number);
         }
+        self.resubmit_held(volume, held);
         let volume_number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} is whole, {kib} KiB were copied"));
         self.continue_after_snapshot(volume, peer, online);
@@ -616,6 +647,7 @@ impl Resource {
     fn drop_unfinished_snapshot(&mut self, volume: usize) {
         if let Some(making) = self.volumes[volume].snapshots.making.take() {
             self.remove_store(volume, making.number);
+            self.resubmit_held(volume, making.held);
         }
     }
 
@@ -650,9 +682,7 @@ impl Resource {
 
     fn on_removed(&mut self, volume: usize, number: u64) {
         let over = self.volumes[volume].snapshots.over.take_if(|(over, _)| *over == number);
-        for (ticket, operation) in over.into_iter().flat_map(|(_, held)| held) {
-            self.begin_held(volume, ticket, operation);
-        }
+        self.resubmit_held(volume, over.into_iter().flat_map(|(_, held)| held));
     }
 
     /// Its time is over.

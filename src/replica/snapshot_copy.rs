@@ -184,6 +184,10 @@ impl volume::Volume {
     /// Keeps an operation back that would overwrite what the snapshot has not got yet; gives back one that may begin.
     pub(super) fn hold_for_snapshot(&mut self, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
         let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
+        if let Some(held) = self.snapshots.held_until_sealed() {
+            held.push((ticket, operation));
+            return None;
+        }
         if let Some((_, held)) = self.snapshots.over.as_mut() {
             held.push((ticket, operation));
             return None;

@@ -1,15 +1,17 @@
 //! Disks that change without a word, and disks that people exchange.
 //!
 //! A block that has rotted, or that a write has missed or hit by mistake, is *spoiled*: nothing is promised of its contents, and all
-//! other laws go on around it. Law V1: in the end a verify marks those of them that differ, and a resync makes them equal.
+//! other laws go on around it. Law V1: in the end a verify marks those of them that differ, and a resync or `repair` makes them equal.
 //!
 //! A disk is replaced, or restored from an image, only while the other one has everything. Who restores one invalidates it before it
 //! is connected, as `docs/guide/split-brain.md` says: generations cannot tell an image from the disk that it was taken of.
 
 use bytes::Bytes;
 use shimai::model::state::{ConnectionState, DiskState, Role};
+use shimai::replica::DifferenceRequest;
 use shimai::replica::action::DiskOperation;
 use shimai::replica::event::Command;
+use shimai::wire::framing::Features;
 
 use crate::contents::{BLOCK, SECTOR};
 use crate::disk::{Disk, Span};
@@ -20,6 +22,9 @@ use crate::world::World;
 
 /// Of one volume; more would leave too little to be judged.
 const SPOILED_MAX: usize = 12;
+
+/// In this many of 1000 visits the operator verifies or repairs a spoiled block.
+const REPAIR_EAGERNESS: u64 = 400;
 
 /// How long an operator waits for one step of a repair.
 const PATIENCE: u64 = 60 * SECOND;
@@ -81,16 +86,58 @@ impl World {
             self.demote(1 - primary);
             self.wait("the demotion", |world| world.operator.is_answered());
         }
-        (0..2).for_each(|node| self.operator.disconnected(node, self.now));
-        self.command(primary, Command::Disconnect { force: false });
-        self.wait("the parting", |world| world.operator.is_answered());
-        (0..2).for_each(|node| self.connect(node));
+        if self.can_repair_online() && self.rng.operator.coin() {
+            self.wait("the demotion at the peer", Self::is_whole);
+            for volume in 0..self.volumes() {
+                self.request_repair(volume);
+                self.wait("the online repair", Self::is_whole);
+            }
+        } else {
+            (0..2).for_each(|node| self.operator.disconnected(node, self.now));
+            self.command(primary, Command::Disconnect { force: false });
+            self.wait("the parting", |world| world.operator.is_answered());
+            (0..2).for_each(|node| self.connect(node));
+        }
         self.wait("the repair", Self::is_whole);
         if let Some((volume, block)) = spoiled.into_iter().find(|&(volume, block)| self.differs_in(volume, block)) {
             self.fail("V1", format!("block {block} of volume {volume} was marked, and differs after the resync"));
         }
         let calm = self.now + 6 * SECOND;
         while self.step(calm) {}
+    }
+
+    fn can_repair_online(&self) -> bool {
+        self.profile.features & Features::REPAIR.0 != 0 && self.profile.peer.version_max >= 100
+    }
+
+    /// While faults happen, the operator verifies spoiled blocks and repairs those that are marked.
+    pub(crate) fn repair_now_and_then(&mut self) {
+        if self.healing || !self.can_repair_online() || !self.operator.is_answered() {
+            return;
+        }
+        for volume in 0..self.volumes() {
+            let spoiled: Vec<u64> = self.oracle.spoiled[volume].iter().copied().collect();
+            let is_ready = |node| !self.is_paused(node) && self.facts(node, volume).is_some_and(|it| it.is_in_sync());
+            if spoiled.is_empty() || !(0..2).all(is_ready) || !self.rng.operator.chance(REPAIR_EAGERNESS) {
+                continue;
+            }
+            let block = *self.rng.operator.pick(&spoiled);
+            if self.nodes[0].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block)) {
+                self.count("repairs during faults");
+                self.request_repair(volume);
+            } else {
+                let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
+                self.command((block % 2) as usize, Command::Verify { volume, start, stop });
+            }
+        }
+    }
+
+    /// Runs `repair` on either node, from either copy. Nothing is promised of a spoiled block, so both directions are safe.
+    fn request_repair(&mut self, volume: usize) {
+        let rng = &mut self.rng.operator;
+        let (node, from_peer, keeps_undo) = (usize::from(rng.coin()), rng.coin(), rng.coin());
+        self.count("repairs");
+        self.request_difference(node, volume, DifferenceRequest::Repair { from_peer, keeps_undo });
     }
 
     fn verify_block(&mut self, volume: usize, block: u64) {

@@ -229,6 +229,7 @@ impl World {
         }
         self.promote_the_second();
         self.verify_now_and_then();
+        self.repair_now_and_then();
         self.grow_now_and_then();
         self.bring_down_now_and_then();
         if self.healing {

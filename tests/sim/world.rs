@@ -517,14 +517,19 @@ impl World {
     }
 
     /// Gives a running node a request about the first volume's differences. The operator waits for it as for a verify.
-    pub(crate) fn request_difference(&mut self, node: usize, request: shimai::replica::DifferenceRequest) {
+    pub(crate) fn request_difference(
+        &mut self,
+        node: usize,
+        volume: usize,
+        request: shimai::replica::DifferenceRequest,
+    ) {
         self.note(|| format!("{}: {request:?}", name(node)));
         let id = CommandId(self.next_command);
         self.next_command += 1;
-        self.operator.asked(id, node, &Command::Verify { volume: 0, start: None, stop: None });
+        self.operator.asked(id, node, &Command::Verify { volume, start: None, stop: None });
         let (clock, mut actions) = (self.nodes[node].clock.read(self.now), Vec::new());
         let process = self.nodes[node].process.as_mut().expect("it is up");
-        process.resource.handle_difference_request(clock, id, 0, request, &mut actions);
+        process.resource.handle_difference_request(clock, id, volume, request, &mut actions);
         actions.into_iter().for_each(|action| self.perform(node, action));
         self.deliver(node, Event::Timer);
     }

@@ -62,9 +62,11 @@ fn repair_from_either_node_loses_no_concurrent_write() {
         let mut profile = Profile::plain(seed, 2);
         profile.protocol = protocols[(seed % 3) as usize];
         let mut story = Story::with_differences(profile, target);
-        story
-            .world
-            .request_difference(asker, DifferenceRequest::Repair { from_peer: asker == target, keeps_undo: false });
+        story.world.request_difference(
+            asker,
+            0,
+            DifferenceRequest::Repair { from_peer: asker == target, keeps_undo: false },
+        );
         let mut writes = 0;
         while !story.world.operator.is_answered() && writes < 2000 {
             story.write(0, (seed * 131 + writes * 97) % 2500, 1 + writes % 24);
@@ -78,10 +80,27 @@ fn repair_from_either_node_loses_no_concurrent_write() {
 }
 
 #[test]
+fn writes_in_flight_do_not_change_the_snapshot_of_a_repair() {
+    for seed in 20..28 {
+        let mut story = Story::with_differences(Profile::plain(seed, 2), (seed % 2) as usize);
+        story.world.request_difference(1, 0, DifferenceRequest::Repair { from_peer: seed % 2 == 1, keeps_undo: true });
+        // Each write goes to another block, and to none that is damaged.
+        for block in 300..450 {
+            story.write(0, block * 8, 8);
+            story.run_for(MILLISECOND / 10);
+        }
+        story.until_obeyed();
+        story.until_answered();
+        story.world.check_snapshots();
+        story.end_repaired();
+    }
+}
+
+#[test]
 fn interrupted_repair_keeps_its_first_snapshot() {
     for seed in 30..38 {
         let mut story = Story::with_differences(Profile::plain(seed, 2), 1);
-        story.world.request_difference(1, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
+        story.world.request_difference(1, 0, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
         story.until("the first block is repaired", |world| {
             world.nodes[1].process.as_ref().is_some_and(|process| !crate::machine::is_dirty(&process.resource, 0, 1))
         });
@@ -106,10 +125,10 @@ fn interrupted_repair_keeps_its_first_snapshot() {
 fn repair_without_room_for_the_snapshot_overwrites_nothing() {
     let mut story = Story::with_differences(Profile::plain(50, 2), 0);
     story.world.nodes[0].stores.room = Some(10);
-    story.world.request_difference(1, DifferenceRequest::Repair { from_peer: false, keeps_undo: true });
+    story.world.request_difference(1, 0, DifferenceRequest::Repair { from_peer: false, keeps_undo: true });
     story.until_obeyed();
     story.expect((0..2).all(|node| damaged().all(|block| story.is_dirty(node, block))), "all blocks are still marked");
-    story.world.request_difference(1, DifferenceRequest::Repair { from_peer: false, keeps_undo: false });
+    story.world.request_difference(1, 0, DifferenceRequest::Repair { from_peer: false, keeps_undo: false });
     story.end_repaired();
 }
 
