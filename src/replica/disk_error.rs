@@ -232,6 +232,11 @@ impl Resource {
         }
         let was_closing = self.volumes[volume].disk.as_mut().is_some_and(|disk| disk.closing.take().is_some());
         let is_new = self.volumes[volume].disk_state != DiskState::Failed;
+        // Writes that were acknowledged may be lost with the disk's cache, so their epochs must stay unconfirmed. Failing the writes
+        // that still wait for the disk can end such an epoch.
+        let has_open_epoch = |peer: &usize| (is_new || was_closing) && !self.peers[*peer].receive.is_idle();
+        let unconfirmed: Vec<usize> = (0..self.peers.len()).filter(has_open_epoch).collect();
+        unconfirmed.iter().for_each(|peer| self.peers[*peer].receive.withhold_acks(true));
         if is_new {
             if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
                 self.run_handler(Handler::LocalIoError, Some(volume), None);
@@ -240,11 +245,9 @@ impl Resource {
             self.volumes[volume].reply_gate = None;
             self.on_disk_failed(volume);
         }
-        if is_new || was_closing {
-            for peer in (0..self.peers.len()).filter(|peer| !self.peers[*peer].receive.is_idle()).collect::<Vec<_>>() {
-                // Writes that were acknowledged may be lost with the disk's cache: their epochs must stay unconfirmed.
-                self.part_to_rejoin(peer, "the disk failed with the peer's writes on it");
-            }
+        for peer in unconfirmed {
+            self.peers[peer].receive.withhold_acks(false);
+            self.part_to_rejoin(peer, "the disk failed with the peer's writes on it");
         }
         self.release_if_drained(volume);
     }

@@ -43,11 +43,18 @@ pub(super) struct ReceiveEpochs {
     epochs: VecDeque<Epoch>,
     /// Number of the front epoch; epochs are numbered from 0 in order of arrival.
     front: u64,
+    /// Epochs that end are not acknowledged. The caller closes the connection afterwards.
+    withholds_acks: bool,
 }
 
 impl ReceiveEpochs {
     pub(super) fn new() -> Self {
-        Self { epochs: VecDeque::from([Epoch::default()]), front: 0 }
+        Self { epochs: VecDeque::from([Epoch::default()]), front: 0, withholds_acks: false }
+    }
+
+    /// Stops or resumes acknowledging epochs.
+    pub(super) fn withhold_acks(&mut self, withholds: bool) {
+        self.withholds_acks = withholds;
     }
 
     /// A write has arrived. Returns the epoch it belongs to and whether it may begin now.
@@ -96,7 +103,9 @@ impl ReceiveEpochs {
         assert!(epoch.flushing && epoch.done == epoch.writes, "only a complete epoch is flushed");
         self.front += 1;
         let barrier = epoch.barrier.expect("only a closed epoch is flushed");
-        steps.push(Step::Acknowledge(barrier, epoch.writes));
+        if !self.withholds_acks {
+            steps.push(Step::Acknowledge(barrier, epoch.writes));
+        }
         self.begin_front(steps);
         self.advance(steps);
     }
