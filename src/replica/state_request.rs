@@ -289,6 +289,10 @@ impl Resource {
             // Applications here would go on with data that is older than what they have written.
             return StateRefusal::NoUpToDateDisk.number();
         }
+        if change.mask.conn() != 0 && new.conn == ConnectionState::VerifyT && self.is_answering_verify(volume, peer) {
+            // The source has ended its last verify and this node has not yet. That end would drop the new verify's requests.
+            return StateRefusal::InTransientState.number();
+        }
         let wants_verify = old.conn != new.conn && new.conn == ConnectionState::VerifyT;
         let unverified = wants_verify.then(|| self.refusal_of_verify(volume, peer)).flatten();
         if let Some(refusal) = refusal_of_full_sync(old, new.conn).or(unverified) {

@@ -31,6 +31,11 @@ impl Resource {
         self.peers[peer].volumes[volume].verify.as_mut().and_then(Verify::target)
     }
 
+    /// Whether this node is the target of a verify whose first request has arrived.
+    pub(super) fn is_answering_verify(&mut self, volume: usize, peer: usize) -> bool {
+        self.verify_target(volume, peer).is_some_and(|target| target.has_begun)
+    }
+
     /// The source wants a digest.
     pub(super) fn on_verify_request(&mut self, volume: usize, peer: usize, request: BlockRequest) {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));

@@ -123,3 +123,19 @@ fn a_verify_that_is_cut_off_goes_on() {
         story.end();
     }
 }
+
+#[test]
+fn verify_that_starts_while_the_target_ends_the_last_one_does_not_hang() {
+    for seed in 380..400 {
+        let mut story = Story::serving(with_a_digest(seed));
+        let source = (seed % 2) as usize;
+        story.command(source, Command::Verify { volume: 0, start: Some(0), stop: Some(8) });
+        story.is_state(source, ConnectionState::VerifyS);
+        story.is_state(source, ConnectionState::Connected);
+        story.expect(story.facts(1 - source).connection == ConnectionState::VerifyT, "the target has not ended");
+        story.command(source, Command::Verify { volume: 0, start: Some(0), stop: Some(400) });
+        story.until_obeyed();
+        story.until_verified();
+        story.end();
+    }
+}
