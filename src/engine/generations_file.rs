@@ -1,7 +1,7 @@
 //! Keeps each volume's [`KnownGenerations`] in the state directory, as `drbd-minor-N.generations`.
 //!
 //! A restarted node that cannot attach its disk still knows from this file that the peer's disk is stale. The file is written by a
-//! thread of its own, and nothing waits for it: a missing or old file loses that protection and has no other effect.
+//! thread of its own, and nothing waits for it. Without the file, the peer's disk is Consistent until this node's disk is attached.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -81,6 +81,8 @@ fn start_writer() -> Option<(Sender<Update>, JoinHandle<()>)> {
         for (path, known) in updates {
             if let Err(error) = files::replace(&path, known.to_string().as_bytes()) {
                 tracing::warn!(%error, "cannot write {}", path.display());
+                // The old contents would make a stale peer look current. Removing a file also works on a full file system.
+                let _ = std::fs::remove_file(&path);
             }
         }
     };

@@ -6,7 +6,9 @@
 //! ```text
 //! the peer's detached disk is    a Secondary's disk           a Primary's disk
 //! equal or older                 UpToDate                     UpToDate
-//! not known                      as its metadata says         as its metadata says
+//! equal when an earlier process  as its metadata says         as its metadata says
+//!   recorded it
+//! not known                      Consistent                   as its metadata says
 //! diverged                       Consistent                   UpToDate
 //! newer                          Outdated                     refused
 //! ```
@@ -55,6 +57,12 @@ struct UnusedGeneration {
 fn identifiers(current: GenerationId, bitmap: GenerationId, history: [GenerationId; 2]) -> Tuple {
     let plain = |id: GenerationId| id.with_primary_flag(false);
     Tuple { current: plain(current), bitmap: plain(bitmap), history: history.map(plain), ..Tuple::default() }
+}
+
+/// Whether the peer's own `record` of its disk replaces what this node has `seen` of it. The two can look unrelated, because
+/// resyncs push a generation out of the history.
+fn supersedes(record: &Tuple, seen: &Tuple) -> bool {
+    !record.current.same_as(seen.current) && !generation::is_older(record, seen)
 }
 
 fn encode(record: LastDisk) -> Uuids {
@@ -148,7 +156,7 @@ impl Resource {
         records.peer_sends_records = true;
         match record {
             LastDisk::Exact(_) | LastDisk::NothingNewer => records.peer = record.tuple(),
-            LastDisk::Recorded(tuple) if records.peer.is_none_or(|seen| generation::is_older(&seen, &tuple)) => {
+            LastDisk::Recorded(tuple) if records.peer.is_none_or(|seen| supersedes(&tuple, &seen)) => {
                 records.peer = Some(tuple);
             }
             LastDisk::Recorded(_) | LastDisk::Unknown => {}
@@ -254,11 +262,15 @@ impl Resource {
     ) -> Option<DiskState> {
         let is_judged = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
         let Some(own) = self.own_identifiers(volume).filter(|_| is_judged) else { return Some(disk) };
-        let freshness = generation::freshness(&own, self.peers[peer].volumes[volume].detached_disk);
+        let record = self.peers[peer].volumes[volume].detached_disk;
+        let freshness = generation::freshness(&own, record);
         let is_stale = self.is_known_stale(volume);
         Some(match (self.role, freshness) {
             (Role::Primary, _) if is_stale && arrives => return None,
             (Role::Primary, _) if is_stale => disk,
+            (Role::Secondary, Freshness::Unproven) if !is_stale && arrives && record == LastDisk::Unknown => {
+                DiskState::Consistent
+            }
             (_, Freshness::Unproven) if !is_stale => disk,
             (Role::Primary, _) => DiskState::UpToDate,
             _ if is_stale || freshness == Freshness::Stale => {
@@ -278,8 +290,10 @@ impl Resource {
             && disk >= DiskState::Consistent
             && self.exchanges_last_disk(peer);
         let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_judged) else { return disk };
-        match (role, generation::freshness(&theirs, self.own_record(volume))) {
+        let record = self.own_record(volume);
+        match (role, generation::freshness(&theirs, record)) {
             (_, Freshness::Current) => DiskState::UpToDate,
+            (Role::Secondary, Freshness::Unproven) if record == LastDisk::Unknown => DiskState::Consistent,
             (Role::Primary, Freshness::Diverged) | (_, Freshness::Unproven) => disk,
             (_, Freshness::Diverged) => DiskState::Consistent,
             (_, Freshness::Stale) => DiskState::Outdated,
@@ -371,5 +385,21 @@ impl Resource {
             generations.current = unused.parent.with_primary_flag(generations.current.primary_flag());
             generations.bitmap[index] = GenerationId::NONE;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_record_supersedes_what_was_seen_unless_it_is_equal_or_older() {
+        let tuple = |current, bitmap, history| {
+            identifiers(GenerationId(current), GenerationId(bitmap), [GenerationId(history), GenerationId::NONE])
+        };
+        let (seen, child, unrelated) =
+            (tuple(0x1000, 0, 0x900), tuple(0x2000, 0x1000, 0x900), tuple(0x7000, 0x6000, 0x5000));
+        assert!(supersedes(&child, &seen) && supersedes(&unrelated, &seen));
+        assert!(!supersedes(&seen, &seen) && !supersedes(&seen, &child));
     }
 }

@@ -5,6 +5,7 @@
 //! been Primary.
 //!
 //! A node has had that chance when it has completed a handshake after those writes, or has received all that its peer has sent since.
+//! If the peer has no disk and has lost its state directory, G7 applies when the disk and the connection come together.
 
 use shimai::metadata::layout::Format;
 use shimai::model::state::{ConnectionState, DiskState, Role};
@@ -25,6 +26,8 @@ pub(crate) struct Knowledge {
     after_handshake: Vec<[bool; 2]>,
     /// The node has lost its state directory and has not attached its disk since.
     has_forgotten: Vec<[bool; 2]>,
+    /// The same, and it has not begun an attach either, which can read the generations and then fail.
+    has_no_record: Vec<[bool; 2]>,
     /// What the state directory holds.
     stored: Vec<[KnownGenerations; 2]>,
     /// The node has been Primary since it was last in sync as Secondary.
@@ -39,9 +42,21 @@ impl Knowledge {
             is_informed: vec![[false; 2]; volumes],
             after_handshake: vec![[false; 2]; volumes],
             has_forgotten: vec![[false; 2]; volumes],
+            has_no_record: vec![[false; 2]; volumes],
             stored: vec![Default::default(); volumes],
             was_primary: [false; 2],
             has_used_peer: vec![[false; 2]; volumes],
+        }
+    }
+
+    /// Empties the state directory of a node that is down.
+    pub(crate) fn lose_state_directory(&mut self, node: usize) {
+        for volume in 0..self.stored.len() {
+            self.stored[volume][node] = KnownGenerations::default();
+            self.has_forgotten[volume][node] = true;
+            self.has_no_record[volume][node] = true;
+            self.is_informed[volume][node] = false;
+            self.after_handshake[volume][1 - node] = false;
         }
     }
 
@@ -56,14 +71,11 @@ impl World {
         let Some(process) = &self.nodes[node].process else { return };
         let life = u64::from(self.nodes[node].life);
         let is_lost = mix(self.profile.seed ^ mix(life << 1 | node as u64)).is_multiple_of(RESTARTS_PER_LOST_RECORD);
-        let is_lost = is_lost && !self.operator.idle;
-        for volume in 0..self.layouts.len() {
-            let knowledge = &mut self.knowledge;
-            let known = process.resource.known_generations(volume);
-            knowledge.stored[volume][node] = if is_lost { KnownGenerations::default() } else { known };
-            knowledge.has_forgotten[volume][node] |= is_lost;
-            knowledge.is_informed[volume][node] &= !is_lost;
-            knowledge.after_handshake[volume][1 - node] &= !is_lost;
+        for (volume, stored) in self.knowledge.stored.iter_mut().enumerate() {
+            stored[node] = process.resource.known_generations(volume);
+        }
+        if is_lost && !self.operator.idle {
+            self.knowledge.lose_state_directory(node);
         }
     }
 
@@ -114,6 +126,7 @@ impl World {
         }
         let is_settled = new.is_in_sync() || [new.disk, new.peer_disk].contains(&DiskState::Inconsistent);
         knowledge.has_forgotten[volume][node] &= new.disk < DiskState::Inconsistent;
+        knowledge.has_no_record[volume][node] &= new.disk == DiskState::Diskless;
         knowledge.is_informed[volume][node] &= !is_settled;
         knowledge.was_primary[node] |= new.role == Role::Primary;
         let has_used_peer = &mut knowledge.has_used_peer[volume][node];
@@ -128,7 +141,13 @@ impl World {
         }
         let was_primary = old.is_some_and(|old| old.role == Role::Primary);
         let is_new = old.is_none_or(|old| (old.disk, old.role, old.connection) != (new.disk, new.role, new.connection));
-        if is_new && new.disk == DiskState::UpToDate && !(was_primary && new.role == Role::Primary) {
+        let arrives = !old.is_some_and(|old| old.is_connected() && old.disk > DiskState::Negotiating);
+        let meets_unknown_disk = arrives
+            && new.is_connected()
+            && (new.role, new.peer_disk) == (Role::Secondary, DiskState::Diskless)
+            && self.knowledge.has_no_record[volume][1 - node];
+        let could_know = meets_unknown_disk || !self.excuse_uninformed(volume, node);
+        if could_know && is_new && new.disk == DiskState::UpToDate && !(was_primary && new.role == Role::Primary) {
             self.check_trusted_copy(node, volume, new);
         }
     }
@@ -146,8 +165,7 @@ impl World {
 
     fn check_trusted_copy(&mut self, node: usize, volume: usize, facts: Facts) {
         let other = 1 - node;
-        if self.excuse_uninformed(volume, node)
-            || self.excuse_peer_without_records()
+        if self.excuse_peer_without_records()
             || self.excuse_forcing()
             || self.excuse_forced_inconsistent()
             || self.excuse_discarded(volume, other)

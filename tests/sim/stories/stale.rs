@@ -116,6 +116,25 @@ fn a_stale_disk_beside_a_diskless_peer_is_not_promoted_even_if_that_has_restarte
 }
 
 #[test]
+fn stale_disk_is_not_promoted_beside_a_diskless_peer_that_lost_its_state_directory() {
+    for (seed, fencing) in (715..).zip(POLICIES) {
+        let mut story = serving(seed, fencing);
+        story.lose_power(1);
+        story.until_parted(0);
+        story.write_and_flush(0, 64);
+        story.world.kill(0, Some(FOREVER));
+        story.world.knowledge.lose_state_directory(0);
+        story.start_diskless(0);
+        story.start(1);
+        story.until_connected(1);
+        (0..2).for_each(|node| story.expect_promotion_refused(node));
+        story.expect(story.world.advice(1)[0].starts_with("shimai attach data/0    (on alice"), "why says attach");
+        story.attach_and_wait(0);
+        story.end();
+    }
+}
+
+#[test]
 fn the_current_disk_beside_a_diskless_peer_is_promoted_without_force() {
     for (seed, fencing) in (720..).zip(POLICIES) {
         let mut story = serving(seed, fencing);
@@ -317,4 +336,28 @@ fn a_completed_shrink_is_not_undone_for_a_new_disk() {
     story.start(1);
     story.until_in_sync();
     story.expect((0..2).all(|node| story.facts(node).device_sectors == 16_000), "the size stays");
+}
+
+#[test]
+fn secondary_whose_activity_log_fails_does_not_confirm_unflushed_writes() {
+    let mut story = serving(790, Fencing::DontCare);
+    story.take_disk(0);
+    story.write_and_flush(0, 0);
+    story.slow_down(1, 100 * MILLISECOND);
+    let cached = story.write(0, 8, 8);
+    story.run_for(50 * MILLISECOND);
+    // This write is in the same epoch, and waits for an activity log update that fails.
+    story.world.nodes[1].disks[0].dead = true;
+    story.slow_down(1, 100 * MILLISECOND);
+    story.write(0, 16384, 8);
+    story.run_for(70 * MILLISECOND);
+    story.expect(story.acked(cached), "the first write is acknowledged");
+    // D2 fails the run if this flush succeeds.
+    story.world.flush(0, 0);
+    story.until_answered();
+    story.world.nodes[1].disks[0].dead = false;
+    story.speed_up(1);
+    story.attach_and_wait(1);
+    story.attach_and_wait(0);
+    story.end();
 }
