@@ -64,6 +64,8 @@ pub(crate) struct Watch {
     pub(crate) grows: Vec<bool>,
     /// By volume and node: it was in sync when it was invalidated, and its resync has not begun.
     is_invalidated_whole: Vec<[bool; 2]>,
+    /// The oracle's order at the moment when the node last stopped being in sync.
+    in_sync_until: Vec<[u64; 2]>,
     /// Disks have failed or gone since both copies were last good: a refusal may have other reasons than a split brain.
     pub(crate) disturbed: bool,
     /// Double faults have left no good copy: what applications read is nobody's promise any more.
@@ -90,6 +92,7 @@ impl Watch {
             has_warned: [false; 2],
             grows: vec![false; volumes],
             is_invalidated_whole: vec![[false; 2]; volumes],
+            in_sync_until: vec![[0; 2]; volumes],
             disturbed: false,
             void: false,
         }
@@ -412,7 +415,17 @@ impl World {
                 _ => false,
             })
         };
-        let is_in_order = lacks_nothing && (facts.connection == ConnectionState::WfSyncUuid || is_from_before());
+        // Protocols A and B have acknowledged such a write while a snapshot still holds it back.
+        let was_held = || {
+            let DiskOperation::Write { payload, .. } = operation else { return false };
+            let Seen::Write(id) = look(start, payload.get(..SECTOR as usize)) else { return false };
+            let until = self.watch.in_sync_until[volume][node];
+            self.excuse_asynchronous()
+                && self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume)
+                && self.oracle.record(id).is_some_and(|record| record.span == (start, end) && record.submitted <= until)
+        };
+        let is_in_order =
+            lacks_nothing && (facts.connection == ConnectionState::WfSyncUuid || is_from_before() || was_held());
         if takes_blocks && !is_in_order && self.is_stably_consistent(node, volume) {
             self.fail("D8", format!("{} takes foreign data before Inconsistent is stable", name(node)));
         }
@@ -510,6 +523,9 @@ impl World {
         if was_connected != new.is_connected() {
             self.watch.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
+        }
+        if old.is_some_and(|old| old.is_in_sync()) && !new.is_in_sync() {
+            self.watch.in_sync_until[volume][node] = self.oracle.order;
         }
         let is_whole = &mut self.watch.is_invalidated_whole[volume][node];
         *is_whole = match new.connection {

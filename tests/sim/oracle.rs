@@ -452,12 +452,14 @@ impl Oracle {
             .collect()
     }
 
-    /// What the other copy has by now is that node's own no longer, whatever becomes of it there.
+    /// What the other copy has by now is that node's own no longer, whatever becomes of it there. Neither is an unflushed write
+    /// that the node itself has lost: a later write to that sector must not be taken for it.
     pub(crate) fn share(&mut self, volume: usize, node: usize, views: [&Contents; 2]) {
         let mut exclusive = std::mem::take(&mut self.copies[volume][node].exclusive);
         let other = 1 - node;
         exclusive.retain(|&sector, id| {
-            !self.is_at_least((volume, other), sector, look(sector, views[other].sector(sector)), *id)
+            let holds = |on: usize| self.is_at_least((volume, on), sector, look(sector, views[on].sector(sector)), *id);
+            holds(node) && !holds(other)
         });
         self.copies[volume][node].exclusive = exclusive;
     }
