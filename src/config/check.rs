@@ -129,7 +129,7 @@ impl<'a> Checker<'a> {
 
     /// An address belongs to one resource, and there to one host; behind proxies, hosts of one resource may have the same.
     fn address(&mut self, address: &Address, new: AddressUse<'a>) {
-        let is_loopback = address.host.parse().is_ok_and(|ip: core::net::IpAddr| ip.is_loopback());
+        let is_loopback = address.ip().is_some_and(|ip| ip.is_loopback());
         let users = self.addresses.entry(address.clone()).or_default();
         let conflict = users.iter().copied().find(|old| {
             let is_same_host = old.host.kind == new.host.kind;

@@ -52,6 +52,11 @@ impl Cursor {
         self.remarks.push(Remark { resource: None, place: place.clone(), sentence });
     }
 
+    /// Whether this is a secret that only drbdadm 8.4 accepts, in a file that it can read. It refuses any file with `node-id`.
+    pub(super) fn is_long_secret_of_drbd_8(&self, spec: &OptionSpec, value: &str) -> bool {
+        spec.name == "shared-secret" && number::check(spec, value).is_err() && !self.has_keyword("node-id")
+    }
+
     /// Reads the rest of an obsolete option. False if `word` is not one.
     pub(super) fn obsolete_option(&mut self, word: &str, place: &Place) -> Result<bool, ConfigError> {
         if !OBSOLETE.contains(&word) {

@@ -143,7 +143,7 @@ impl Config {
     pub fn hosts(&self) -> Vec<(String, IpAddr)> {
         let mut found = Vec::new();
         for host in self.document.resources.iter().flat_map(|resource| &resource.hosts) {
-            let address = host.address.as_ref().and_then(|address| address.value.host.parse::<IpAddr>().ok());
+            let address = host.address.as_ref().and_then(|address| address.value.ip());
             if let (syntax::HostKind::On(names), Some(address)) = (&host.kind, address) {
                 found.extend(names.iter().map(|name| (name.clone(), address)));
             }

@@ -336,6 +336,11 @@ impl Cursor {
         Ok(true)
     }
 
+    /// Whether the file has this unquoted word anywhere.
+    pub(super) fn has_keyword(&self, keyword: &str) -> bool {
+        self.tokens.iter().any(|token| matches!(&token.kind, TokenKind::Word(word, false) if word == keyword))
+    }
+
     /// Notes that `what` stands here; a fault if it stood before.
     pub(super) fn once(&mut self, what: &str, place: &Place, seen: &mut Vec<(String, Place)>) {
         match seen.iter().find(|(other, _)| other == what) {
@@ -433,6 +438,11 @@ impl Cursor {
         }
         if let Some(limit) = legacy::clamped(spec, &value) {
             self.remark(&at, format!("{} {value} is out of range; {limit} is used instead", spec.name));
+        } else if self.is_long_secret_of_drbd_8(spec, &value) {
+            self.remark(
+                &at,
+                "shared-secret is longer than the 63 bytes that kernel DRBD and drbdadm 9 accept".to_owned(),
+            );
         } else if let Err(kind) = number::check(spec, &value) {
             self.errors.push(ConfigError::new(&at, kind));
         }

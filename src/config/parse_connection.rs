@@ -31,18 +31,22 @@ impl Cursor {
             let rule = "an IPv6 address is written ipv6 [ADDRESS]:PORT, any other one without brackets";
             return Err(ConfigError::new(&at, ConfigErrorKind::Rule(rule)));
         }
+        let address = Address { family, host, port };
         let is_valid = match family {
             Family::Ipv6 => {
-                let (address, zone) = host.split_once('%').unwrap_or((&host, ""));
+                let (address, zone) = address.host.split_once('%').unwrap_or((&address.host, ""));
                 let is_zone = zone.len() <= ZONE_BYTES_MAX && zone.bytes().all(is_word_byte);
                 is_zone && address.parse::<core::net::Ipv6Addr>().is_ok()
             }
-            _ => host.parse::<core::net::Ipv4Addr>().is_ok(),
+            _ => address.ip().is_some_and(|ip| ip.is_ipv4()),
         };
         if !is_valid {
             self.errors.push(ConfigError::new(&at, ConfigErrorKind::Rule("this is no IP address of its family")));
         }
-        Ok(Address { family, host, port })
+        if let Some(ip) = address.ip().filter(|ip| ip.is_ipv4() && ip.to_string() != address.host) {
+            self.remark(&at, format!("{} means {ip}: a number with a leading zero is octal", address.host));
+        }
+        Ok(address)
     }
 
     fn port(&mut self) -> Result<u16, ConfigError> {

@@ -67,7 +67,7 @@ pub(super) fn is_own(host: &HostConfig, node: &str) -> bool {
 fn is_at(host: &HostConfig, addresses: &[IpAddr]) -> bool {
     let Some(address) = host.address.as_ref().filter(|_| host.kind == HostKind::Floating) else { return false };
     let written = address.value.host.split('%').next().unwrap_or_default();
-    written.parse().is_ok_and(|written: IpAddr| addresses.contains(&written))
+    address.value.ip().or_else(|| written.parse().ok()).is_some_and(|written| addresses.contains(&written))
 }
 
 fn own_host<'a>(

@@ -41,10 +41,29 @@ fn node(number: u8) -> NodeId {
 
 #[test]
 fn no_error_repeats_a_part_of_the_secret() {
-    for secret in [&"sesame".repeat(11), "open sesame", "open%sesame", "\"open\"sesame\"\"", "\"sesame"] {
+    for secret in [&"sesame".repeat(50), "open sesame", "open%sesame", "\"open\"sesame\"\"", "\"sesame"] {
         let errors = load(&format!("resource r {{ net {{ shared-secret {secret}; }} {TWO} }}")).expect_err(secret);
         let said = messages(&errors);
         assert!(said.contains("shared-secret takes") && !said.contains("sesame") && !said.contains('%'), "{said}");
+    }
+}
+
+#[test]
+fn long_secret_is_used_whole_in_a_file_for_drbd_8() {
+    let secret = "sesame".repeat(11);
+    let config = good(&format!("resource r {{ net {{ cram-hmac-alg sha1; shared-secret {secret}; }} {TWO} }}"));
+    assert_eq!(config.resolve("r", "alice").unwrap().peers[0].net.shared_secret, Some(secret));
+    assert!(config.lint(None, &served()).iter().any(|lint| lint.sentence.contains("longer than the 63 bytes")));
+}
+
+#[test]
+fn ipv4_number_with_a_leading_zero_is_octal() {
+    let text = |address| format!("resource r {{ {} }}", TWO.replace("10.0.0.1", address));
+    let config = good(&text("10.000.010.001"));
+    assert_eq!(config.resolve("r", "bob").unwrap().peers[0].address.ip(), Some([10, 0, 8, 1].into()));
+    assert!(config.lint(None, &served()).iter().any(|lint| lint.sentence.contains("means 10.0.8.1")));
+    for address in ["10.0.0.09", "10.0.0.0001", "10.0.01", "10.0.0.256"] {
+        assert!(load(&text(address)).is_err(), "{address}");
     }
 }
 

@@ -3,6 +3,7 @@
 //! Every field is filled, from the file or from the default in `options::TABLE`. Times are `Duration`s, sizes are bytes
 //! unless the name says sectors, rates are bytes a second. Nothing here knows how values are written.
 
+use core::net::IpAddr;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -253,6 +254,21 @@ pub struct Address {
     pub host: String,
     /// The port.
     pub port: u16,
+}
+
+impl Address {
+    /// The IP address, unless `host` is malformed or names an interface. As in `drbdsetup`, a part of an IPv4 address that begins
+    /// with 0 is octal.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        let octet = |part: &str| {
+            let is_number = (1..=3).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
+            u8::from_str_radix(part, if part.starts_with('0') { 8 } else { 10 }).ok().filter(|_| is_number)
+        };
+        self.host.parse().ok().or_else(|| {
+            let octets: Vec<u8> = self.host.split('.').map(octet).collect::<Option<_>>()?;
+            <[u8; 4]>::try_from(octets).ok().map(IpAddr::from)
+        })
+    }
 }
 
 impl fmt::Display for Address {

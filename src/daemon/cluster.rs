@@ -296,7 +296,7 @@ fn replication_address(node: &Node) -> Option<SocketAddr> {
     names.iter().find_map(|name| {
         let resource = config.resolve(name, node.name()).ok()?;
         let peer = resource.peers.first()?;
-        Some(SocketAddr::new(peer.my_address.host.parse().ok()?, PORT))
+        Some(SocketAddr::new(peer.my_address.ip()?, PORT))
     })
 }
 

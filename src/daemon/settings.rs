@@ -601,7 +601,7 @@ fn socket_address(resource: &Resource, address: &Address) -> Result<SocketAddr, 
     }
     let wrong = || SettingsError::Address { resource: resource(), address: address.host.clone() };
     let Some((host, interface)) = address.host.split_once('%') else {
-        let ip: IpAddr = address.host.parse().map_err(|_| wrong())?;
+        let ip: IpAddr = address.ip().ok_or_else(wrong)?;
         // IPv6 sockets are IPv6-only here, so a mapped address (::ffff:10.0.0.1) is used as IPv4.
         return Ok(SocketAddr::new(ip.to_canonical(), address.port));
     };
