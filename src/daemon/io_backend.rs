@@ -1,18 +1,24 @@
-//! Reports facts about the daemon's process: the I/O back end of each resource, quorum, and open ports.
+//! Reports facts about the daemon's process: the I/O back end and the buffered volumes of each resource, quorum, and open ports.
 
 use super::node::Node;
 use crate::control::Response;
 use crate::control::status::DaemonInfo;
 
 /// The reply to `version` with the option `json`.
-pub(super) fn describe(node: &Node) -> Response {
-    let running = node.names().into_iter().filter_map(|name| node.find(&name));
-    let io_backends = running.map(|it| (it.name().to_owned(), it.io_backend().name().to_owned())).collect();
+pub(super) async fn describe(node: &Node) -> Response {
     let lacks_quorum = match node.manager_now() {
         Some(manager) => !*manager.consensus().has_quorum().borrow(),
         None => super::member::is_one(node),
     };
     let (version, warnings) = (env!("CARGO_PKG_VERSION").to_owned(), super::open_ports::warnings(node));
-    let info = DaemonInfo { version, io_backends, lacks_quorum, warnings };
+    let mut info = DaemonInfo { version, lacks_quorum, warnings, ..DaemonInfo::default() };
+    for name in node.names() {
+        let Some(running) = node.find(&name) else { continue };
+        let notes = running.store_notes(None).await;
+        let mut buffered: Vec<u16> = notes.iter().filter(|note| note.is_buffered).map(|note| note.volume).collect();
+        buffered.dedup();
+        info.buffered_volumes.insert(name.clone(), buffered);
+        info.io_backends.insert(name, running.io_backend().name().to_owned());
+    }
     Response::Text(serde_json::to_string(&info).expect("its keys are strings"))
 }

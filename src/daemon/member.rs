@@ -166,6 +166,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
         return Err(Problem::System { action: "start a thread for the cluster manager".into(), source });
     }
     tokio::spawn(rollout::follow(Arc::downgrade(node), asked));
+    tokio::spawn(super::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(Stage::Running(Arc::downgrade(place.insert(manager))))
 }
 

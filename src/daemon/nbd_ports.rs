@@ -2,7 +2,8 @@
 //!
 //! The first table follows the order of the configuration. A resource that is added later gets the lowest offset that
 //! no resource has ever had. In a cluster, a node asks the other members before it first serves a resource, and takes
-//! over their offsets.
+//! over their offsets. Every member, arbiters included, also keeps a copy of all served offsets (`sharing`), so the answer does
+//! not depend on the peer being up. The replication handshake reports offsets that differ nevertheless.
 //!
 //! Invariant: once a resource has been served at an offset on this node, that offset stays with it, also after the
 //! resource has left the configuration.
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use super::node::Node;
@@ -23,10 +24,14 @@ use crate::engine::NbdListen;
 use crate::io::files;
 use crate::manager::ROLLOUT;
 use crate::manager::consensus::{Call, CallError};
-use crate::replica::why::Explanation;
+
+mod sharing;
+
+pub(super) use sharing::share;
 
 const FILE: &str = "nbd-ports.json";
-/// The body of the call that asks a member for its table. A member that does not know it refuses the call.
+/// The body of the call that asks a member for its table. A member that does not know it refuses the call. The caller's served
+/// offsets may follow, as JSON; the member then stores them, and replies with served offsets only.
 pub(super) const QUESTION: &[u8] = b"nbd-ports";
 /// How long the start of a resource waits for the other members.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,6 +65,16 @@ impl Table {
         }
     }
 
+    /// The entries that clients may know.
+    fn served(&self) -> Self {
+        Self(self.0.iter().filter(|(_, entry)| entry.served).map(|(name, entry)| (name.clone(), *entry)).collect())
+    }
+
+    /// Takes over the served entries of another member, unless they conflict with what is served here.
+    fn adopt(&mut self, other: &Self) {
+        *self = self.merged(&BTreeMap::from([("other".to_owned(), other.served()), ("own".to_owned(), self.clone())]));
+    }
+
     /// Combines the tables of all members, ours among them. What is served here comes first, then what is served elsewhere,
     /// then reservations. Ties go by member name, so two members that merge at the same time get the same result.
     fn merged(&self, members: &BTreeMap<String, Self>) -> Self {
@@ -79,8 +94,10 @@ impl Table {
 /// The daemon's access to the table.
 #[derive(Debug, Default)]
 pub(super) struct NbdPorts {
-    /// Held while the file is read and replaced. It holds, by resource, the member that serves it on another port.
-    conflicts: Mutex<BTreeMap<String, String>>,
+    /// Held while the file is read and replaced.
+    file: Mutex<()>,
+    /// Notifies `sharing` that the file has changed.
+    changed: watch::Sender<()>,
 }
 
 fn path(node: &Node) -> PathBuf {
@@ -91,9 +108,14 @@ fn has_ports(node: &Node) -> bool {
     node.arguments().nbd_listen.is_some_and(|address| address.port() != 0) || node.arguments().nbd_vsock.is_some()
 }
 
-/// Reads the table, reserves offsets for new resources, applies `change`, and makes the result durable.
-async fn update(node: &Node, config: &Config, change: impl FnOnce(&mut Table)) -> Result<Table, Problem> {
-    let _lock = node.nbd_ports.conflicts.lock().await;
+/// The configuration, if this node gives its resources ports of their own.
+fn config_with_ports(node: &Node) -> Option<Config> {
+    has_ports(node).then(|| node.config(None).ok()).flatten()
+}
+
+/// Reads the table, reserves offsets for new resources of `config`, applies `change`, and makes the result durable.
+async fn update(node: &Node, config: Option<&Config>, change: impl FnOnce(&mut Table)) -> Result<Table, Problem> {
+    let _lock = node.nbd_ports.file.lock().await;
     let path = path(node);
     let failed = |source| Problem::System { action: format!("use the table of NBD ports, {}", path.display()), source };
     // A damaged table is an error: assigning the ports again could lead clients to other volumes.
@@ -102,29 +124,28 @@ async fn update(node: &Node, config: &Config, change: impl FnOnce(&mut Table)) -
         read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(failed)?,
     };
     let mut table = before.clone();
-    table.reserve(config.resources().iter().map(|resource| resource.name.as_str()));
+    table.reserve(config.into_iter().flat_map(Config::resources).map(|resource| resource.name.as_str()));
     change(&mut table);
     if table != before {
         let (target, text) = (path.clone(), serde_json::to_vec_pretty(&table).expect("the keys are text"));
         let written = tokio::task::spawn_blocking(move || files::replace(&target, &text)).await;
         written.map_err(|_| Problem::Interrupted)?.map_err(failed)?;
+        node.nbd_ports.changed.send_replace(());
     }
     Ok(table)
 }
 
 /// Records the offsets of the present configuration when the daemon starts, before a resource can be added to it.
 pub(super) async fn reserve(node: &Node) {
-    if has_ports(node)
-        && let Ok(config) = node.config(None)
-        && let Err(problem) = update(node, &config, |_| {}).await
+    if let Some(config) = config_with_ports(node)
+        && let Err(problem) = update(node, Some(&config), |_| {}).await
     {
         tracing::error!("{problem}");
     }
 }
 
 /// The TCP and vsock ports of a resource that is about to come up.
-pub(super) async fn listeners(node: &Node, config: &Config, name: &str) -> Result<Vec<NbdListen>, Problem> {
-    let offset = if has_ports(node) { claim(node, config, name).await? } else { 0 };
+pub(super) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, Problem> {
     let beyond = |option: &str| Problem::NotServed {
         sentence: format!(
             "the NBD port of {name} is {offset} above that of {option}, which is out of range; choose a lower one"
@@ -145,37 +166,27 @@ pub(super) async fn listeners(node: &Node, config: &Config, name: &str) -> Resul
     Ok(listeners)
 }
 
-/// Fixes the offset of a resource, in agreement with the other members where that is possible.
-async fn claim(node: &Node, config: &Config, name: &str) -> Result<u32, Problem> {
-    let is_first_use = !update(node, config, |_| {}).await?.0.get(name).is_some_and(|entry| entry.served);
-    let mut members = ask_members(node, is_first_use).await;
-    let table = update(node, config, |table| {
+/// Fixes the offset of a resource, in agreement with the other members. `None` if this node gives resources no ports.
+pub(super) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Option<u32>, Problem> {
+    if !has_ports(node) {
+        return Ok(None);
+    }
+    if let Some(entry) = update(node, Some(config), |_| {}).await?.0.get(name).filter(|entry| entry.served) {
+        return Ok(Some(entry.offset));
+    }
+    let mut members = ask_members(node).await;
+    let table = update(node, Some(config), |table| {
         members.insert(node.name().to_owned(), table.clone());
         *table = table.merged(&members);
         table.reserve([name].into_iter());
         table.0.entry(name.to_owned()).and_modify(|entry| entry.served = true);
     });
-    let offset = table.await?.0[name].offset;
-    let differs = |table: &Table| {
-        let mut served = table.0.iter().filter(|(_, entry)| entry.served);
-        served.any(|(other, entry)| (other == name) != (entry.offset == offset))
-    };
-    let mut conflicts = node.nbd_ports.conflicts.lock().await;
-    conflicts.remove(name);
-    if let Some((member, _)) = members.into_iter().find(|(_, table)| differs(table)) {
-        tracing::error!(
-            resource = name,
-            member,
-            "the nodes serve their resources on different NBD ports; see `shimai why`"
-        );
-        conflicts.insert(name.to_owned(), member);
-    }
-    Ok(offset)
+    Ok(Some(table.await?.0[name].offset))
 }
 
-/// The tables of the other members that answer. With `retry`, waits for links that are not connected yet, as they may
+/// The tables of the other members that answer. Waits for links that are not connected yet, as they may
 /// not be right after a start or a join.
-async fn ask_members(node: &Node, retry: bool) -> BTreeMap<String, Table> {
+async fn ask_members(node: &Node) -> BTreeMap<String, Table> {
     let Some(consensus) = node.manager_now().map(|manager| manager.consensus().clone()) else { return BTreeMap::new() };
     let ask = |member: String| {
         let consensus = consensus.clone();
@@ -183,7 +194,7 @@ async fn ask_members(node: &Node, retry: bool) -> BTreeMap<String, Table> {
             let deadline = tokio::time::Instant::now() + ASK_TIMEOUT;
             let answer = loop {
                 match consensus.call(&member, ROLLOUT, QUESTION.to_vec(), ASK_TIMEOUT).await {
-                    Err(CallError::Unreachable { .. }) if retry && tokio::time::Instant::now() < deadline => {
+                    Err(CallError::Unreachable { .. }) if tokio::time::Instant::now() < deadline => {
                         tokio::time::sleep(ASK_TIMEOUT / 40).await;
                     }
                     answer => break answer.ok()?,
@@ -198,29 +209,17 @@ async fn ask_members(node: &Node, retry: bool) -> BTreeMap<String, Table> {
 
 /// Answers another member's [`QUESTION`].
 pub(super) async fn answer(node: &Node, call: Call) {
-    let table = match node.config(None) {
-        Ok(config) if has_ports(node) => update(node, &config, |_| {}).await,
-        _ => Ok(Table::default()),
+    let table = match &call.body[QUESTION.len()..] {
+        [] => update(node, config_with_ports(node).as_ref(), |_| {}).await,
+        text => match serde_json::from_slice(text) {
+            Ok(theirs) => update(node, None, |table| table.adopt(&theirs)).await.map(|table| table.served()),
+            Err(error) => return call.refuse(format!("cannot parse the table of NBD ports: {error}")),
+        },
     };
     match table {
         Ok(table) => call.answer(serde_json::to_vec(&table).expect("the keys are text")),
         Err(problem) => call.refuse(problem.to_string()),
     }
-}
-
-/// For `why`: that another member had served this resource's port differently when the resource came up.
-pub(super) async fn conflict(node: &Node, name: &str) -> Option<Explanation> {
-    let member = node.nbd_ports.conflicts.lock().await.get(name).cloned()?;
-    Some(Explanation {
-        fact: format!(
-            "the NBD ports here differ from those on {member}: after a failover a port may lead to another volume"
-        ),
-        rule: "a port that has been served is never reassigned automatically".into(),
-        command: Some(format!(
-            "shimai shutdown    (then copy {} from {member} and start shimaid again; or use --nbd-shared-listen)",
-            path(node).display()
-        )),
-    })
 }
 
 #[cfg(test)]
@@ -263,6 +262,14 @@ mod tests {
     fn members_with_different_reservations_agree() {
         let [alpha, bravo] = merge(&table(&["web"], &["db", "mail"]), &table(&["web"], &["mail", "db"]));
         assert_eq!(alpha, bravo);
+    }
+
+    #[test]
+    fn adopted_offsets_displace_reservations_but_not_served_ports() {
+        let mut own = table(&["web"], &["new", "db"]);
+        own.adopt(&table(&["mail", "db"], &["unserved"]));
+        assert_eq!(order(&own), ["web", "db", "mail", "new"]);
+        assert_eq!(order(&own.served()), ["web", "db"]);
     }
 
     #[test]

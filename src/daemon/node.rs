@@ -316,7 +316,8 @@ impl Node {
         let mut seed = [0; 32];
         fill_random(&mut seed).map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
-        nbd.extend(nbd_ports::listeners(self, config, &resource.name).await?);
+        let nbd_port_offset = nbd_ports::claim(self, config, &resource.name).await?;
+        nbd.extend(nbd_ports::listeners(self, &resource.name, nbd_port_offset.unwrap_or(0))?);
         let configuration = std::path::absolute(config.main_file()).unwrap_or_else(|_| config.main_file().into());
         let state_dir = Some(self.arguments.state_dir.clone());
         let (direct, resync_order) = (!self.arguments.buffered, self.resync_order.clone());
@@ -349,6 +350,7 @@ impl Node {
             digests: digests(&resource)?,
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
             shared_port: self.shared_port,
+            nbd_port_offset,
         };
         let running = Arc::new(Running::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));

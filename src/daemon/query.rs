@@ -173,8 +173,7 @@ pub(super) async fn why(node: &Node, request: &Request, out: &Out) -> Result<(),
             Some(running) if running.has_died() => vec![why_ended(&name)],
             Some(running) => {
                 running.volumes(request.volume)?;
-                let mut found = why::explain(&only(running.status().await?, request.volume));
-                found.extend(super::nbd_ports::conflict(node, &name).await);
+                let found = why::explain(&only(running.status().await?, request.volume));
                 let warnings = running.store_notes(request.volume).await.into_iter().filter(|note| note.is_warning);
                 warnings.map(|note| note.explanation).chain(found).collect()
             }

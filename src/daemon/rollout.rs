@@ -184,7 +184,7 @@ struct Part {
 pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<Call>) {
     let mut parts: BTreeMap<String, Part> = BTreeMap::new();
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
-        if call.body == nbd_ports::QUESTION {
+        if call.body.starts_with(nbd_ports::QUESTION) {
             tokio::spawn(async move { nbd_ports::answer(&node, call).await });
             continue;
         }

@@ -67,7 +67,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
             out.say(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
         }
         Verb::DrillPassed => lookout::note_drill(node).await,
-        Verb::Version if request.options.json => out.say(io_backend::describe(node)).await,
+        Verb::Version if request.options.json => out.say(io_backend::describe(node).await).await,
         Verb::Version => out.say(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
         Verb::Shutdown => operate::shut_down(node, out).await,
         Verb::Events => events::watch(node, request, out).await?,

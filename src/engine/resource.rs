@@ -151,6 +151,7 @@ impl ResourceLoop {
         nbd.shared_port = extensions.shared_port;
         let mut resource = Resource::new(spec.settings.clone());
         resource.set_digests(extensions.digests);
+        resource.set_nbd_port_offset(extensions.nbd_port_offset);
         extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);

@@ -76,6 +76,8 @@ pub(crate) struct Extensions {
     pub(crate) swapped_node_ids: Vec<usize>,
     /// The port that serves all resources by export name, for the status.
     pub(crate) shared_port: Option<SocketAddr>,
+    /// How far above the node's first NBD port this resource is served, if it has a port of its own.
+    pub(crate) nbd_port_offset: Option<u32>,
 }
 
 /// What the NBD clients of a resource may take.

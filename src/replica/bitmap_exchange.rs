@@ -126,7 +126,10 @@ impl Resource {
             let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
             let slot = Slot { bitmap: &disk.bitmap, slot: disk.slot(node) };
             match sender.next(&slot) {
-                Some(packet) => self.send(peer, Stream::Data, volume, &packet),
+                Some(packet) => {
+                    self.peers[peer].volumes[volume].exchange_progress = self.now;
+                    self.send(peer, Stream::Data, volume, &packet);
+                }
                 None => {
                     exchange.sender = None;
                     return self.on_bitmap_sent(volume, peer);
@@ -151,6 +154,7 @@ impl Resource {
     /// A piece of the peer's bitmap.
     pub(super) fn on_bitmap(&mut self, volume: usize, peer: usize, packet: &Packet) {
         let node = self.peers[peer].settings.node_id.index();
+        self.peers[peer].volumes[volume].exchange_progress = self.now;
         let at = &self.peers[peer].volumes[volume];
         // A peer whose attach is not answered yet has decided by an older word, and would not send it again.
         let is_late = (at.gave_up_resync && at.deferred_state.is_none()) || !self.volumes[volume].has_disk();

@@ -299,6 +299,7 @@ impl Resource {
         let verdict = generation::compare(&own, &other, &context);
         let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
         let verdict = self.check_disk_records(volume, peer, verdict, (own, other), (theirs.role, theirs.disk));
+        self.note_records_compared(peer);
         let own_disk = self.volumes[volume].disk_state;
         let policies = self.policies(peer, own_disk, theirs);
         let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
@@ -310,6 +311,7 @@ impl Resource {
         self.log(LogLevel::Info, format!("volume {number}: peer {other}"));
         self.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
+        at.refused_attach = None;
         at.split_brain = decision.split_brain.then(|| SplitBrain { theirs: other, divergence: at.divergence.clone() });
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
@@ -470,6 +472,7 @@ impl Resource {
         }
         if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
             self.log(LogLevel::Error, format!("the peer's attach was refused: {sentence}"));
+            self.peers[peer].volumes[volume].refused_attach = Some(reason);
             // It must come to the same answer to give its disk up.
             self.send_uuids(volume, peer);
             self.send_state(volume, peer);

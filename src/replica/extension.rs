@@ -44,6 +44,7 @@ impl Resource {
         let Some(volume) = self.volumes.iter().position(|volume| volume.settings.number == number) else { return };
         let reason = match Extension::decode(body) {
             Some(Extension::Record(theirs)) => return self.on_record_message(volume, peer, theirs),
+            Some(Extension::NbdPortOffset(offset)) => return self.on_nbd_port_offset(peer, offset),
             Some(Extension::Repair(id, step)) if !is_flooded => return self.on_repair_step(volume, peer, id, step),
             Some(Extension::Repair(..)) => "the peer sends repair requests and does not read the replies",
             None => "received a malformed disk record or repair packet",

@@ -74,6 +74,9 @@ impl Resource {
             self.expose(volume, peer, old.disk);
         }
         self.record_state_change(volume, peer, old, new);
+        if old.conn != new.conn {
+            self.peers[peer].volumes[volume].exchange_progress = self.now;
+        }
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
             self.wait_for_name_of_target(volume, peer);

@@ -157,6 +157,7 @@ impl Resource {
         let protocol = Packet::Protocol(self.own_protocol(peer));
         self.send_connection(peer, Stream::Data, &protocol);
         self.introduce(peer);
+        self.send_nbd_port_offset(peer);
         // For all volumes first: the comparison of one may end the connection before the next is read.
         (1..self.volumes.len()).for_each(|volume| self.send_record_for_comparison(volume, peer));
         for volume in 0..self.volumes.len() {

@@ -19,7 +19,7 @@ use super::verify::Verify;
 use super::wishes::{Sparing, Wish};
 use crate::bitmap::Bitmap;
 use crate::control::status::Parting;
-use crate::generation::LastDisk;
+use crate::generation::{LastDisk, RefuseReason};
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{HandlerId, SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
@@ -218,6 +218,10 @@ pub(super) struct PeerVolume {
     /// The source has gone Ahead since it said the name of its resync: taking it begins nothing.
     pub(super) name_is_overtaken: bool,
     pub(super) unheard: Unheard,
+    /// When the replication state last changed, or a piece of the bitmap was sent or received.
+    pub(super) exchange_progress: Instant,
+    /// Why the handshake refused the last disk that the peer attached on this connection.
+    pub(super) refused_attach: Option<RefuseReason>,
 }
 
 impl PeerVolume {
@@ -278,6 +282,8 @@ impl PeerVolume {
             keeps_name: false,
             name_is_overtaken: false,
             unheard: Unheard::default(),
+            exchange_progress: Instant::default(),
+            refused_attach: None,
         }
     }
 
@@ -312,6 +318,7 @@ impl PeerVolume {
         self.detach_agreed = false;
         self.declared_equal = false;
         self.deferred_state = None;
+        self.refused_attach = None;
         self.sequence = 0;
         self.peer_sequence = 0;
         self.max_request_bytes = 4096;

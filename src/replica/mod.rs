@@ -70,6 +70,7 @@ mod managed_invalidate;
 mod marks;
 mod metadata_move;
 mod metadata_writer;
+mod nbd_port;
 mod node_ids;
 mod owed;
 mod packet;
@@ -105,6 +106,7 @@ mod verify;
 mod verify_source;
 mod verify_target;
 mod volume;
+mod warnings;
 mod why_causes;
 mod wishes;
 
@@ -186,6 +188,7 @@ pub struct Resource {
     expected: Vec<Expectation>,
     /// Whether the replica here counts, once the manager has said it.
     is_counted: Option<bool>,
+    nbd_port: nbd_port::NbdPort,
     /// Answers that wait for the lease to be renewed.
     held_replies: Vec<(RequestId, Result<Vec<Bytes>, RequestError>)>,
     random: Random,
@@ -241,6 +244,7 @@ impl Resource {
             own_loss_told: false,
             expected: Vec::new(),
             is_counted: None,
+            nbd_port: nbd_port::NbdPort::default(),
             held_replies: Vec::new(),
             random: Random::new(settings.seed),
             now: Instant::default(),

@@ -1,7 +1,8 @@
 //! The packet that two shimai nodes exchange when both offer [`Features::REPAIR`](super::framing::Features::REPAIR).
 //!
 //! It travels on the data stream with command number 0x534d, from protocol version 100 on. The first byte of the body selects the
-//! message; all numbers are big-endian. It carries the disk record, and the steps of an online repair.
+//! message; all numbers are big-endian. It carries the disk record, the steps of an online repair, and
+//! the resource's NBD port.
 
 use std::ops::Range;
 
@@ -22,6 +23,8 @@ pub(crate) enum Extension {
     Record(RecordMessage),
     /// A step of the repair with this id.
     Repair(u64, RepairStep),
+    /// The sender serves the resource this far above its first NBD port.
+    NbdPortOffset(u32),
 }
 
 /// What a node reports of its disk record.
@@ -86,6 +89,11 @@ impl Extension {
                 out.put_u64(*id);
                 step.encode(out)
             }
+            Self::NbdPortOffset(offset) => {
+                out.put_u8(2);
+                out.put_u32(*offset);
+                None
+            }
         };
         let length = (out.len() - start - header + payload.as_ref().map_or(0, Bytes::len)) as u32;
         Header { volume, command: CommandNumber(EXTENSION), length }.encode(version, &mut out[start..start + header]);
@@ -110,6 +118,7 @@ impl Extension {
                 })
             }
             1 => Self::Repair(body.try_get_u64().ok()?, RepairStep::decode(&mut body)?),
+            2 => Self::NbdPortOffset(body.try_get_u32().ok()?),
             _ => return None,
         };
         body.is_empty().then_some(message)
@@ -194,7 +203,7 @@ mod tests {
             let start = random.u64(..1 << 60);
             start..start + random.u64(1..1000)
         };
-        let step = match random.u8(..9) {
+        let step = match random.u8(..10) {
             0 => RepairStep::Offer { keeps_undo: random.bool() },
             1 => RepairStep::ListMarks { from: random.u64(..) },
             2 => RepairStep::Marks {
@@ -206,6 +215,7 @@ mod tests {
             5 => RepairStep::Release { is_repaired: random.bool() },
             6 => RepairStep::Finished,
             7 => RepairStep::Failed((0..random.u8(..40)).map(|_| random.alphanumeric()).collect()),
+            8 => return Extension::NbdPortOffset(random.u32(..)),
             _ => {
                 return Extension::Record(RecordMessage {
                     disk: random.u64(..),

@@ -80,6 +80,35 @@ fn a_loop_device_whose_file_is_truncated_fails() {
     drop(cluster);
 }
 
+/// A loop device whose file is empty reports size 0 and fails all I/O, as an unplugged disk does.
+#[test]
+fn unplugged_device_with_external_metadata_returns_with_its_data() {
+    let cluster = Cluster::new(Options { disk_mib: 8, meta_disk: MetaDisk::Flexible, ..Options::default() });
+    let (file, saved) = (cluster.b.disks[0].clone(), cluster.scratch().join("saved"));
+    let device = LoopDevice::attach(&file, 512);
+    cluster.b.edit_config(&file.display().to_string(), device.path());
+    let cluster = cluster.made_ready();
+    cluster.a.ok(&["down", RESOURCE]);
+    fs::copy(&file, &saved).expect("there is room");
+    let update_size = || run(tool("losetup").args(["--set-capacity", device.path()]));
+    set_length(&file, 0);
+    update_size();
+    // The watch checks the size before the path, so this warning shows that it has seen size 0.
+    let (metadata, elsewhere) = (&cluster.b.metadata[0].file, cluster.scratch().join("elsewhere"));
+    fs::rename(metadata, &elsewhere).expect("the directory is ours");
+    until("the watch has run", SHORT, || match cluster.b.ok(&["why", RESOURCE]) {
+        why if why.contains("was removed or renamed") || why.contains("was truncated") => Ok(()),
+        why => Err(why),
+    });
+    fs::rename(&elsewhere, metadata).expect("the directory is ours");
+    cluster.b.ok(&["down", RESOURCE]);
+    fs::copy(&saved, &file).expect("there is room");
+    update_size();
+    cluster.b.up();
+    assert!(cluster.b.status().volumes[0].disk > DiskState::Inconsistent, "the disk is not marked as truncated");
+    drop(cluster);
+}
+
 #[test]
 fn a_truncated_metadata_file_fails_the_disk() {
     let (cluster, mut client) = filled_pair(MetaDisk::Flexible, Vec::new());

@@ -31,6 +31,27 @@ fn attach_that_the_handshake_refuses_fails_with_the_reason() {
     assert!(refused.contains("nrelated") && refused.contains("disk0.img"), "{refused}");
     let why = why_says(&cluster.b, "nrelated");
     assert!(why.contains("create-md destroys"), "{why}");
+    assert!(why_says(&cluster.a, "bravo tried to attach a disk for volume 0").contains("nrelated"));
+}
+
+#[test]
+fn why_names_what_a_resync_that_does_not_begin_waits_for() {
+    let handlers = vec!["before-resync-target \"while test -e $HOLD; do sleep 0.2; done\""];
+    let cluster = Cluster::new(Options { disk_mib: 8, handlers, ..Options::default() });
+    let hold = cluster.scratch().join("hold");
+    cluster.b.edit_config("$HOLD", &hold.display().to_string());
+    let cluster = cluster.made_ready();
+    cluster.a.ok(&["primary", RESOURCE]);
+    fs::write(&hold, "").expect("the directory is ours");
+    cluster.b.ok(&["disconnect", RESOURCE]);
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
+    client.write(0, &[1; 4096]).expect("the disk is good");
+    cluster.nodes().into_iter().for_each(|node| drop(node.shimai(&["connect", RESOURCE])));
+    why_says(&cluster.b, "the before-resync handler on this node is still running");
+    why_says(&cluster.a, "bravo does not reply; check its disk");
+    fs::remove_file(&hold).expect("the directory is ours");
+    cluster.wait_in_sync();
+    why_says(&cluster.a, "all is well");
 }
 
 #[test]

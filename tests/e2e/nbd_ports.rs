@@ -7,7 +7,7 @@ use crate::crowds::primary_with;
 use crate::harness::disks::{first_difference, make_sparse};
 use crate::harness::network::inside;
 use crate::harness::tools::{output, run};
-use crate::harness::{Cluster, Node};
+use crate::harness::{Cluster, Node, Options};
 use crate::nbd_clients::sample_file;
 
 /// Puts a resource whose peer is absent in front of the others, and makes it Primary. Its volume has just under `mib` MiB.
@@ -91,4 +91,25 @@ fn shared_port_serves_each_resource_by_name_and_has_no_default() {
     node.ok(&["secondary", "db"]);
     let refused = output(inside(&node.namespace, "qemu-img").args(["info", "nbd://127.0.0.1/db"]));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("db is Secondary here"), "{refused:?}");
+}
+
+#[test]
+fn pair_without_a_cluster_reports_ports_that_differ() {
+    let mut cluster = Cluster::new(Options::default());
+    let first = "resource first { on bravo { device minor 9; disk /dev/unused; address 127.0.0.1:7700; } }";
+    cluster.b.edit_config("resource data {", &format!("{first}\nresource data {{"));
+    for node in [&mut cluster.a, &mut cluster.b] {
+        node.daemon_arguments = vec!["--nbd-listen=127.0.0.1:10809".to_owned()];
+    }
+    let mut cluster = cluster.made_ready();
+    assert!(cluster.a.ok(&["why", "data"]).contains("offset 0 here and 1 on bravo"));
+    assert!(cluster.b.ok(&["status", "data"]).contains("offset 1 here and 0 on alpha"));
+
+    assert_eq!(cluster.b.stop(), Some(0));
+    let [from, to] = [&cluster.a, &cluster.b].map(|node| node.folder.join("state/nbd-ports.json"));
+    fs::copy(from, to).unwrap();
+    cluster.b.start();
+    cluster.b.up();
+    cluster.wait_in_sync();
+    assert!(!cluster.a.ok(&["why", "data"]).contains("NBD port"));
 }

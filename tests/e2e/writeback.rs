@@ -43,6 +43,7 @@ fn a_buffered_store_is_shown_in_status_and_flushed_despite_the_options() {
     assert_flushed_write_is_on_the_secondarys_disk(&cluster);
     let status = cluster.b.ok(&["status", RESOURCE]);
     assert!(status.contains(&format!("data/0: {} is buffered", devices[1].path())), "{status}");
+    assert!(cluster.b.ok(&["status", "--json", RESOURCE]).contains("\"buffered\": true"));
     assert!(cluster.b.ok(&["why", RESOURCE]).contains("all is well"));
     drop(cluster);
 }

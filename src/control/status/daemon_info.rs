@@ -15,4 +15,6 @@ pub(crate) struct DaemonInfo {
     pub(crate) lacks_quorum: bool,
     /// Findings about the daemon's options, for `lint`.
     pub(crate) warnings: Vec<String>,
+    /// For each resource that is up, the volumes whose data or metadata goes through the page cache.
+    pub(crate) buffered_volumes: BTreeMap<String, Vec<u16>>,
 }

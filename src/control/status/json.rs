@@ -1,4 +1,4 @@
-//! `status --json`: DRBD 9's keys in DRBD 9's order, and `io-backend` and `nbd` besides.
+//! `status --json`: DRBD 9's keys in DRBD 9's order, and `io-backend`, `buffered` and `nbd` besides.
 //!
 //! An array with one object a resource; the brackets and the commas between objects stand on lines of their own, which
 //! line-oriented readers rely on.
@@ -48,6 +48,7 @@ struct Resource<'a> {
 
 impl<'a> Resource<'a> {
     fn of(status: &'a ResourceStatus, daemon: &'a DaemonInfo) -> Self {
+        let buffered = daemon.buffered_volumes.get(&status.name).map(Vec::as_slice);
         Self {
             name: &status.name,
             node_id: status.node_id,
@@ -63,7 +64,7 @@ impl<'a> Resource<'a> {
             devices: status
                 .volumes
                 .iter()
-                .map(|it| Device { quorum: !daemon.lacks_quorum, ..Device::of(it) })
+                .map(|it| Device { quorum: !daemon.lacks_quorum, ..Device::of(it, buffered) })
                 .collect(),
             connections: status.peers.iter().map(|peer| Connection::of(peer, status)).collect(),
         }
@@ -86,11 +87,13 @@ struct Device<'a> {
     bm_writes: u64,
     upper_pending: u64,
     lower_pending: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    buffered: Option<bool>,
     nbd: &'a [String],
 }
 
 impl<'a> Device<'a> {
-    fn of(status: &'a VolumeStatus) -> Self {
+    fn of(status: &'a VolumeStatus, buffered_volumes: Option<&[u16]>) -> Self {
         Self {
             volume: status.number,
             minor: status.minor,
@@ -105,6 +108,7 @@ impl<'a> Device<'a> {
             bm_writes: status.bm_writes,
             upper_pending: status.upper_pending,
             lower_pending: status.lower_pending,
+            buffered: buffered_volumes.map(|numbers| numbers.contains(&status.number)),
             nbd: &status.nbd,
         }
     }

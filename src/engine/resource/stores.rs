@@ -17,13 +17,15 @@ use crate::metadata::probe::HEAD_BYTES;
 use crate::replica::store::{ExpectedOwner, OpenedStore, StoreEvent};
 use crate::replica::why::Explanation;
 
-/// Something about an attached store that `status` mentions.
+/// Something about a volume or its attached stores that `status` mentions.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreNote {
     /// The number of the volume.
     pub(crate) volume: u16,
     /// Data is at risk, so `why` reports it too.
     pub(crate) is_warning: bool,
+    /// The note says that a store uses the page cache.
+    pub(crate) is_buffered: bool,
     pub(crate) explanation: Explanation,
 }
 
@@ -112,29 +114,37 @@ impl ResourceLoop {
     pub(super) fn store_notes(&self) -> Vec<StoreNote> {
         let mut notes = Vec::new();
         for (index, settings) in self.spec.settings.volumes.iter().enumerate() {
+            let volume = settings.number.0;
+            let warning = |explanation| StoreNote { volume, is_warning: true, is_buffered: false, explanation };
+            notes.extend(self.resource.warnings(self.now, index).into_iter().map(warning));
             let Some(opened) = self.disks.opened(index) else { continue };
-            let mut note = |is_warning, fact: String, rule: &str| {
-                let explanation = Explanation { fact, rule: rule.to_owned(), command: None };
-                notes.push(StoreNote { volume: settings.number.0, is_warning, explanation });
-            };
-            if let Some(warning) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {
+            let explain = |fact: String, rule: &str| Explanation { fact, rule: rule.to_owned(), command: None };
+            if let Some(fact) = opened.watch.as_ref().and_then(StoreWatch::path_warning) {
                 let rule = "writes go to the file that was opened, and the next attach will not find them; move that file \
                             back, or treat the disk as failed: detach it, run create-md on a new file and resync from the peer";
-                note(true, warning.to_owned(), rule);
+                notes.push(warning(explain(fact.to_owned(), rule)));
             }
             if let Some(fact) = self.resource.contents_past_end(index) {
                 let rule = "a volume is as large as the smaller disk and the `size` option allow; enlarge these and run \
                             resize before you use the contents";
-                note(true, fact, rule);
+                notes.push(warning(explain(fact, rule)));
             }
             let skips_flushes = !settings.disk_flushes || !settings.md_flushes;
             for file in std::iter::once(&opened.data).chain(&opened.metadata) {
-                let path = file.path().display();
-                if !file.is_direct() {
-                    note(false, format!("{path} is buffered (it uses the page cache)"), ALWAYS_FLUSHED);
+                let (path, is_buffered) = (file.path().display(), !file.is_direct());
+                let fact = if is_buffered {
+                    format!("{path} is buffered (it uses the page cache)")
                 } else if skips_flushes && needs_flushes(file) {
-                    note(false, format!("{path} is a file on a file system"), ALWAYS_FLUSHED);
-                }
+                    format!("{path} is a file on a file system")
+                } else {
+                    continue;
+                };
+                notes.push(StoreNote {
+                    volume,
+                    is_warning: false,
+                    is_buffered,
+                    explanation: explain(fact, ALWAYS_FLUSHED),
+                });
             }
         }
         notes
