@@ -58,6 +58,8 @@ fn pending_starts(cib: &mut Element, random: &mut Random) {
         if is_healthy && history.children.iter().any(is_start) && random.percent(40) {
             history.children.retain(is_start);
             set(&mut history.children[0], &[("op-status", "-1"), ("call-id", "-1"), ("rc-code", "193")]);
+            // Known difference "expired pending start" of `docs/dev/scheduler.md`.
+            history.children[0].attributes.remove("last-rc-change");
         }
     });
 }

@@ -46,6 +46,8 @@ def shorten_queries(cache: Path) -> None:
                     answer.write_bytes(output)
         if answer is not None and answer.exists():
             command, options["shell"] = ["/bin/cat", str(answer)], False
+        # pcs only resets SIGPIPE there, which Popen does by default. Without the hook, Popen can use vfork.
+        options.pop("preexec_fn", None)
         original(self, command, *rest, **options)
 
     subprocess.Popen.__init__ = start
