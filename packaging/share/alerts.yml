@@ -7,13 +7,13 @@ groups:
         for: 15s
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is no current standby for {{ $labels.name }}; there: shimai why {{ $labels.name }}"
+          summary: "{{ $labels.instance }} is not an up-to-date standby for {{ $labels.name }}; run there: shimai why {{ $labels.name }}"
       - alert: ShimaiRedundancyLost
         expr: shimai_resource_copies < 2
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.name }} has {{ $value }} current copies in reach of {{ $labels.instance }}; there: shimai why {{ $labels.name }}"
+          summary: "{{ $labels.name }} has {{ $value }} up-to-date copies reachable from {{ $labels.instance }}; run there: shimai why {{ $labels.name }}"
       - alert: ShimaiSplitBrain
         expr: shimai_resource_split_brain == 1
         labels: { severity: critical }
@@ -30,7 +30,7 @@ groups:
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} hears no majority: shimai quorum explain"
+          summary: "{{ $labels.instance }} has no quorum: shimai quorum explain"
       - alert: ShimaiNodeSilent
         expr: up == 0 and on (instance, job) max_over_time(shimai_build_info[7d])
         for: 15s
@@ -41,7 +41,7 @@ groups:
         expr: changes(drbd_resource_role{drbd_resource_role="Primary"}[1h]) > 0 and drbd_resource_role == 1
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} has taken {{ $labels.name }} over: shimai timeline -1 --causes"
+          summary: "{{ $labels.instance }} has taken over {{ $labels.name }}: shimai timeline -1 --causes"
       - alert: ShimaiResyncStuck
         expr: changes(shimai_resync_left_bytes[5m]) == 0 and shimai_resync_paused == 0
         for: 5m

@@ -149,7 +149,7 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
                 return Ok(exit);
             }
         }
-        anyhow::bail!("shimaid's answer has no end")
+        anyhow::bail!("shimaid's reply is incomplete")
     }
 
     /// Prints one line; the exit code if it ended the answer. What became of a command is told by that code also where

@@ -266,7 +266,7 @@ fn stripe_blocks(text: &str) -> Result<StripeBlocks, String> {
     let kibibytes = text.parse().ok().filter(|kibibytes: &u32| (4..=16_777_216).contains(kibibytes));
     let kibibytes = kibibytes.filter(|kibibytes| kibibytes.is_multiple_of(4));
     let blocks = kibibytes.map(|kibibytes| StripeBlocks(kibibytes / 4));
-    blocks.ok_or_else(|| format!("{text:?} is no size of a stripe (4 to 16777216 KiB, a multiple of 4)"))
+    blocks.ok_or_else(|| format!("invalid stripe size {text:?}: expected a multiple of 4 from 4 to 16777216 KiB"))
 }
 
 /// Options of `connect`.

@@ -94,7 +94,7 @@ impl Random {
 pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     let address = address(common, &options.volume)?;
     check(options)?;
-    let seed = random_u64().context("no random numbers")?;
+    let seed = random_u64().context("cannot get random bytes")?;
     let connections = connections(&address, options.connections)?;
     let started = Instant::now();
     let begin = |(number, connection): (u64, Connection)| {
@@ -131,7 +131,7 @@ fn address(common: &Common, volume: &str) -> anyhow::Result<Address> {
 fn check(options: &Bench) -> anyhow::Result<()> {
     for &bytes in &options.block_bytes {
         if bytes == 0 || !u64::from(bytes).is_multiple_of(512) || bytes > 32 << 20 {
-            bail!("{bytes} bytes are no request: multiples of 512 up to 32 MiB are");
+            bail!("invalid request size {bytes}: expected a multiple of 512, up to 32 MiB");
         }
     }
     Ok(())
@@ -141,7 +141,7 @@ fn check(options: &Bench) -> anyhow::Result<()> {
 fn connections(address: &Address, count: u32) -> anyhow::Result<Vec<Connection>> {
     // If it stays too low, a connection says so.
     let _ = descriptor_limit::raise();
-    let hint = |number| if number > 1 { " (shimaid serves as many as --nbd-max-clients says)" } else { "" };
+    let hint = |number| if number > 1 { " (shimaid's limit is set by --nbd-max-clients)" } else { "" };
     let open =
         |number| Connection::open(address).with_context(|| format!("connection {number} of {count}{}", hint(number)));
     (1..=count).map(open).collect()
@@ -174,7 +174,7 @@ fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> an
     let range_bytes = options.range_bytes.unwrap_or(u64::MAX).min(connection.bytes);
     let largest = options.block_bytes.iter().copied().max().unwrap_or(4096);
     if range_bytes < u64::from(largest) {
-        bail!("a volume of {range_bytes} bytes has no room for a request of {largest}");
+        bail!("a volume of {range_bytes} bytes is too small for a request of {largest}");
     }
     let mut random = Random::new(seed);
     let payload = (0..largest.div_ceil(8)).flat_map(|_| random.next().to_ne_bytes()).collect();
@@ -208,7 +208,7 @@ impl Worker<'_> {
                 return Ok(());
             }
             if now > end + LAST_ANSWERS {
-                bail!("{} requests were not answered within {} s", self.in_flight.len(), LAST_ANSWERS.as_secs());
+                bail!("{} requests got no reply within {} s", self.in_flight.len(), LAST_ANSWERS.as_secs());
             }
             for event in self.connection.exchange(PATIENCE)? {
                 if let ClientEvent::Reply { cookie, result } = event {

@@ -30,8 +30,8 @@ pub enum ClientError {
     },
     /// It runs, and we cannot talk to it. Whoever takes its resources for stopped would make a second Primary.
     #[error(
-        "shimaid runs, and cannot be reached at {}: {source}; its resources are as they were. Is the file gone, or out of \
-         reach for you? A daemon that is started anew makes it again",
+        "shimaid is running but cannot be reached at {}: {source}; its resources are unaffected. If the socket \
+         file was removed, restart the daemon; if permission is denied, run as root",
         path.display()
     )]
     OutOfReach {
@@ -41,7 +41,7 @@ pub enum ClientError {
         source: io::Error,
     },
     /// It took too long.
-    #[error("no answer within {} s while waiting for: {waited_for}", after.as_secs())]
+    #[error("no reply within {} s while waiting for: {waited_for}", after.as_secs())]
     Deadline {
         /// How long we waited.
         after: Duration,
@@ -57,7 +57,7 @@ pub enum ClientError {
         source: Option<io::Error>,
     },
     /// The daemon speaks differently; it is probably of another version.
-    #[error("shimaid's answer is not understood: {0}")]
+    #[error("cannot decode shimaid's reply: {0}")]
     Decode(#[from] DecodeError),
 }
 
@@ -290,7 +290,7 @@ mod tests {
         let mut answer = ask(&path, request, Some(Duration::from_millis(50))).expect("the daemon listens");
         answer.next_response().expect("a line");
         let error = answer.next_response().expect_err("nothing more comes");
-        assert_eq!(error.to_string(), "no answer within 0 s while waiting for: waiting for bravo");
+        assert_eq!(error.to_string(), "no reply within 0 s while waiting for: waiting for bravo");
         drop(handle.join());
     }
 

@@ -84,9 +84,10 @@ fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
 /// The path of the configuration as the daemon finds it, which runs elsewhere.
 pub(super) fn path_for_daemon(path: &Path) -> anyhow::Result<String> {
     if path.as_os_str() == STANDARD_INPUT {
-        anyhow::bail!("the daemon reads the configuration itself, and not from our standard input; name a file");
+        anyhow::bail!("the daemon cannot read the configuration from this command's standard input; name a file");
     }
-    let path = std::path::absolute(path).with_context(|| format!("cannot name {} to the daemon", path.display()))?;
+    let path =
+        std::path::absolute(path).with_context(|| format!("cannot pass the path {} to the daemon", path.display()))?;
     Ok(path.to_string_lossy().into_owned())
 }
 
@@ -94,7 +95,7 @@ pub(super) fn path_for_daemon(path: &Path) -> anyhow::Result<String> {
 pub(super) fn node(common: &Common) -> anyhow::Result<String> {
     match &common.node {
         Some(name) => Ok(name.clone()),
-        None => Ok(nix::unistd::gethostname().context("no host name")?.to_string_lossy().into_owned()),
+        None => Ok(nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned()),
     }
 }
 
@@ -127,7 +128,7 @@ fn meant(config: &Config, node: &str, target: &Target) -> Result<Meant, u8> {
         match config.resolve(&resource.name, node) {
             Ok(resource) => meant.resources.push(resource),
             Err(ResolveError::NotForThisNode { .. }) => {}
-            Err(error @ ResolveError::Stacked { .. }) => remark!("{error}; left out"),
+            Err(error @ ResolveError::Stacked { .. }) => remark!("{error}; skipped"),
             Err(error) => {
                 remark!("{error}");
                 meant.exit = meant.exit.max(exit_of(&error));
@@ -147,7 +148,7 @@ fn exit_of(error: &ResolveError) -> u8 {
 /// Refuses a volume where only whole resources can be meant.
 fn whole(target: &Target, verb: &str) -> Result<(), u8> {
     let (Some(name), Some(volume)) = (&target.resource, target.volume) else { return Ok(()) };
-    remark!("{verb} is about whole resources; name {name} without /{volume}");
+    remark!("{verb} applies to whole resources; name {name} without /{volume}");
     Err(EXIT_USAGE)
 }
 
@@ -268,7 +269,7 @@ fn lint_cluster(common: &Common) {
     match manager_says(&common.socket(), ["config", "lint"], common.deadline(false)) {
         Ok(Ok(hazards)) => hazards.lines().for_each(|line| tell!("{line}")),
         Ok(Err(_)) | Err(ClientError::Unreachable { .. }) => {}
-        Err(error) => remark!("the configuration of the cluster is not looked at: {error}"),
+        Err(error) => remark!("the cluster configuration was not checked: {error}"),
     }
 }
 
@@ -282,14 +283,14 @@ pub(super) fn sample() -> anyhow::Result<u8> {
 pub(super) fn why_no_daemon(common: &Common, target: &Target) -> anyhow::Result<u8> {
     let subject = target.resource.as_deref().unwrap_or("all");
     tell!("{subject}: no shimaid answers at {}", common.socket().display());
-    tell!("    rule: a resource runs in the daemon of its node, and with it ends");
+    tell!("    rule: a resource runs only while shimaid runs on its node");
     match read(common) {
         Ok(_) => {
             tell!("    next: start shimaid --run-dir {} and then: shimai up {subject}", common.run_dir.display())
         }
         Err(errors) => {
             errors.iter().for_each(|error| tell!("{subject}: {error}"));
-            tell!("    rule: nothing is started from a configuration with mistakes\n    next: shimai lint");
+            tell!("    rule: no resource is started from an invalid configuration\n    next: shimai lint");
         }
     }
     Ok(EXIT_EXECUTION)

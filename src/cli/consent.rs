@@ -28,14 +28,14 @@ const EXIT_REFUSED: u8 = 1;
 /// Whether the peer's data may be declared worthless; if not, that has been said and the exit code is returned.
 pub(super) fn to_invalidate_remote(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
     let losses = discarded(common, target)?;
-    Ok(losses.and_then(|losses| agreed(&losses, "Throw them away?", "invalidate-remote --yes")))
+    Ok(losses.and_then(|losses| agreed(&losses, "Discard them?", "invalidate-remote --yes")))
 }
 
 /// Whether this node's data may be declared good, whatever the peer has; if not, that has been said and the exit code is
 /// returned.
 pub(super) fn to_force(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
     let losses = overruled(common, target)?;
-    Ok(losses.and_then(|losses| agreed(&losses, "Go on with this node's data?", "primary --force --yes")))
+    Ok(losses.and_then(|losses| agreed(&losses, "Continue with this node's data?", "primary --force --yes")))
 }
 
 /// What `invalidate-remote` would throw away.
@@ -76,7 +76,7 @@ fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<boo
         writeln!(err, "{}", translated(loss))?;
     }
     if !io::stdin().is_terminal() {
-        remark!("next: shimai {command} …    (if that is meant)");
+        remark!("next: shimai {command} …    (if you intend that)");
         return Ok(false);
     }
     write!(err, "{} [yes/no] ", translated(question))?;
@@ -91,7 +91,7 @@ fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<boo
 }
 
 /// Said of what may be lost without anybody knowing.
-const UNKNOWN: &str = "what this will give up is not known";
+const UNKNOWN: &str = "cannot determine which writes this will discard";
 
 /// What the daemon has told of the resources that are meant.
 struct Told {
@@ -134,10 +134,9 @@ impl Told {
     fn unknown(self, target: &Target) -> Result<Option<String>, u8> {
         match (self.failure, &target.resource) {
             (Some(failure), Some(name)) => Err(complain(&mut io::stderr(), name, failure)),
-            (failure, _) => {
-                Ok(failure
-                    .and_then(|failure| Some(failure.complaint()? + "\nwhat this will give up is not known there")))
-            }
+            (failure, _) => Ok(failure.and_then(|failure| {
+                Some(failure.complaint()? + "\ncannot determine which writes this will discard there")
+            })),
         }
     }
 }
@@ -169,28 +168,31 @@ fn forced(status: &ResourceStatus, volume: &VolumeStatus, about: &SplitBrainVolu
         DiskState::Inconsistent if is_blank && !(is_connected && theirs.peer_disk > DiskState::Inconsistent) => {
             return None;
         }
-        DiskState::Inconsistent if is_blank => format!("the disk of {node} has never had any data, that of {name} has"),
+        DiskState::Inconsistent if is_blank => {
+            format!("the disk of {node} has never held data, but the disk of {name} has")
+        }
         DiskState::Inconsistent => match theirs.out_of_sync_kib {
-            0 => format!("the data of {node} is Inconsistent, a mixture of old and new"),
+            0 => format!("the data of {node} is Inconsistent, a mixture of old and new blocks"),
             left => format!(
-                "the data of {node} is Inconsistent, a mixture of old and new: {} have not come from {name}",
+                "the data of {node} is Inconsistent, a mixture of old and new blocks: {} have not been resynced \
+                 from {name}",
                 size(left * 1024)
             ),
         },
-        DiskState::Outdated => format!("the data of {node} is Outdated: {name} has gone on without {node}"),
-        DiskState::Consistent => format!("whether {name} has gone on without {node} is not known"),
+        DiskState::Outdated => format!("the data of {node} is Outdated: {name} continued without {node}"),
+        DiskState::Consistent => format!("it is unknown whether {name} continued without {node}"),
         _ => return None,
     };
     let known = about.theirs.as_ref().filter(|theirs| theirs.bytes > 0);
     let amount = match known {
         Some(theirs) => {
             let begun = theirs.since.map_or(String::new(), |since| format!(" since {}", date(since)));
-            format!("{}{begun} are known of", size(theirs.bytes))
+            format!("{}{begun} are known", size(theirs.bytes))
         }
-        None => format!("how much that is, only {name} knows"),
+        None => format!("only {name} knows the amount"),
     };
     Some(format!(
-        "{}/{number}: {fact}; this will give up what {name} has written {} ({amount})",
+        "{}/{number}: {fact}; this will discard what {name} has written {} ({amount})",
         status.name,
         since(peer, now)
     ))
@@ -201,10 +203,10 @@ fn since(peer: &PeerStatus, now: Duration) -> String {
     match peer.away_ms {
         _ if peer.connection >= ConnectionState::Connected => "and this node has not".to_owned(),
         Some(away) => format!(
-            "since {}, when it was last heard of",
+            "since {}, when it was last connected",
             date(now.saturating_sub(Duration::from_millis(away)).as_secs())
         ),
-        None => "since the two were last connected, which was before this shimaid began".to_owned(),
+        None => "since the nodes were last connected, which was before this shimaid started".to_owned(),
     }
 }
 
@@ -222,7 +224,7 @@ fn losses(reports: &[SplitBrainReport], target: &Target) -> Vec<String> {
                 (Some(since), _) => format!(" since {}", date(since)),
                 // It may have gone on alone before we did, or later.
                 (None, Some(since)) => format!(
-                    " ({node} has gone on alone since {}; since when {peer} has, only {peer} knows: split-brain show there)",
+                    " ({node} has run alone since {}; run split-brain show on {peer} to see since when {peer} has)",
                     date(since)
                 ),
                 (None, None) => String::new(),
@@ -271,7 +273,7 @@ mod tests {
         let told =
             losses(&[SplitBrainReport { volumes: vec![dated], ..report.clone() }], &"data".parse().expect("a target"));
         assert!(
-            told[0].contains("alpha has gone on alone since 2000-02-29") && told[0].contains("only bravo knows"),
+            told[0].contains("alpha has run alone since 2000-02-29") && told[0].contains("show on bravo"),
             "{told:?}"
         );
         let told = Divergence { since: Some(951_782_407), ..theirs(4096) };
@@ -375,8 +377,8 @@ mod tests {
             Some(10_000),
             USED,
             0,
-            "the data of alpha is Outdated: bravo has gone on without alpha; this will give up what bravo has written since \
-             2000-02-29 00:00:07 UTC, when it was last heard of (how much that is, only bravo knows)",
+            "the data of alpha is Outdated: bravo continued without alpha; this will discard what bravo has \
+             written since 2000-02-29 00:00:07 UTC, when it was last connected (only bravo knows the amount)",
         );
         case(
             "Inconsistent",
@@ -385,8 +387,8 @@ mod tests {
             None,
             USED,
             5 << 20,
-            "the data of alpha is Inconsistent, a mixture of old and new: 2 MiB have not come from bravo; this will give up what \
-             bravo has written since the two were last connected, which was before this shimaid began (5 MiB are known of)",
+            "the data of alpha is Inconsistent, a mixture of old and new blocks: 2 MiB have not been resynced from bravo; this will discard what \
+             bravo has written since the nodes were last connected, which was before this shimaid started (5 MiB are known)",
         );
         case(
             "Inconsistent",
@@ -395,8 +397,8 @@ mod tests {
             None,
             BLANK,
             0,
-            "the disk of alpha has never had any data, that of bravo has; this will give up what bravo has written and this \
-             node has not (how much that is, only bravo knows)",
+            "the disk of alpha has never held data, but the disk of bravo has; this will discard what bravo has written and this \
+             node has not (only bravo knows the amount)",
         );
     }
 }

@@ -78,6 +78,6 @@ fn names(common: &Common, target: &Target, given: Option<&Path>) -> Result<Vec<(
         ([], _) => Err(Answer::because(code::NOT_INSTALLED, format!("this node's configuration has no {target}"))),
         (all, None) => Ok(all.to_vec()),
         ([(volume, _)], Some(name)) if name.is_absolute() => Ok(vec![(*volume, name.into())]),
-        _ => Err(Answer::because(code::NOT_CONFIGURED, "--device is a whole path, and for one RESOURCE/VOLUME")),
+        _ => Err(Answer::because(code::NOT_CONFIGURED, "--device needs an absolute path and a single RESOURCE/VOLUME")),
     }
 }

@@ -174,7 +174,7 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Drill(options) => drill::drill(common, options),
         Command::Bench(options) => bench::bench(common, options),
         Command::Simulate(options) => simulate::simulate(options),
-        _ => anyhow::bail!("this command has no one to carry it out"),
+        _ => anyhow::bail!("this command is not supported here"),
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     }
     ensure!(
         volumes.is_empty() || Config::load("all", &MemoryFiles::single("all", volumes.as_str())).is_ok(),
-        "DRBD's files say something twice; give only the one that includes the others"
+        "the DRBD files define something twice; pass only the file that includes the others"
     );
     for (file, text) in &others {
         lint_foreign(file, text, &hosts).iter().for_each(|lint| remark!("{lint}"));
@@ -63,13 +63,13 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
     let imported = finish(importer)?;
     imported.remarks.iter().chain(&imported.left_out).for_each(|line| remark!("{line}"));
     if !imported.left_out.is_empty() && !options.partial {
-        remark!("nothing was written; mend these, or give --partial to go without them");
+        remark!("nothing was written; fix these problems, or use --partial to leave them out");
         return Ok(EXIT_CONFIGURATION);
     }
     let made = [("drbd.conf", volumes), ("cluster.shimai", imported.text)];
     let made = || made.iter().filter(|(_, text)| !text.is_empty());
     for path in made().filter_map(|(name, _)| Some(options.output.as_ref()?.join(name))) {
-        ensure!(!path.exists(), "{} is there already; nothing was written, name another folder", path.display());
+        ensure!(!path.exists(), "{} already exists; nothing was written, name another directory", path.display());
     }
     for (name, text) in made() {
         match &options.output {

@@ -65,7 +65,7 @@ fn index(device: &str) -> Result<u32, &'static str> {
         .strip_prefix("/dev/nbd")
         .and_then(|it| it.parse::<u16>().ok())
         .map(u32::from)
-        .ok_or("/dev/nbd0 to /dev/nbd65535 is expected")
+        .ok_or("expected /dev/nbd0 to /dev/nbd65535")
 }
 
 /// Runs until the device is taken away.
@@ -85,7 +85,7 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
     if device.bytes().is_none() {
         let opened = open_first(&address, &device, Duration::from_secs(options.open_timeout))?;
         device.connect(first.insert(opened)).map_err(|error| refusal(&device, error))?;
-        ensure!(device.bytes().is_some(), "this takes Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
+        ensure!(device.bytes().is_some(), "this needs Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     keep(&address, &device, first);
@@ -94,7 +94,7 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
 
 fn address(options: &Map, boot: &str) -> anyhow::Result<Address> {
     let Address { place, export } = options.uri.parse()?;
-    ensure!(matches!(place, Place::Tcp(..)), "for a volume of this node there is `shimai attach-device`");
+    ensure!(matches!(place, Place::Tcp(..)), "for a volume of this node, use `shimai attach-device`");
     let suffix = Suffix { writes_through: !options.writeback, client: Some(format!("{boot}-{}", options.device)) };
     Ok(Address { place, export: format!("{export}{suffix}") })
 }
@@ -104,7 +104,7 @@ fn lock(device: &NbdDevice) -> anyhow::Result<File> {
     let file = File::options().append(true).create(true).mode(0o600).open(&path).context(path)?;
     ensure!(
         file.try_lock().is_ok(),
-        "another `shimai map` keeps /dev/nbd{}; end that, or name another device",
+        "another `shimai map` is using /dev/nbd{}; stop it, or name another device",
         device.index
     );
     Ok(file)
@@ -155,7 +155,7 @@ fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<O
 
 fn open(address: &Address, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<Opened> {
     let opened = Connection::open_for_kernel(address)?;
-    ensure!(opened.bytes >= bytes_min, "the export has {} bytes, and the device {bytes_min}", opened.bytes);
+    ensure!(opened.bytes >= bytes_min, "the export has {} bytes, but the device has {bytes_min}", opened.bytes);
     let options =
         StreamOptions { user_timeout: Some(device.io_timeout), keepalive: Some(KEEPALIVE), ..StreamOptions::default() };
     tcp::configure(&opened.socket, &options)?;
@@ -174,10 +174,10 @@ fn refusal(device: &NbdDevice, error: io::Error) -> anyhow::Error {
     match error.kind() {
         ErrorKind::NotFound => anyhow!("this kernel has no NBD driver; next: modprobe nbd"),
         ErrorKind::ResourceBusy => {
-            anyhow!("/dev/nbd{} is in use for something else; name another device", device.index)
+            anyhow!("/dev/nbd{} is in use by another program; name another device", device.index)
         }
-        ErrorKind::PermissionDenied => anyhow!("only root can set up a device"),
-        _ => anyhow!("the kernel refuses, and `dmesg` says why: {error}"),
+        ErrorKind::PermissionDenied => anyhow!("only root can set up a device; run as root"),
+        _ => anyhow!("the kernel refused the request, see `dmesg`: {error}"),
     }
 }
 

@@ -115,7 +115,7 @@ fn answer(place: &Place, result: Result<impl Into<Said>, OfflineError>) -> u8 {
             let mut out = std::io::stdout();
             match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
                 Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-                    remark!("{}: done, but the answer cannot be written: {error}", place.name);
+                    remark!("{}: done, but cannot write the output: {error}", place.name);
                     EXIT_EXECUTION
                 }
                 // Whoever reads has seen enough, but there may be more to do.
@@ -142,14 +142,14 @@ fn complain(place: &Place, error: &OfflineError) -> u8 {
         OfflineError::Unclean { .. } => remark!("next: shimai apply-al {name}"),
         OfflineError::CutOff { path, usable_bytes, extent, .. } => {
             if let Extent::Bytes(_) = extent {
-                remark!("next: shrink what is on the disk to {} KiB or less, or", usable_bytes >> 10);
+                remark!("next: shrink the contents of the disk to {} KiB or less, or", usable_bytes >> 10);
             }
             remark!("next: keep the metadata on another device (`meta-disk /dev/OTHER;`), or");
-            remark!("next: if nobody needs what is there: wipefs --all {}", path.display());
+            remark!("next: if the existing data is not needed: wipefs --all {}", path.display());
         }
         OfflineError::InTheWay { path, .. } => {
             remark!("next: name another device for the metadata (`meta-disk`), or");
-            remark!("next: if nobody needs what is there: wipefs --all {}", path.display());
+            remark!("next: if the existing data is not needed: wipefs --all {}", path.display());
         }
         _ => {}
     }
@@ -216,7 +216,8 @@ pub(super) fn restore_md(common: &Common, options: &RestoreMd) -> anyhow::Result
             // The text of a large bitmap is larger than that: it is not copied into memory to be read once.
             Some(path) if path.is_file() => {
                 let file = MappedFile::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-                let text = std::str::from_utf8(&file).with_context(|| format!("{} is no text", path.display()))?;
+                let text =
+                    std::str::from_utf8(&file).with_context(|| format!("{} is not a text file", path.display()))?;
                 Ok(restore(text))
             }
             Some(path) => {
@@ -241,7 +242,7 @@ pub(super) fn set_gi(common: &Common, options: &SetGi) -> anyhow::Result<u8> {
 pub(super) fn wipe_md(common: &Common, options: &Forced) -> anyhow::Result<u8> {
     if !options.force {
         let target = shown(&options.target);
-        remark!("{target}: without its metadata the disk is no replica any more; nothing was changed");
+        remark!("{target}: without its metadata the disk is no longer a replica; nothing was changed");
         remark!("next: shimai wipe-md --force {target}");
         return Ok(EXIT_USAGE);
     }

@@ -55,15 +55,15 @@ impl FromStr for Address {
     /// `nbd://HOST[:PORT]/EXPORT` or `nbd+unix:///EXPORT?socket=PATH`.
     fn from_str(text: &str) -> anyhow::Result<Self> {
         if let Some(rest) = text.strip_prefix("nbd+unix://") {
-            let (export, socket) = rest.split_once("?socket=").context("nbd+unix:///EXPORT?socket=PATH is expected")?;
+            let (export, socket) = rest.split_once("?socket=").context("expected nbd+unix:///EXPORT?socket=PATH")?;
             let export = unescaped(export.strip_prefix('/').unwrap_or(export))?;
             return Ok(Self { place: Place::Unix(unescaped(socket)?.into()), export });
         }
-        let Some(rest) = text.strip_prefix("nbd://") else { bail!("{text:?} is no NBD address") };
+        let Some(rest) = text.strip_prefix("nbd://") else { bail!("invalid NBD address {text:?}") };
         let (server, export) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = match server.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
-                (host, port.parse().with_context(|| format!("{port:?} is no port"))?)
+                (host, port.parse().with_context(|| format!("invalid port {port:?}"))?)
             }
             _ => (server, PORT),
         };
@@ -74,7 +74,7 @@ impl FromStr for Address {
 
 fn unescaped(part: &str) -> anyhow::Result<String> {
     uri::unescaped(part)
-        .with_context(|| format!("{part:?} is no part of a URI: what follows a % are two hexadecimal digits"))
+        .with_context(|| format!("invalid URI component {part:?}: % must be followed by two hexadecimal digits"))
 }
 
 /// An open export.
@@ -142,7 +142,7 @@ impl Connection {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                bail!("the server does not open the export within {} s", patience.as_secs());
+                bail!("the server did not open the export within {} s", patience.as_secs());
             }
             for event in connection.exchange(left)? {
                 if let ClientEvent::Ready { bytes, flags } = event {

@@ -30,19 +30,19 @@ fn save(common: &Common, file: &str, is_xml: bool) -> anyhow::Result<u8> {
         Err(failure) => return Ok(complain(&mut std::io::stderr(), "shimai", failure)),
     };
     files::replace_privately(Path::new(file), text.as_bytes()).with_context(|| format!("cannot write {file}"))?;
-    tell!("the configuration is in {file}; `shimai config load {file} --replace` lets it hold again");
+    tell!("the configuration was saved to {file}; restore it with `shimai config load {file} --replace`");
     Ok(0)
 }
 
 fn load(arguments: &Arguments, typed: &[String], file: &str) -> anyhow::Result<Option<u8>> {
     let bytes = if file == "-" { files::read_standard_input() } else { files::read(file) };
     let bytes = bytes.with_context(|| format!("cannot read {file}"))?;
-    let text = String::from_utf8(bytes).with_context(|| format!("{file} is no text"))?;
+    let text = String::from_utf8(bytes).with_context(|| format!("{file} is not a text file"))?;
     let mut request = to_manager(typed.iter().map(String::as_str));
     request.options.words.push(format!("{}{text}", words::TEXT));
     ensure!(
         encode(&request).len() < LINE_BYTES_MAX,
-        "{file} is longer than the {} KiB that the daemon takes; of a CIB <configuration> is enough",
+        "{file} exceeds the daemon's limit of {} KiB; for a CIB, the <configuration> element is enough",
         LINE_BYTES_MAX >> 10
     );
     administer(arguments, request)

@@ -60,7 +60,7 @@ impl Simulate {
 
 /// Reads the file, decides, prints.
 pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
-    let path = options.cib.as_ref().context("without a file the daemon is asked")?.to_string_lossy();
+    let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
     let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
     let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
     let now = Moment(clock::time_of_day().as_secs());

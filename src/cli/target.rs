@@ -19,7 +19,8 @@ impl FromStr for Target {
         let (name, volume) = match text.split_once('/') {
             None => (text, None),
             Some((name, volume)) => {
-                let number = volume.parse().map_err(|_| format!("{volume:?} is no volume number (0 to 65535)"))?;
+                let number =
+                    volume.parse().map_err(|_| format!("invalid volume number {volume:?}: expected 0 to 65535"))?;
                 (name, Some(number))
             }
         };

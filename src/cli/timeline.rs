@@ -32,7 +32,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
     let Telling { mut after, since, language, is_once, is_json, has_causes } =
         match words::read(&Configuration::default(), typed) {
             Ok(Command::Wish(Wish::Timeline(telling))) => telling,
-            Ok(_) => anyhow::bail!("this is no way to ask for the timeline"),
+            Ok(_) => anyhow::bail!("invalid timeline arguments"),
             Err(error) => {
                 remark!("shimai: {error}\nnext: shimai timeline --help");
                 return Ok(EXIT_USAGE);
@@ -71,7 +71,7 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
 /// What has happened after that; or what the daemon says instead.
 fn news(common: &Common, after: u64) -> anyhow::Result<Result<Vec<Happening>, Response>> {
     match manager_says(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
-        Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid speaks of other things")?)),
+        Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid sent an unexpected reply")?)),
         Err(failure) => Ok(Err(failure)),
     }
 }

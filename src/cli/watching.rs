@@ -87,8 +87,8 @@ pub(super) fn perform(common: &Common, command: &Watching) -> anyhow::Result<u8>
 fn report(common: &Common) -> anyhow::Result<Report> {
     let patience = common.timeout.map_or(PATIENCE, Duration::from_secs);
     match answered(&common.socket(), Request::new(Verb::Report, None), patience)?.first() {
-        Some(Response::Text(text)) => serde_json::from_str(text).context("shimaid's report is not understood"),
-        _ => anyhow::bail!("shimaid gives no report"),
+        Some(Response::Text(text)) => serde_json::from_str(text).context("cannot decode shimaid's report"),
+        _ => anyhow::bail!("shimaid sent no report"),
     }
 }
 

@@ -124,7 +124,7 @@ pub enum ConfigErrorKind {
         sections: String,
     },
     /// `no-` before an option that is not yes or no.
-    #[error("there is no \"no-{option}\": {option} is not switched on and off, it takes {allowed}")]
+    #[error("there is no \"no-{option}\": {option} is not a boolean option; it takes {allowed}")]
     NotNegatable {
         /// The option.
         option: String,
@@ -198,7 +198,7 @@ pub enum ConfigErrorKind {
         what: String,
     },
     /// A name that refers to nothing.
-    #[error("{owner} names {name:?}, which is no {what}")]
+    #[error("{owner} names {name:?}, which is not a {what}")]
     Dangling {
         /// The section.
         owner: String,
@@ -211,7 +211,7 @@ pub enum ConfigErrorKind {
     #[error("{0}")]
     Rule(&'static str),
     /// Volumes on one host and not on another.
-    #[error("host {host} of resource {resource} has no volume {volume}, host {other} has")]
+    #[error("host {host} of resource {resource} has no volume {volume}, but host {other} has")]
     VolumeMissing {
         /// The resource.
         resource: String,
@@ -258,7 +258,7 @@ pub enum ResolveError {
         hosts: Vec<String>,
     },
     /// More than one host could be this node.
-    #[error("resource {name:?} has several hosts that fit node {node:?}: {}; write its whole name (--node)", list(.hosts))]
+    #[error("resource {name:?} has several hosts that match node {node:?}: {}; give the full name with --node", list(.hosts))]
     SeveralForThisNode {
         /// The resource.
         name: String,
@@ -268,7 +268,7 @@ pub enum ResolveError {
         hosts: Vec<String>,
     },
     /// Hosts without node ids.
-    #[error("resource {name:?} needs a node-id for host {host:?}: only two hosts can do without")]
+    #[error("resource {name:?} needs a node-id for host {host:?}: it is optional only with two hosts")]
     NodeIdMissing {
         /// The resource.
         name: String,
@@ -313,7 +313,7 @@ pub enum ResolveError {
         name: String,
     },
     /// Stacked resources are read and printed, not served.
-    #[error("resource {name:?} is stacked on {lower:?}, which is not served")]
+    #[error("resource {name:?} is stacked on {lower:?}, and stacking is not supported")]
     Stacked {
         /// The resource.
         name: String,

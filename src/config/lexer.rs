@@ -63,7 +63,7 @@ impl fmt::Display for TokenKind {
         match self {
             Self::Word(word, _) => write!(f, "{word:?}"),
             Self::Sign(sign) => write!(f, "'{sign}'"),
-            Self::Fault(_) => f.write_str("something unreadable"),
+            Self::Fault(_) => f.write_str("unreadable input"),
             Self::End => f.write_str("the end of the file"),
         }
     }

@@ -113,8 +113,11 @@ impl Lints<'_> {
             (Section::Net, "verify-alg", _) => self.verify_algorithm(line),
             (Section::Net, "csums-alg" | "data-integrity-alg", _) => self.algorithm(line, &self.served.digests),
             (Section::Options, "quorum", value) if value != "off" => {
-                let instead = "without it: fencing resource-and-stonith, and a handler fence-peer";
-                self.say(&line.place, format!("quorum {value} is not served, and keeps the resource down; {instead}"));
+                let instead = "use fencing resource-and-stonith and a fence-peer handler instead";
+                self.say(
+                    &line.place,
+                    format!("quorum {value} is not supported, so the resource stays down; {instead}"),
+                );
             }
             _ if !line.spec.effect && !is_default => {
                 self.say(&line.place, format!("{name} in section {} has no effect yet", section.keyword()));
@@ -128,7 +131,7 @@ impl Lints<'_> {
             let (name, known) = (line.spec.name, known.join(", "));
             self.say(
                 &line.place,
-                format!("{name} {} is not served, and keeps the resource down; served are {known}", line.value),
+                format!("{name} {} is not supported, so the resource stays down; supported are {known}", line.value),
             );
         }
     }
@@ -138,7 +141,7 @@ impl Lints<'_> {
         let known = &self.served.digests;
         if !is_served(&line.value, known) {
             let sentence = format!(
-                "verify-alg {} is not served: no verify can begin; served are {}",
+                "verify-alg {} is not supported, so verify cannot start; supported are {}",
                 line.value,
                 known.join(", ")
             );
@@ -159,7 +162,7 @@ impl Lints<'_> {
             if let Some(later) = later {
                 self.say(
                     &line.place,
-                    format!("{} is written again at {}; the last one counts", line.spec.name, later.place),
+                    format!("{} is set again at {}; the last value applies", line.spec.name, later.place),
                 );
             }
         }
@@ -184,7 +187,7 @@ impl Lints<'_> {
             if let HostKind::Stacked(lower) = &host.kind {
                 self.say(
                     &host.place,
-                    format!("resource {} is stacked on {lower}; stacking is not served", resource.name),
+                    format!("resource {} is stacked on {lower}; stacking is not supported", resource.name),
                 );
             }
             if host.proxy.is_some() {
@@ -193,7 +196,7 @@ impl Lints<'_> {
             if let Some(address) = &host.address
                 && matches!(address.value.family, Family::Sdp | Family::Ssocks)
             {
-                self.say(&address.place, format!("addresses of family {} are not served", address.value.family));
+                self.say(&address.place, format!("addresses of family {} are not supported", address.value.family));
             }
         }
         for volume in resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes)) {
@@ -233,7 +236,7 @@ impl Lints<'_> {
                 Ok(resolved) if resolved.peers.len() > self.served.peers_max => {
                     let (count, max) = (resolved.peers.len(), self.served.peers_max);
                     let sentence = format!(
-                        "host {name} of resource {} replicates with {count} peers, and does not come up: {max} is served",
+                        "host {name} of resource {} has {count} peers, so the resource stays down: the limit is {max}",
                         resource.name
                     );
                     self.say(&host.place, sentence);

@@ -39,7 +39,8 @@ pub(super) fn parse(text: &str, unit: Unit) -> Result<u64, NotNumber> {
 /// # Errors
 /// It is no such number, or too large for 64 bits.
 pub fn sectors(text: &str) -> Result<u64, String> {
-    parse(text, Unit::Sector).map_err(|_| format!("{text:?} is no number of sectors (digits; K, M or G for bytes)"))
+    parse(text, Unit::Sector)
+        .map_err(|_| format!("invalid number of sectors {text:?}: expected digits, or K, M or G for bytes"))
 }
 
 /// Whether `value` is one that `spec` takes.

@@ -41,7 +41,8 @@ impl Cursor {
             _ => address.ip().is_some_and(|ip| ip.is_ipv4()),
         };
         if !is_valid {
-            self.errors.push(ConfigError::new(&at, ConfigErrorKind::Rule("this is no IP address of its family")));
+            self.errors
+                .push(ConfigError::new(&at, ConfigErrorKind::Rule("this is not a valid IP address of its family")));
         }
         if let Some(ip) = address.ip().filter(|ip| ip.is_ipv4() && ip.to_string() != address.host) {
             self.remark(&at, format!("{} means {ip}: a number with a leading zero is octal", address.host));

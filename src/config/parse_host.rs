@@ -89,7 +89,7 @@ impl Cursor {
 
     fn host_address(&mut self, host: &mut HostConfig, place: Place) -> Result<(), ConfigError> {
         if host.kind == HostKind::Floating {
-            let rule = "a floating host has its address in its head";
+            let rule = "a floating host has its address in the section header";
             return Err(ConfigError::new(&place, ConfigErrorKind::Rule(rule)));
         }
         let value = self.address()?;
@@ -220,15 +220,14 @@ impl Cursor {
         let in_name = short.parse::<u32>().ok().filter(|minor| *minor <= MINOR_MAX);
         let written = if self.take_word("minor") { Some(self.minor()?) } else { None };
         let minor = written.or(in_name).unwrap_or_else(|| {
-            let rule = "the device name ends in no minor number, and none is written";
+            let rule = "the device name does not end in a minor number, and no minor is given";
             self.errors.push(ConfigError::new(&at, ConfigErrorKind::Rule(rule)));
             0
         });
         if let (Some(in_name), Some(written)) = (in_name, written)
             && in_name != written
         {
-            let rule =
-                "the device name ends in another minor number than the one that is written; leave one of them off";
+            let rule = "the device name ends in a different minor number than the one given; remove one of them";
             self.errors.push(ConfigError::new(&at, ConfigErrorKind::Rule(rule)));
         }
         let name = format!("/dev/drbd{short}");

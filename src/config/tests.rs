@@ -291,7 +291,7 @@ fn three_hosts_without_a_connection_have_no_meaning() {
 fn what_cannot_be_negated_is_told_so() {
     refused(
         "common { net { no-timeout; } }",
-        "main.conf:1:16: there is no \"no-timeout\": timeout is not switched on and off, it takes 1 to 600 (tenths of a second)",
+        "main.conf:1:16: there is no \"no-timeout\": timeout is not a boolean option; it takes 1 to 600 (tenths of a second)",
     );
 }
 
@@ -325,7 +325,7 @@ fn lint_names_what_has_no_effect() {
     assert_eq!(
         lints,
         [
-            "main.conf:1:20: verify-alg sha512 is not served: no verify can begin; served are crc32c, sha1",
+            "main.conf:1:20: verify-alg sha512 is not supported, so verify cannot start; supported are crc32c, sha1",
             "main.conf:1:81: handler quorum-lost is not called yet",
         ]
     );
@@ -340,7 +340,7 @@ fn lint_passes_over_nothing() {
     };
     let two = |more: &str| format!("resource r {{ {more} {TWO} }}");
     let path = |port| format!("path {{ host alice address 10.0.0.1:{port}; host bob address 10.0.0.2:{port}; }}");
-    let one = "replicates with 2 peers, and does not come up: 1 is served";
+    let one = "has 2 peers, so the resource stays down: the limit is 1";
     let cases = [
         (
             "global { disable-ip-verification; cmd-timeout-short 9; }".into(),
@@ -353,22 +353,19 @@ fn lint_passes_over_nothing() {
         (two("options { auto-promote no; }"), "auto-promote in section options has no effect yet"),
         (two("disk { al-updates yes; }"), ""),
         (two("disk { on-io-error call-local-io-error; }"), ""),
-        (two("disk { resync-after nosuch/0; }"), "resync-after names \"nosuch\", which is no resource"),
+        (two("disk { resync-after nosuch/0; }"), "resync-after names \"nosuch\", which is not a resource"),
         (two("proxy { plugin { zstd level 5; } }"), "plugins of the proxy have no effect yet"),
-        (
-            two("net { cram-hmac-alg sha9; shared-secret x; }"),
-            "cram-hmac-alg sha9 is not served, and keeps the resource",
-        ),
+        (two("net { cram-hmac-alg sha9; shared-secret x; }"), "cram-hmac-alg sha9 is not supported, so the resource"),
         (
             two("net { csums-alg foo; }"),
-            "csums-alg foo is not served, and keeps the resource down; served are crc32c, sha1",
+            "csums-alg foo is not supported, so the resource stays down; supported are crc32c, sha1",
         ),
         (two("net { data-integrity-alg bar; }"), "data-integrity-alg bar is not served"),
         (two("net { csums-alg sha1; }"), ""),
-        (two("options { quorum majority; }"), "quorum majority is not served, and keeps the resource down"),
+        (two("options { quorum majority; }"), "quorum majority is not supported, so the resource stays down"),
         (two("options { quorum off; }"), ""),
         (two("startup { become-primary-on both; }"), "become-primary-on both needs allow-two-primaries"),
-        (two("startup { become-primary-on carol; }"), "become-primary-on names \"carol\", which is no host"),
+        (two("startup { become-primary-on carol; }"), "become-primary-on names \"carol\", which is not a host"),
         (
             two(&format!("connection {{ {} {} }}", path(7790), path(7791))),
             "only the first path of a connection is used",
@@ -463,9 +460,8 @@ fn lint_names_options_that_do_not_go_together() {
         ("net { timeout 59; connect-int 6; ping-int 6; ping-timeout 59; }", &[]),
         (
             "net { after-sb-0pri discard-zero-changes; after-sb-1pri discard-secondary; }",
-            &[
-                "1: SB-DISCARD: after-sb-1pri discard-secondary without fencing drops one side's writes unasked; set fencing, let the cluster manager promote, or write disconnect",
-            ],
+            &["1: SB-DISCARD: after-sb-1pri discard-secondary without fencing discards one node's writes without \
+                 confirmation; configure fencing, use the cluster manager, or set it to disconnect"],
         ),
         ("net { after-sb-1pri discard-secondary; fencing resource-only; } handlers { fence-peer x; }", &[]),
         (
@@ -489,12 +485,12 @@ fn lint_names_options_that_do_not_go_together() {
         ),
         (
             "disk { fencing resource-only; }",
-            &["1: fencing resource-only asks the handler fence-peer, and there is none"],
+            &["1: fencing resource-only needs a fence-peer handler, and none is configured"],
         ),
-        ("handlers { fence-peer x; }", &["1: the handler fence-peer is asked only with fencing other than dont-care"]),
+        ("handlers { fence-peer x; }", &["1: the fence-peer handler is never called while fencing is dont-care"]),
         ("net { cram-hmac-alg sha1; }", &["1: cram-hmac-alg without shared-secret: the peers need both"]),
-        ("net { shared-secret x; }", &["1: shared-secret without cram-hmac-alg: nobody is asked for it"]),
-        ("net { csums-after-crash-only; }", &["1: csums-after-crash-only means nothing without csums-alg"]),
+        ("net { shared-secret x; }", &["1: shared-secret without cram-hmac-alg: the peer is not authenticated"]),
+        ("net { csums-after-crash-only; }", &["1: csums-after-crash-only has no effect without csums-alg"]),
         (
             "disk { c-min-rate 2M; c-max-rate 1M; }",
             &["1: c-min-rate (2048 KiB/s) is above c-max-rate (1024 KiB/s); c-max-rate is written at main.conf:1:32"],
@@ -504,22 +500,24 @@ fn lint_names_options_that_do_not_go_together() {
         (
             "disk { c-plan-ahead 0; c-fill-target 1M; }",
             &[
-                "1: c-fill-target counts only with c-plan-ahead; while that is 0, resync-rate is the rate; c-plan-ahead is \
+                "1: c-fill-target applies only with c-plan-ahead; while that is 0, resync-rate sets the rate; c-plan-ahead is \
              written at main.conf:1:17",
             ],
         ),
-        ("disk { c-delay-target 5; }", &["1: c-delay-target counts only while c-fill-target is 0"]),
+        ("disk { c-delay-target 5; }", &["1: c-delay-target applies only while c-fill-target is 0"]),
         (
             "disk { discard-granularity 5000; block-size 4096; }",
-            &["1: discard-granularity 5000 is no multiple of block-size 4096; block-size is written at main.conf:1:43"],
+            &["1: discard-granularity 5000 is not a multiple of block-size 4096; block-size is written at \
+                 main.conf:1:43"],
         ),
         (
             "startup { wfc-timeout 60; degr-wfc-timeout 120; outdated-wfc-timeout 0; }",
             &[
-                "1: degr-wfc-timeout 120 is longer than wfc-timeout 60, and counts no longer than wfc-timeout; wfc-timeout is \
+                "1: degr-wfc-timeout 120 is longer than wfc-timeout 60, and is limited to wfc-timeout; wfc-timeout is \
              written at main.conf:1:20",
-                "1: outdated-wfc-timeout 0 (for ever) is longer than degr-wfc-timeout 120, and counts no longer than \
-             wfc-timeout; degr-wfc-timeout is written at main.conf:1:36; wfc-timeout is written at main.conf:1:20",
+                "1: outdated-wfc-timeout 0 (for ever) is longer than degr-wfc-timeout 120, and is limited to \
+                 wfc-timeout; degr-wfc-timeout is written at main.conf:1:36; wfc-timeout is written at \
+                 main.conf:1:20",
             ],
         ),
         ("startup { wfc-timeout 60; degr-wfc-timeout 60; outdated-wfc-timeout 5; }", &[]),
@@ -530,7 +528,7 @@ fn lint_names_options_that_do_not_go_together() {
                 "1: quorum-minimum-redundancy is unreliable while a peer has never been seen; write a number",
             ],
         ),
-        ("options { quorum-minimum-redundancy 1; }", &["1: quorum-minimum-redundancy means nothing without quorum"]),
+        ("options { quorum-minimum-redundancy 1; }", &["1: quorum-minimum-redundancy has no effect without quorum"]),
         (
             "options { on-suspended-primary-outdated force-secondary; on-no-quorum io-error; }",
             &["1: on-suspended-primary-outdated force-secondary needs on-no-quorum suspend-io: nothing is suspended; \
@@ -683,7 +681,7 @@ proptest! {
 fn what_a_dump_could_not_say_or_a_check_not_end_is_refused() {
     let names: Vec<String> = (0..65).map(|number| format!("h{number}")).collect();
     for (inside, words) in [
-        (r#"floating ipv6 [::1%";"]:1;"#.to_owned(), "no IP address"),
+        (r#"floating ipv6 [::1%";"]:1;"#.to_owned(), "not a valid IP address"),
         (format!(r#"device "drbd{}" minor 0;"#, "a".repeat(247)), "device name"),
         (format!("on {} {{ }}", names.join(" ")), "at most 64 hosts"),
     ] {

@@ -38,7 +38,7 @@ impl Typed {
             return Err(ConfigErrorKind::UnknownName { name, section, nearest });
         };
         number::check(spec, &self.value)?;
-        let place = Place { file: Arc::from("what was typed"), line: 1, column: 1 };
+        let place = Place { file: Arc::from("the command line"), line: 1, column: 1 };
         Ok(OptionLine { spec, value: self.value.clone(), place })
     }
 }

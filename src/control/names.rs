@@ -48,5 +48,5 @@ pub(super) fn deserialize<'de, T: Named, D: Deserializer<'de>>(deserializer: D) 
         .iter()
         .copied()
         .find(|value| value.name() == name)
-        .ok_or_else(|| D::Error::custom(format_args!("{name:?} is no {}", T::WHAT)))
+        .ok_or_else(|| D::Error::custom(format_args!("{name:?} is not a valid {}", T::WHAT)))
 }

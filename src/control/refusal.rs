@@ -128,7 +128,7 @@ refusals! {
         133 ResyncAfterCycle "RESYNC_AFTER_CYCLE" "The resync-after targets form a cycle",
         134 PauseAlreadySet "PAUSE_IS_SET" "The resync is paused already",
         135 PauseAlreadyClear "PAUSE_IS_CLEAR" "The resync is not paused",
-        138 NoDisk "NO_DISK" "There is no disk to do that with",
+        138 NoDisk "NO_DISK" "This operation needs a disk",
         139 ProtocolCRequired "NOT_PROTO_C" "allow-two-primaries requires protocol C",
         140 OutOfBitmapMemory "NOMEM_BITMAP" "Out of memory for the bitmap",
         141 IntegrityAlgorithmUnknown "INTEGRITY_ALG" "The data-integrity-alg is not known",

@@ -86,7 +86,7 @@ pub fn size(bytes: u64) -> String {
 }
 
 fn since(when: Option<u64>, date: fn(u64) -> String) -> String {
-    when.map_or_else(|| "since a time that is not known".to_owned(), |when| format!("since {}", date(when)))
+    when.map_or_else(|| "since an unknown time".to_owned(), |when| format!("since {}", date(when)))
 }
 
 impl SplitBrainReport {
@@ -110,7 +110,7 @@ impl Divergence {
             line(format!("    {start} +{bytes} ({})", size(*bytes)));
         }
         if self.ranges_left > 0 {
-            line(format!("    and {} ranges more ({elsewhere})", self.ranges_left));
+            line(format!("    and {} more ranges ({elsewhere})", self.ranges_left));
         }
     }
 }
@@ -138,15 +138,15 @@ impl SplitBrainVolume {
                 bytes => format!("{peer} changed {} without {node_name} {}", size(bytes), since(theirs.since, date)),
             };
             let is_somewhere_else = theirs.bytes > 0 && theirs.ranges.is_empty();
-            let place = if is_somewhere_else { "; where, it tells itself" } else { "" };
-            line(format!("  {fact}, generation {}, as it said last{place}", theirs.generation));
+            let place = if is_somewhere_else { "; run this command there for the ranges" } else { "" };
+            line(format!("  {fact}, generation {}, as last reported{place}", theirs.generation));
             theirs.write_ranges(&format!("{peer} shows them"), &mut line);
         }
         if let Some(kept) = &self.kept {
             let state = if kept.is_whole { "" } else { ", not complete yet" };
             line(format!(
-                "  kept: {node_name} as it was on {}, with the {} that it lost to {} (snapshot {}, {} in its store{state}), \
-                 until {}",
+                "  undo snapshot: {node_name} as it was on {}, with the {} that it lost to {} (snapshot {}, {} in \
+                 its store{state}), kept until {}",
                 date(kept.made),
                 size(kept.lost_bytes),
                 kept.peer,
@@ -162,7 +162,8 @@ impl SplitBrainVolume {
             line(format!("  next: shimai split-brain resolve --keep NODE {name}    ({node_name} or {peer})"));
         } else if self.kept.as_ref().is_some_and(|kept| kept.is_whole && kept.exports.is_empty()) {
             line(format!(
-                "  next: shimai split-brain undo {name}    (shows what was lost; forget: not wanted any more)"
+                "  next: shimai split-brain undo {name}    (exports the discarded data; `split-brain forget` \
+                 deletes it)"
             ));
         }
     }
@@ -219,7 +220,10 @@ mod tests {
         }
         report.volumes[0].theirs = Some(Divergence { since: None, ..side(5 << 20, Vec::new()) });
         let text = report.text(|seconds| format!("day {seconds}"));
-        assert!(text.contains("since a time that is not known") && text.contains("where, it tells itself"), "{text}");
+        assert!(
+            text.contains("since an unknown time") && text.contains("run this command there for the ranges"),
+            "{text}"
+        );
         report.volumes[0].is_split = false;
         report.volumes[0].kept = Some(kept);
         let text = report.text(|seconds| format!("day {seconds}"));

@@ -124,8 +124,8 @@ fn other_size(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Opt
     Some(Refusal {
         code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
         sentence: format!(
-            "the size of {name}/{number} cannot change while its disk is in use (it is {before}, the configuration \
-             says {after}); nothing was changed"
+            "the size of {name}/{number} cannot change while its disk is attached (it is {before}, the \
+             configuration has {after}); nothing was changed"
         ),
         next: Some(format!("resize {name}/{number}")),
     })
@@ -243,7 +243,7 @@ impl Difference {
             return Err(EngineError::NoCertificates.into());
         }
         let of_cluster = |what: &str, next: String| {
-            let sentence = format!("{name} belongs to the cluster, {what}");
+            let sentence = format!("{name} is managed by the cluster, {what}");
             Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
         };
         match (self.steps.first(), tenure::has_grants(node, name).await.is_some()) {
@@ -344,7 +344,7 @@ async fn refuse_useless_disks(node: &Node, wanted: &Resource) -> Result<(), Prob
             Ok(Ok(_)) => continue,
             Ok(Err(error)) => (error.code(), error.to_string(), error.is_absence()),
             Err(_) => {
-                let sentence = format!("the disk of {name}/{number} does not answer");
+                let sentence = format!("the disk of {name}/{number} is not responding");
                 (ConfigurationRefusal::CannotOpenDisk, sentence, false)
             }
         };
@@ -485,8 +485,8 @@ mod tests {
     fn a_disk_in_use_keeps_its_size() {
         let (now, wanted) = (resource("", "", 7788), resource("", "size 8M;", 7788));
         let refusal = other_size(&now, &status("Connected", DiskState::UpToDate), &wanted).unwrap();
-        let words = "the size of data/0 cannot change while its disk is in use (it is not set, the configuration says \
-                     16384 sectors); nothing was changed";
+        let words = "the size of data/0 cannot change while its disk is attached (it is not set, the configuration has \
+             16384 sectors); nothing was changed";
         assert_eq!(refusal.sentence, words);
         assert_eq!(other_size(&now, &status("Connected", DiskState::Diskless), &wanted), None);
         assert_eq!(other_size(&wanted, &status("Connected", DiskState::UpToDate), &wanted), None);

@@ -17,8 +17,8 @@ use crate::replica::event::Command;
 pub(super) fn warning(node: &Node) -> Option<String> {
     let alone = Notes::read(node).ok().map(|notes| notes.alone).filter(|alone| !alone.is_empty())?;
     Some(format!(
-        "WARNING: {} was promoted here past the cluster: nothing keeps another node from serving it too, and no service is looked \
-         after. `shimai cluster resume` ends that",
+        "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
+         service is managed. Run `shimai cluster resume` to rejoin",
         alone.join(", ")
     ))
 }
@@ -36,7 +36,11 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
             is_empty.then_some(manager)
         }
         None if warning(node).is_some() => None,
-        None => return Err(failed("no manager runs here, so `shimai up` and `shimai primary` ask nobody".into())),
+        None => {
+            return Err(failed(
+                "the manager is not running on this node, so use `shimai up` and `shimai primary` directly".into(),
+            ));
+        }
     };
     let mut notes = Notes::read(node)?;
     notes.alone.retain(|known| known != resource);
@@ -46,7 +50,11 @@ pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -
         manager.stand_down().await;
     }
     member::end(node).await?;
-    tracing::warn!(resource, "promoted past the cluster: an operator answers for {}", lost.join(", "));
+    tracing::warn!(
+        resource,
+        "promoted outside the cluster: the operator confirmed that these members are off: {}",
+        lost.join(", ")
+    );
     operate::bring_up(node, &config, resource, None, &out).await?;
     let running = node.need(resource)?;
     running.command(Command::Disconnect { force: true }).await?;
@@ -58,13 +66,13 @@ fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Probl
     let refuse = |sentence: String, next: String| Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) });
     let missing = manager.missing();
     if *manager.consensus().has_quorum().borrow() || missing.is_empty() {
-        return refuse("a majority is there, and can grant it".into(), format!("why {resource}"));
+        return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));
     }
     if missing.iter().all(|name| lost.contains(name)) {
         return Ok(());
     }
     let sentence = format!(
-        "{} may go on without this node: make sure that they are off, and name them all",
+        "{} may continue without this node: make sure that they are off, and name them all",
         missing.join(" and ")
     );
     refuse(sentence, format!("cluster promote {resource} --alone {}", missing.join(" ")))
@@ -73,7 +81,7 @@ fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Probl
 /// The manager begins again, and decides about all volumes.
 pub(super) async fn resume(node: &Arc<Node>) -> Result<String, Problem> {
     if warning(node).is_none() {
-        return Err(failed("nothing was promoted here past the cluster".into()));
+        return Err(failed("no volume was promoted outside the cluster on this node".into()));
     }
     let mut notes = Notes::read(node)?;
     for resource in std::mem::take(&mut notes.alone) {
@@ -81,5 +89,7 @@ pub(super) async fn resume(node: &Arc<Node>) -> Result<String, Problem> {
     }
     notes.write(node)?;
     member::begin(node).await?;
-    Ok("this node takes part again. The cluster knows nothing of what was written alone: `shimai primary --force` here keeps it".into())
+    Ok("this node has rejoined the cluster, which does not know about the writes made alone; run `shimai primary \
+         --force` here to keep them"
+        .into())
 }

@@ -33,7 +33,7 @@ const REVOKED: &str = "ca-crl.pem";
 pub(super) enum CertificateError {
     #[error("{} cannot be used for TLS: {reason}", path.display())]
     File { path: PathBuf, reason: Box<dyn std::error::Error + Send + Sync> },
-    #[error("--nbd-allow goes by clients' certificates, for which only `--nbd-tls verify-peer` asks")]
+    #[error("--nbd-allow checks client certificates, so it needs `--nbd-tls verify-peer`")]
     NoNames,
 }
 
@@ -73,9 +73,9 @@ impl Certificates {
             Ok(Self { nbd, link }) => {
                 self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
                 self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
-                tracing::info!("the certificates were read again");
+                tracing::info!("reloaded the certificates");
             }
-            Err(error) => tracing::error!("the certificates stay as they were: {error}"),
+            Err(error) => tracing::error!("cannot reload the certificates, so the old ones stay in use: {error}"),
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::replica::event::Command;
 
 pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let unknown = |sentence: String| Problem::Unknown { sentence };
-    let whole = || unknown("a checkpoint is of one whole resource; name that".into());
+    let whole = || unknown("a checkpoint covers one whole resource; name a resource".into());
     let name = request.resource.as_deref().ok_or_else(whole)?;
     let running = node.need(name)?;
     if request.volume.is_some() {
@@ -28,7 +28,7 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
     match (request.verb, named.transpose()?) {
         (Verb::CheckpointCreate, since) => {
             let random =
-                random_u64().map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
+                random_u64().map_err(|source| Problem::System { action: "get random bytes".into(), source })?;
             let known = listed.iter().filter_map(|known| CheckpointId::parse(&known.name));
             let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
             running.make_checkpoint(id, since).await?;

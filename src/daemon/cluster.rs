@@ -74,13 +74,13 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>)
 /// What an agent asks by a tool: a value as JSON, and so is the answer.
 pub(super) async fn answer_tool(node: &Arc<Node>, request: &Request, out: &Out) -> Result<(), Problem> {
     let [asked] = &request.options.words[..] else {
-        return Err(Problem::Unknown { sentence: "a tool asks one thing at a time".into() });
+        return Err(Problem::Unknown { sentence: "a tool request must have exactly one argument".into() });
     };
     let reply = match (serde_json::from_str(asked), serde_json::from_str(asked)) {
         (Ok(request), _) => manager(node).await?.answer_tool(request).await,
         (_, Ok(query)) => manager(node).await?.answer_query(query).await,
         (Err(error), Err(_)) => {
-            return Err(Problem::Unknown { sentence: format!("this is no question of a tool: {error}") });
+            return Err(Problem::Unknown { sentence: format!("invalid tool request: {error}") });
         }
     };
     out.say(Response::Text(serde_json::to_string(&reply).expect("replies have text for keys"))).await;
@@ -144,7 +144,7 @@ pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
     manager.ok_or_else(|| match member::is_one(node) {
         true => failed(absence(node)),
         false => Problem::Cluster {
-            sentence: "this node belongs to no cluster: begin one here, or join one".into(),
+            sentence: "this node is not in a cluster; create one here, or join one".into(),
             is_usage: false,
             next: Some("cluster init NAME".into()),
         },
@@ -153,8 +153,7 @@ pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, Problem> {
 
 /// Of a member whose manager does not run.
 fn absence(node: &Node) -> String {
-    let unknown =
-        "the manager of this node does not run, or waits for a majority to take it in anew; the daemon's log says why";
+    let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
     alone::warning(node).or_else(|| node.recovery.trouble()).unwrap_or_else(|| unknown.to_owned())
 }
 
@@ -188,7 +187,9 @@ async fn change_members(node: &Arc<Node>, wanted: Membership, typed: &[String]) 
 
 async fn found(node: &Arc<Node>, name: &str, addresses: &[String], is_tight: bool) -> Result<String, Problem> {
     if node.arguments().arbiter {
-        return Err(failed("an arbiter begins no cluster: do that on a node, and `shimai cluster join` here".into()));
+        return Err(failed(
+            "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here".into(),
+        ));
     }
     let founder = newcomer(node, MemberKind::Node, addresses, ELSEWHERE)?;
     let folder = folder(node);
@@ -202,14 +203,15 @@ async fn found(node: &Arc<Node>, name: &str, addresses: &[String], is_tight: boo
     }
     let Newcomer { node, addresses, .. } = founder;
     Ok(format!(
-        "{node} is the first member of cluster {name}, and is reached at {}\nothers join by what `shimai cluster token` prints",
+        "{node} is the first member of cluster {name}, and is reached at {}\nto add a member, create a token with \
+         `shimai cluster token`",
         listed(&addresses)
     ))
 }
 
 async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[String]) -> Result<String, Problem> {
     let token: Token = token.parse().map_err(|error| Problem::Cluster {
-        sentence: format!("{error}. A member prints one by `shimai cluster token`; it is read from standard input"),
+        sentence: format!("{error}. Create one with `shimai cluster token` on a member, and pass it on standard input"),
         is_usage: true,
         next: Some("cluster join < FILE".into()),
     })?;
@@ -220,7 +222,7 @@ async fn join(node: &Arc<Node>, token: &str, kind: MemberKind, addresses: &[Stri
     joining::join(&folder, &token, &newcomer).await.map_err(|error| not_joined(&error, "cluster join"))?;
     begin(node).await?;
     let kind = if kind == MemberKind::Arbiter { "an arbiter" } else { "a member" };
-    Ok(format!("{} is {kind} now, and is reached at {}", newcomer.node, listed(&newcomer.addresses)))
+    Ok(format!("{} is now {kind}, and is reached at {}", newcomer.node, listed(&newcomer.addresses)))
 }
 
 /// This node forgets its cluster.
@@ -230,7 +232,7 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     };
     let folder = folder(node);
     if !folder.exists() {
-        return refuse("this node belongs to no cluster".into(), None);
+        return refuse("this node is not in a cluster".into(), None);
     }
     let current = node.manager.read().await.clone();
     match &current {
@@ -238,13 +240,13 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
             let state = manager.consensus().state().borrow().clone();
             let own = manager.consensus().node();
             if state.name != name {
-                return refuse(format!("this node belongs to cluster {:?}, and {name:?} was typed", state.name), None);
+                return refuse(format!("this node belongs to cluster {:?}, not {name:?}", state.name), None);
             }
             let others: Vec<&str> = state.members.keys().map(String::as_str).filter(|other| *other != own).collect();
             if state.members.contains_key(own) && !others.is_empty() && !is_forced {
                 let sentence = format!(
-                    "{} count on the vote of {own}: type `shimai cluster leave {own}` there first. If that was done, or they are gone \
-                     for good, add --force",
+                    "{} still count the vote of {own}; run `shimai cluster leave {own}` there first. If that was \
+                     done, or they are permanently gone, add --force",
                     others.join(", ")
                 );
                 return refuse(sentence, None);
@@ -252,12 +254,13 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
             let running = manager.running_on(own);
             if !running.is_empty() && !is_forced {
                 let next = format!("node standby {own}");
-                return refuse(format!("{} runs here", running.join(", ")), Some(&next));
+                return refuse(format!("{} is running on this node", running.join(", ")), Some(&next));
             }
         }
         None if !is_forced => {
             return refuse(
-                "the manager does not run, so nobody knows what runs here; --force does it anyway".into(),
+                "the manager is not running, so the services on this node are unknown; use --force to continue anyway"
+                    .into(),
                 None,
             );
         }
@@ -270,14 +273,14 @@ async fn destroy(node: &Arc<Node>, name: &str, is_forced: bool) -> Result<String
     end(node).await?;
     std::fs::remove_dir_all(&folder)
         .map_err(|source| Problem::System { action: format!("remove {}", folder.display()), source })?;
-    Ok("this node belongs to no cluster any more; its volumes are down, and their data is as it was".to_owned())
+    Ok("this node has left the cluster; its volumes are down, and their data is unchanged".to_owned())
 }
 
 fn newcomer(node: &Node, kind: MemberKind, typed: &[String], way: SocketAddr) -> Result<Newcomer, Problem> {
     let address = |text: &String| {
         let address = text.parse().or_else(|_| text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, PORT)));
         address.map_err(|_| Problem::Cluster {
-            sentence: format!("{text:?} is no address, like 10.0.0.1 or 10.0.0.1:{PORT}"),
+            sentence: format!("invalid address {text:?}: expected a form such as 10.0.0.1 or 10.0.0.1:{PORT}"),
             is_usage: true,
             next: None,
         })
@@ -322,7 +325,7 @@ fn not_joined(error: &JoinError, typed: &str) -> Problem {
         JoinError::Member { .. } => Some("cluster status".to_owned()),
         JoinError::NoAddress(_) => Some(format!("{typed} --address IP")),
         JoinError::Refused(_) => {
-            Some("cluster token    (on a member: a token lasts ten minutes, and is for one node)".to_owned())
+            Some("cluster token    (on a member; a token is valid for ten minutes and for one node)".to_owned())
         }
         JoinError::Unreachable(_) | JoinError::Identity(_) | JoinError::Store(_) => None,
     };

@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
     let only = request.resource.as_deref();
     if let (Some(name), Some(volume)) = (only, request.volume) {
-        let sentence = format!("{} is about whole resources; name {name} without /{volume}", request.verb);
+        let sentence = format!("{} applies to whole resources; name {name} without /{volume}", request.verb);
         return Err(Problem::Unknown { sentence });
     }
     match only.map(|name| node.need(name)) {

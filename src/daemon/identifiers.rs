@@ -81,7 +81,7 @@ pub(super) enum ReadError {
         reason: SuperblockError,
     },
     /// Whoever looked is gone.
-    #[error("the disk was not looked at to the end; the daemon's log says why")]
+    #[error("reading the disk was aborted; see the daemon's log")]
     Interrupted,
 }
 

@@ -38,7 +38,7 @@ impl Lives {
             guard
         } else {
             let under_way = life.verb.lock().unwrap_or_else(PoisonError::into_inner).name();
-            out.waits_for(format!("the end of `{under_way} {name}`, which is under way"));
+            out.waits_for(format!("the running command `{under_way} {name}` to finish"));
             Arc::clone(&life.turn).lock_owned().await
         };
         *life.verb.lock().unwrap_or_else(PoisonError::into_inner) = verb;

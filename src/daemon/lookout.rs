@@ -167,7 +167,7 @@ fn note_verifies(proofs: &mut Proofs, report: &Report) {
 
 fn describe_cluster(node: &Node, report: &mut Report) {
     let Some(manager) = node.manager_now() else {
-        let failure = Some("the manager does not run".into());
+        let failure = Some("the manager is not running".into());
         report.cluster = member::is_one(node).then(|| Overview { failure, ..Overview::default() });
         return;
     };

@@ -117,7 +117,9 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
         Err(problem) => return Ok(Stage::Unusable(problem.to_string())),
     };
     if !alone.is_empty() || *node.ending.borrow() != Ending::No {
-        return Err(failed("a volume is served here past the cluster, or the daemon ends".into()));
+        return Err(failed(
+            "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
+        ));
     }
     let (errands, orders) = unbounded_channel();
     let (heard, words) = unbounded_channel();
@@ -134,11 +136,11 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<Stage, Problem> {
         ..Host::default()
     };
     if let ended @ 1.. = host.end_leftovers() {
-        tracing::warn!("{ended} agents were still at work for a former daemon, and are ended");
+        tracing::warn!("killed {ended} agents that a previous daemon left running");
     }
     let installed = std::env::current_exe().and_then(|program| host.provide_tools(&program));
     if let Err(error) = installed {
-        tracing::warn!("agents will not find the tools that they call, in {}: {error}", host.tools.display());
+        tracing::warn!("cannot create the Pacemaker tools for agents in {}: {error}", host.tools.display());
     }
     let (patience, timing) = match is_tight {
         true => (consensus::Timing::TIGHT, Timing::TIGHT),
@@ -206,7 +208,7 @@ fn refuse_replicated_store(node: &Node) -> Result<(), Problem> {
     };
     let Some(layer) = stack::below(node.state_dir()).into_iter().find(is_volume) else { return Ok(()) };
     Err(failed(format!(
-        "{} lies on {}, a volume that is served to this machine; the cluster's log needs a disk of the node's own (--state-dir)",
+        "{} is on {}, which is a replicated volume; the cluster log needs a local disk (--state-dir)",
         node.state_dir().display(),
         layer.name
     )))
@@ -219,7 +221,8 @@ pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
         let disks = node.find(&name)?.resource().volumes.into_iter().filter_map(|volume| volume.disk);
         let shared = disks.flat_map(|disk| stack::below(Path::new(&disk))).find(|layer| store.contains(layer))?;
         let sentence = format!(
-            "the cluster's log in {} shares {} with {name}: a disk that is busy with data delays leases; --state-dir names another place",
+            "the cluster log in {} shares {} with {name}, so heavy I/O can delay lease renewals; choose another \
+             disk with --state-dir",
             node.state_dir().display(),
             shared.name
         );

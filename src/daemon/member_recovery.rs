@@ -134,7 +134,7 @@ async fn withdraw(node: &Arc<Node>, manager: Arc<Manager>) -> bool {
     let is_superseded = *manager.consensus().is_superseded().borrow();
     match manager.consensus().failure().filter(|_| !is_superseded) {
         Some(why) => node.recovery.report(unusable(&why)),
-        None => tracing::warn!("the cluster has gone on without this node's log, so it begins anew"),
+        None => tracing::warn!("the cluster continued without this node's log, so this node rejoins with an empty one"),
     }
     if manager.retire().await {
         manager.stand_down().await;

@@ -236,7 +236,7 @@ impl Node {
         let addresses = match self.arguments.node {
             Some(_) => Vec::new(),
             None => interfaces::addresses().map_err(|source| {
-                let action = "ask for the addresses of this machine".into();
+                let action = "list the addresses of this machine".into();
                 Problem::System { action, source }
             })?,
         };
@@ -314,7 +314,7 @@ impl Node {
         }
         self.refuse_circle(config, &resource)?;
         let mut seed = [0; 32];
-        fill_random(&mut seed).map_err(|source| Problem::System { action: "get random numbers".into(), source })?;
+        fill_random(&mut seed).map_err(|source| Problem::System { action: "get random bytes".into(), source })?;
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
         let nbd_port_offset = nbd_ports::claim(self, config, &resource.name).await?;
         nbd.extend(nbd_ports::listeners(self, &resource.name, nbd_port_offset.unwrap_or(0))?);

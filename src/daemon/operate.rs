@@ -197,7 +197,7 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     let configured = of_volume(&written.unwrap_or_else(|| running.resource()));
     let sectors = request.options.size_sectors.or(Some(configured).filter(|sectors| *sectors > 0));
     let Options { assume_peer_has_space, assume_clean, force, .. } = request.options;
-    out.waits_for(format!("both nodes to take the new size of {name}/{number}"));
+    out.waits_for(format!("both nodes to accept the new size of {name}/{number}"));
     let bytes = async || {
         let status = running.status().await.ok()?;
         status.volumes.iter().find(|volume| volume.number == number).map(|volume| volume.size_sectors * SECTOR_BYTES)
@@ -231,7 +231,8 @@ fn refuse_half_a_resource(node: &Node, name: &str, number: Option<u16>) -> Resul
     let others = resource.volumes.len() - 1;
     Err(Problem::Unknown {
         sentence: format!(
-            "down is for all of {name}, which has {others} more volumes; detach {name}/{number} lets one disk go"
+            "down applies to all of {name}, which has {others} more volumes; to detach one disk, use detach \
+             {name}/{number}"
         ),
     })
 }
@@ -330,7 +331,7 @@ async fn attach(running: &Running, volume: usize, force: bool, out: &Out) -> Res
 /// Leaves the peer, lets the disks go and ends the resource's thread. Refused while an application has it open.
 pub(super) async fn bring_down(node: &Node, name: &str, out: &Out) -> Result<(), Problem> {
     let Some(running) = node.find(name) else { return known(node, name) };
-    out.waits_for(format!("{name} to let its peer and its disks go"));
+    out.waits_for(format!("{name} to disconnect and detach its disks"));
     if !running.is_finished() {
         match running.command(Command::Down).await {
             // Gone before it could answer, as somebody else wanted.
@@ -409,7 +410,7 @@ fn alone(status: &ResourceStatus) -> Option<Refusal> {
     is_alone.then(|| Refusal {
         code: Code::State(StateRefusal::NeedConnection),
         sentence: with_cause(
-            format!("{} is StandAlone: nobody looks for its peer, so there is nothing to wait for", status.name),
+            format!("{} is StandAlone and is not trying to connect, so there is nothing to wait for", status.name),
             cause,
         ),
         next: Some(format!("{verb} {}", status.name)),
@@ -435,7 +436,7 @@ fn unsynced(status: &ResourceStatus, number: u16) -> Option<Refusal> {
     Some(Refusal {
         code: Code::State(code),
         sentence: format!(
-            "{}: volume {number} is {} here and {} on {}, and no resync runs, so there is nothing to wait for",
+            "{}: volume {number} is {} here and {} on {}, and no resync is running, so there is nothing to wait for",
             code.text(),
             volume.disk,
             theirs.peer_disk,
@@ -485,8 +486,8 @@ pub(super) async fn stop_all(node: &Node) {
         stopping.spawn(async move {
             match tokio::time::timeout(STOP_PATIENCE, running.stop_gracefully()).await {
                 Ok(Ok(())) => tracing::info!(resource = name, "down"),
-                Ok(Err(problem)) => tracing::warn!(resource = name, "cannot end in order: {problem}"),
-                Err(_) => tracing::warn!(resource = name, "did not end within {} s", STOP_PATIENCE.as_secs()),
+                Ok(Err(problem)) => tracing::warn!(resource = name, "cannot shut down cleanly: {problem}"),
+                Err(_) => tracing::warn!(resource = name, "did not stop within {} s", STOP_PATIENCE.as_secs()),
             }
             if !running.is_finished() {
                 running.stop_now().await;

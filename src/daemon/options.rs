@@ -58,7 +58,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &Out) -> Re
     for &index in &attached {
         if now.volumes[index].options.al_extents != wanted.volumes[index].options.al_extents {
             let number = now.volumes[index].number;
-            let sentence = format!("{name}/{number}: al-extents counts from the next attach on");
+            let sentence = format!("{name}/{number}: al-extents takes effect at the next attach");
             out.say(Response::Text(sentence)).await;
         }
     }
@@ -123,7 +123,7 @@ fn refuse(now: &Resource, wanted: &Resource) -> Result<(), Problem> {
     Err(Problem::Refused(Refusal {
         code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
         sentence: format!("{what} cannot change while {name} is up; nothing was changed"),
-        next: Some(format!("adjust {name}    (after writing it into the configuration)")),
+        next: Some(format!("adjust {name}    (after adding it to the configuration)")),
     }))
 }
 

@@ -58,16 +58,16 @@ pub(super) enum Problem {
         name: String,
     },
     /// The resource's thread has ended by itself.
-    #[error("the thread of {name} has ended unasked, so {name} is served to nobody; the daemon's log says why")]
+    #[error("the thread of {name} exited unexpectedly, so {name} is not served; see the daemon's log")]
     Ended {
         /// Which one.
         name: String,
     },
     /// The daemon is about to end.
-    #[error("this shimaid is ending and brings nothing up any more")]
+    #[error("shimaid is shutting down and brings up no more resources")]
     Ending,
     /// What did the work is gone.
-    #[error("it was begun and not brought to its end; the daemon's log says why")]
+    #[error("the operation was aborted; see the daemon's log")]
     Interrupted,
     /// Metadata cannot be read.
     #[error(transparent)]
@@ -81,7 +81,7 @@ pub(super) enum Problem {
         source: std::io::Error,
     },
     /// The deadline.
-    #[error("gave up after {seconds:.0} s; waited for: {waited_for}")]
+    #[error("timed out after {seconds:.0} s; waited for: {waited_for}")]
     Deadline {
         /// How long.
         seconds: f64,

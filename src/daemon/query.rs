@@ -213,8 +213,9 @@ async fn say_cluster_warnings(node: &Node, name: Option<&str>, follows_placement
 fn why_ended(name: &str) -> Explanation {
     Explanation {
         fact: Problem::Ended { name: name.to_owned() }.to_string(),
-        rule: "a broken rule of our own ends the resource at once; what was acknowledged is on the disks, as after a crash"
-            .into(),
+        rule:
+            "an internal error stops the resource immediately; acknowledged writes are on the disks, as after a crash"
+                .into(),
         command: Some(format!("shimai up {name}")),
     }
 }
@@ -227,20 +228,20 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
     };
     let resource = node.resolve(&config, name)?;
     volumes(&resource, volume)?;
-    let here = format!("{name} is configured for node {} and not up", node.name());
+    let here = format!("{name} is configured for node {} but not up", node.name());
     let random = [0; 32];
     if let Err(error) = super::settings::extended_settings(&resource, random) {
         return Ok(Explanation {
             fact: error.to_string(),
-            rule: "what is not served is refused as a whole rather than run in part".into(),
+            rule: "a resource with an unsupported setting is not started at all".into(),
             command: Some(format!("shimai dump {name}")),
         });
     }
     Ok(match node.up_failure(name) {
         Some(failure) => Explanation {
-            fact: format!("{here}: the last time it was brought up ended with: {failure}"),
-            rule: "a resource takes its addresses when it comes up, and does not come up without them".into(),
-            command: Some(format!("shimai up {name}    (after what stood in the way is gone)")),
+            fact: format!("{here}: the last attempt to bring it up failed: {failure}"),
+            rule: "a resource must bind its addresses to come up".into(),
+            command: Some(format!("shimai up {name}    (after you have fixed the cause)")),
         },
         None if node.manager_now().is_some_and(|manager| manager.has_grants(name).is_some()) => Explanation {
             fact: here,
@@ -249,7 +250,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
         },
         None => Explanation {
             fact: here,
-            rule: "a daemon that has just started runs nothing: resources are brought up one by one, or with --up"
+            rule: "a newly started daemon runs no resources until they are brought up, or it is started with --up"
                 .into(),
             command: Some(format!("shimai up {name}")),
         },
@@ -259,7 +260,7 @@ fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanatio
 fn unusable_configuration(problem: &Problem) -> Explanation {
     Explanation {
         fact: format!("the configuration cannot be used: {problem}"),
-        rule: "nothing is started from a configuration with mistakes; what runs goes on with what it has".into(),
+        rule: "no resource is started from an invalid configuration; running resources keep their settings".into(),
         command: Some("shimai lint".into()),
     }
 }

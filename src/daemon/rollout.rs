@@ -104,13 +104,15 @@ impl Rollout {
             let _ = self.ask_all(Phase::Abort).await;
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
-        let undecided = "a node that has heard no decision keeps the change only if its peers are there";
+        let undecided = "a node that received no decision keeps the change only if it is connected to its peers";
         let Err(why) = self.ask_all(Phase::Apply).await else {
             return self.ask_all(Phase::Commit).await.map(drop).map_err(|why| refuse(format!("{why}; {undecided}")));
         };
         Err(refuse(match self.ask_all(Phase::Abort).await {
-            Ok(_) => format!("{why}; what ran before runs again on all nodes, and their files say something else"),
-            Err(more) => format!("{why}; while it was taken back: {more}; {undecided}"),
+            Ok(_) => format!(
+                "{why}; all nodes were rolled back to their previous settings, which now differ from their files"
+            ),
+            Err(more) => format!("{why}; during the rollback: {more}; {undecided}"),
         }))
     }
 
@@ -129,7 +131,7 @@ impl Rollout {
 
     /// All at once, since each may wait for the others. The answers by node, or what went wrong on any of them.
     async fn ask_all(&self, phase: Phase) -> Result<BTreeMap<String, Vec<u8>>, String> {
-        self.out.waits_for(format!("{} to end the phase {phase:?}", self.nodes.join(" and ")));
+        self.out.waits_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
         let body = serde_json::to_vec(&Question { phase, ..self.question.clone() }).expect("it has no maps");
         let limit = if phase == Phase::Apply { self.question.patience + PHASE_MAX } else { PHASE_MAX };
         let ask = |node: &String| {
@@ -193,7 +195,7 @@ pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<
             continue;
         }
         let Ok(question) = serde_json::from_slice::<Question>(&call.body) else {
-            call.refuse("this version does not understand it");
+            call.refuse("this version does not support the request");
             continue;
         };
         let id = (call.from.clone(), question.id);
@@ -206,7 +208,7 @@ pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<
                 parts.insert(question.resource.clone(), Part { id, phases: sender });
                 tokio::spawn(Participant { node, question, phases, asked: Some(call) }.run());
             }
-            (None, _) => call.refuse("it has started again, or decided by itself meanwhile"),
+            (None, _) => call.refuse("the node has restarted, or has already decided on its own"),
         }
     }
 }

@@ -98,7 +98,7 @@ pub(super) async fn converse(node: Arc<Node>, stream: UnixStream) {
         let is_open = match decode_request(&line) {
             Ok(request) => answer(&node, &request, &mut reader, &mut write).await,
             Err(error) => {
-                let sentence = format!("the request is not understood: {error}");
+                let sentence = format!("cannot decode the request: {error}");
                 send(&mut write, &Response::Failed { code: None, exit: 1, sentence, next: None }).await
             }
         };

@@ -43,8 +43,8 @@ const AL_EXTENTS_MAX: u32 = u16::MAX as u32;
 pub enum SettingsError {
     /// More peers than the protocol's rules cover.
     #[error(
-        "resource {resource} replicates with {peers} peers ({names}); this version serves {PEERS_MAX}: give the resource two \
-         hosts"
+        "resource {resource} has {peers} peers ({names}), but this version supports {PEERS_MAX}; give the resource \
+         two hosts"
     )]
     TooManyPeers {
         /// The resource.
@@ -63,7 +63,7 @@ pub enum SettingsError {
         address: String,
     },
     /// An interface that does not exist here.
-    #[error("resource {resource}: {address} is at the interface {interface}, which this machine has not")]
+    #[error("resource {resource}: {address} names the interface {interface}, which this machine does not have")]
     Interface {
         /// The resource.
         resource: String,
@@ -73,7 +73,7 @@ pub enum SettingsError {
         interface: String,
     },
     /// Sockets that do not exist here.
-    #[error("resource {resource}: addresses of family {family} are not served; use ipv4 or ipv6")]
+    #[error("resource {resource}: addresses of family {family} are not supported; use ipv4 or ipv6")]
     Family {
         /// The resource.
         resource: String,
@@ -81,7 +81,7 @@ pub enum SettingsError {
         family: Family,
     },
     /// An algorithm we do not have.
-    #[error("resource {resource}: {option} {name} is not served; served are {known}")]
+    #[error("resource {resource}: {option} {name} is not supported; supported are {known}")]
     Algorithm {
         /// The resource.
         resource: String,
@@ -107,7 +107,7 @@ pub enum SettingsError {
         policy: OnCongestion,
     },
     /// An option that does not go with the cluster manager.
-    #[error("resource {resource} belongs to the cluster manager, and {why}; write {wanted}")]
+    #[error("resource {resource} is managed by the cluster, and {why}; set {wanted}")]
     Unmanageable {
         /// The resource.
         resource: String,
@@ -117,9 +117,7 @@ pub enum SettingsError {
         wanted: &'static str,
     },
     /// An option that promises safety, which nobody here would keep.
-    #[error(
-        "resource {resource}: {option} {value} is not served yet, and without it {danger}; write {option} {instead}"
-    )]
+    #[error("resource {resource}: {option} {value} is not supported, and without it {danger}; set {option} {instead}")]
     Unkept {
         /// The resource.
         resource: String,
@@ -133,7 +131,7 @@ pub enum SettingsError {
         instead: &'static str,
     },
     /// One of two options that need each other.
-    #[error("resource {resource}: {present} is set and {missing} is not; the peers need both to know each other")]
+    #[error("resource {resource}: {present} is set but {missing} is not; peer authentication needs both")]
     Incomplete {
         /// The resource.
         resource: String,
@@ -193,10 +191,10 @@ impl Charge {
     fn judge(&self, settings: &Settings) -> Result<(), SettingsError> {
         let refuse = |why, wanted| Err(SettingsError::Unmanageable { resource: settings.name.clone(), why, wanted });
         if settings.peers.iter().any(|peer| peer.allow_two_primaries) {
-            return refuse("that lets one node write", "allow-two-primaries no");
+            return refuse("the cluster allows only one writer", "allow-two-primaries no");
         }
         if !self.has_grants && settings.peers.iter().any(|peer| peer.fencing != Fencing::ResourceAndStonith) {
-            let why = "would be written to alone while somebody promotes the kernel that is its peer";
+            let why = "this node could write alone while its kernel DRBD peer is promoted";
             return refuse(why, "fencing resource-and-stonith, with a handler fence-peer");
         }
         Ok(())
@@ -275,7 +273,7 @@ pub(super) fn extended_settings(resource: &Resource, seed: [u8; 32]) -> Result<S
             resource: resource.name.clone(),
             option: "quorum",
             value: "other than off",
-            danger: "both nodes would go on writing when they lose each other",
+            danger: "both nodes would keep writing when they lose their connection",
             instead: "off, and fencing resource-and-stonith with a handler fence-peer",
         });
     }
@@ -736,13 +734,13 @@ mod tests {
     fn what_is_not_served_is_refused_in_words() {
         let found = error(&resource("cram-hmac-alg whirlpool; shared-secret x;", "", ""));
         assert!(
-            found.starts_with("resource data: cram-hmac-alg whirlpool is not served; served are md5, sha1"),
+            found.starts_with("resource data: cram-hmac-alg whirlpool is not supported; supported are md5, sha1"),
             "{found}"
         );
         let found = error(&resource("cram-hmac-alg sha1;", "", ""));
         assert_eq!(
             found,
-            "resource data: cram-hmac-alg is set and shared-secret is not; the peers need both to know each other"
+            "resource data: cram-hmac-alg is set but shared-secret is not; peer authentication needs both"
         );
         let found = error(&resource("protocol A;", "fencing resource-and-stonith;", ""));
         assert_eq!(found, "resource data: fencing resource-and-stonith only works with protocol B or C");
@@ -754,13 +752,13 @@ mod tests {
         three.peers.push(third);
         assert_eq!(
             error(&three),
-            "resource data replicates with 2 peers (bravo, charlie); this version serves 1: give the resource two hosts"
+            "resource data has 2 peers (bravo, charlie), but this version supports 1; give the resource two hosts"
         );
         let mut named = resource("", "", "");
         named.peers[0].address.host = "bravo.example".into();
         assert!(error(&named).contains("is not an IP address"));
         named.peers[0].address.host = "fe80::1%nowhere0".into();
-        let expected = "resource data: fe80::1%nowhere0 is at the interface nowhere0, which this machine has not";
+        let expected = "resource data: fe80::1%nowhere0 names the interface nowhere0, which this machine does not have";
         assert_eq!(error(&named), expected);
     }
 

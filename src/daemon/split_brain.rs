@@ -29,7 +29,7 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
         return show(node, request, out).await;
     }
     let Some(name) = &request.resource else {
-        return Err(Problem::Unknown { sentence: format!("{} is for one resource; name it", request.verb) });
+        return Err(Problem::Unknown { sentence: format!("{} needs a single resource; name one", request.verb) });
     };
     let running = node.need(name)?;
     let volumes = running.volumes(request.volume)?;
@@ -86,7 +86,7 @@ async fn kept(running: &Running, volumes: &[usize]) -> Result<Vec<usize>, Proble
     };
     let found: Vec<usize> = volumes.iter().copied().filter(has).collect();
     if found.is_empty() {
-        let sentence = format!("nothing is kept of what this node had of {} before a split brain", running.name());
+        let sentence = format!("this node has no split-brain undo snapshot of {}", running.name());
         return Err(refusal(sentence, Some(format!("split-brain show {}", running.name()))));
     }
     Ok(found)
@@ -130,18 +130,18 @@ async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -
     let status = running.status().await?;
     let (name, own) = (running.name(), node.name());
     let Some(keep) = request.options.keep.as_deref() else {
-        return Err(Problem::Unknown { sentence: "whose writes are to be kept? --keep NODE".to_owned() });
+        return Err(Problem::Unknown { sentence: "name the node whose writes to keep with --keep NODE".to_owned() });
     };
     let Some(peer) = status.peers.first().map(|peer| peer.name.clone()) else {
         return Err(refusal(format!("{name} has no peer here"), None));
     };
     let keeps_ours = keep == own;
     if !keeps_ours && keep != peer {
-        let sentence = format!("{keep} is no node of {name}; --keep takes {own} or {peer}");
+        let sentence = format!("{keep} is not a node of {name}; --keep takes {own} or {peer}");
         return Err(Problem::Unknown { sentence });
     }
     if keeps_ours && request.options.no_undo {
-        let sentence = format!("--no-undo is for the node that loses: give the whole command on {peer}");
+        let sentence = format!("--no-undo applies to the node whose writes are discarded; run the command on {peer}");
         return Err(Problem::Unknown { sentence });
     }
     let is_connected = status.peers.iter().any(|peer| peer.connection >= ConnectionState::Connected);
@@ -149,7 +149,7 @@ async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -
         // Refused while somebody uses it.
         running.command(Command::Secondary).await?;
     }
-    out.waits_for(format!("{peer} to do its part"));
+    out.waits_for(format!("{peer} to apply the resolution"));
     let without_undo = request.options.no_undo;
     let work = running.command(Command::Resolve { keeps_ours, without_undo });
     let sides = Sides { name, own, peer: &peer, keeps_ours, without_undo };
@@ -180,11 +180,11 @@ impl Sides<'_> {
         let Self { name, own, peer, keeps_ours, without_undo } = self;
         let (winner, loser) = if *keeps_ours { (own, peer) } else { (peer, own) };
         let kept = match (*without_undo, *keeps_ours) {
-            (true, _) => "are given up for good".to_owned(),
+            (true, _) => "are discarded permanently".to_owned(),
             (false, true) => {
-                format!("are given up, and kept as a snapshot (on {peer}: shimai split-brain show {name})")
+                format!("are discarded, and saved in an undo snapshot (on {peer}: shimai split-brain show {name})")
             }
-            (false, false) => format!("are given up, and kept as a snapshot (shimai split-brain show {name})"),
+            (false, false) => format!("are discarded, and saved in an undo snapshot (shimai split-brain show {name})"),
         };
         format!("{winner} keeps its writes; those of {loser} {kept}")
     }
@@ -205,13 +205,13 @@ impl Sides<'_> {
         let Self { own, peer, keeps_ours, .. } = self;
         let found = status.peers.first();
         if found.is_some_and(|peer| peer.connection >= ConnectionState::Connected) {
-            return format!("{own} and {peer} are about it: what is lost is being kept first");
+            return format!("{own} and {peer} are resolving it; the discarded writes are being saved first");
         }
         let reason = found.and_then(|peer| peer.reason.clone()).map_or(String::new(), |reason| format!(" ({reason})"));
         let seconds = RESOLVE_PATIENCE.as_secs();
-        let side = if *keeps_ours { "keeps its writes" } else { "gives its writes up" };
+        let side = if *keeps_ours { "keeps its writes" } else { "discards its writes" };
         format!(
-            "{own} {side} and looks for {peer}, which has not come within {seconds} s{reason}\nnow {}",
+            "{own} {side} and is waiting for {peer}, which did not connect within {seconds} s{reason}\nnow {}",
             self.on_peer()
         )
     }

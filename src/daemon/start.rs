@@ -82,14 +82,15 @@ impl Drop for Seat {
 
 /// Takes the lock first, so that the socket that is there can only be a dead daemon's.
 fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
-    std::fs::create_dir_all(run_dir).with_context(|| format!("cannot make the run directory {}", run_dir.display()))?;
+    std::fs::create_dir_all(run_dir)
+        .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
     let path = run_dir.join("shimaid.lock");
     let options = File::options().create(true).truncate(false).write(true).read(true).open(&path);
     let file = options.with_context(|| format!("cannot open {}", path.display()))?;
     let Ok(mut lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
         let holder = std::fs::read_to_string(&path).unwrap_or_default();
         bail!(
-            "another shimaid (process {}) serves {}; give this one a --run-dir of its own",
+            "another shimaid (process {}) is using {}; give this one its own --run-dir",
             holder.trim(),
             run_dir.display()
         );
@@ -103,7 +104,7 @@ fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
 
 /// Makes the state directory, for us alone, or sees that what is there can be used.
 fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
-    let advice = || format!("the state directory {} cannot be used; give another one by --state-dir", path.display());
+    let advice = || format!("the state directory {} cannot be used; choose another with --state-dir", path.display());
     DirBuilder::new().recursive(true).mode(0o700).create(path).with_context(advice)?;
     match access(path, AccessFlags::W_OK | AccessFlags::X_OK) {
         // A member reports this in its status, and starts its manager when the directory is writable again.
@@ -114,9 +115,9 @@ fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
 
 /// Whose parent ends is told to end too, in order.
 fn end_with(parent: i32) -> anyhow::Result<()> {
-    set_pdeathsig(Signal::SIGTERM).context("cannot follow the parent process")?;
+    set_pdeathsig(Signal::SIGTERM).context("cannot watch the parent process")?;
     if getppid().as_raw() != parent {
-        bail!("process {parent}, with which this one should end, has ended");
+        bail!("the parent process {parent} has already exited");
     }
     Ok(())
 }
@@ -128,7 +129,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     arguments.parent.map_or(Ok(()), end_with)?;
     // The usual limit is for programs that use `select`, and less than the clients of ten resources need.
     if let Err(error) = descriptor_limit::raise() {
-        tracing::warn!("the limit of open files stays as it is: {error}");
+        tracing::warn!("cannot raise the limit of open files: {error}");
     }
     // An arbiter has no data path.
     if !arguments.arbiter {
@@ -136,7 +137,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     }
     let name = match &arguments.node {
         Some(name) => name.clone(),
-        None => nix::unistd::gethostname().context("no host name")?.to_string_lossy().into_owned(),
+        None => nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned(),
     };
     let certificates = Certificates::of(&arguments)?;
     let (_seat, listener) = take_seat(&arguments.run_dir)?;
@@ -181,7 +182,7 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     tokio::spawn(reassure_systemd());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
     if let Err(problem) = member::begin(&node).await {
-        tracing::error!("this node takes no part in its cluster: {problem}");
+        tracing::error!("this node cannot join its cluster: {problem}");
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     if is_up_wanted {
@@ -190,17 +191,17 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
     }
     loop {
         tokio::select! {
-            _ = terminate.recv() => break tracing::info!("ending: terminated"),
-            _ = interrupt.recv() => break tracing::info!("ending: interrupted"),
-            _ = ending.wait_for(|ending| *ending != Ending::No) => break tracing::info!("ending: asked to"),
+            _ = terminate.recv() => break tracing::info!("shutting down: terminated"),
+            _ = interrupt.recv() => break tracing::info!("shutting down: interrupted"),
+            _ = ending.wait_for(|ending| *ending != Ending::No) => break tracing::info!("shutting down: requested by a command"),
             _ = hang_up.recv() => on_hang_up(&node, &gate),
         }
     }
     node.ending.send_replace(Ending::Begun);
     tokio::select! {
         () = member::hand_over(&node) => {}
-        _ = terminate.recv() => tracing::warn!("terminated again: what the cluster runs here is left as it is"),
-        _ = interrupt.recv() => tracing::warn!("interrupted again: what the cluster runs here is left as it is"),
+        _ = terminate.recv() => tracing::warn!("terminated again: exiting without stopping the cluster's services"),
+        _ = interrupt.recv() => tracing::warn!("interrupted again: exiting without stopping the cluster's services"),
     }
     operate::stop_all(&node).await;
     node.ending.send_replace(Ending::Done);
@@ -212,7 +213,8 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
 /// Certificates were renewed; or the terminal has closed, and those who use the data are not at it.
 fn on_hang_up(node: &Node, gate: &Gate) {
     tracing::warn!(
-        "SIGHUP: serving on; SIGTERM or `shimai shutdown` ends, `shimai adjust` reads the configuration again"
+        "SIGHUP: still serving; SIGTERM or `shimai shutdown` stops the daemon, and `shimai adjust` reloads the \
+         configuration"
     );
     node.certificates.read_again(node.arguments());
     gate.read_again();

@@ -36,7 +36,8 @@ impl Collector {
     pub(super) fn at(url: &str) -> anyhow::Result<Self> {
         let is_plain = |it: &Uri| it.scheme_str() == Some("http") && it.port().is_some() && !url.contains(['@', '?']);
         let url = url.parse().ok().filter(is_plain).context(
-            "expected http://HOST:PORT[/PATH], as http://localhost:4318; TLS and passwords are for a collector on this machine",
+            "expected http://HOST:PORT[/PATH], such as http://localhost:4318; for TLS or passwords, use a \
+             collector on this machine",
         )?;
         let address = url.authority().expect("it has a port").to_string();
         Ok(Self { address, path: format!("{}/v1/metrics", url.path().trim_end_matches('/')) })
@@ -50,7 +51,7 @@ impl Collector {
             answer = answer => answer?.status(),
             Err(error) = connection => return Err(error.into()),
         };
-        ensure!(status.is_success(), "it answers {status}");
+        ensure!(status.is_success(), "the collector replied {status}");
         Ok(())
     }
 }
@@ -63,12 +64,14 @@ pub(super) async fn export(node: Arc<Node>) {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
         let report = lookout::report(&node, lookout::FRESH).await;
         let body = metrics::export(&report, clock::time_of_day());
-        let taken = timeout(PATIENCE, collector.post(body)).await.context("it does not answer").flatten();
+        let taken = timeout(PATIENCE, collector.post(body)).await.context("the collector did not reply").flatten();
         match &taken {
             Err(error) if was_taken => {
-                tracing::warn!("the collector at {} gets no metrics: {error:#}", collector.address)
+                tracing::warn!("cannot send metrics to the collector at {}: {error:#}", collector.address)
             }
-            Ok(()) if !was_taken => tracing::info!("the collector at {} gets metrics again", collector.address),
+            Ok(()) if !was_taken => {
+                tracing::info!("sending metrics to the collector at {} works again", collector.address)
+            }
             _ => {}
         }
         was_taken = taken.is_ok();

@@ -53,11 +53,11 @@ pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -
             return Ok(());
         }
         (Verb::Primary | Verb::Secondary, Some(true)) => {
-            ("says who is Primary", format!("resource move {name} NODE --promoted"))
+            ("chooses its Primary", format!("resource move {name} NODE --promoted"))
         }
         _ => return Ok(()),
     };
-    let sentence = format!("{name} belongs to the cluster, which {what}");
+    let sentence = format!("{name} is managed by the cluster, which {what}");
     Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
 }
 

@@ -234,7 +234,7 @@ async fn who_sends_nothing_more_is_answered_and_who_has_closed_is_not_waited_for
     asker.shutdown().await.unwrap();
     let mut answer = String::new();
     asker.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.contains("gave up after"), "{answer:?}");
+    assert!(answer.contains("timed out after"), "{answer:?}");
     conversation.await.unwrap();
 
     let (asker, conversation) = ask(None).await;
@@ -253,7 +253,7 @@ async fn an_end_that_nobody_waits_for_any_more_goes_on() {
     assert_eq!(*world.node.ending.borrow(), Ending::Begun);
     assert_eq!(world.ok(Verb::Status, "data").await.status().len(), 1, "what has not ended is still there to be seen");
     let refused = world.ask(Verb::Up, "logs").await;
-    assert!(refused.sentence().contains("is ending"), "{refused:?}");
+    assert!(refused.sentence().contains("is shutting down"), "{refused:?}");
     operate::stop_all(&world.node).await;
     world.node.ending.send_replace(Ending::Done);
     assert_eq!(world.node.names(), Vec::<String>::new());
@@ -299,7 +299,7 @@ async fn what_is_given_up_before_its_turn_does_not_come_true() {
     for verb in [Verb::Up, Verb::Adjust] {
         for target in ["data", "all"] {
             let given_up = world.ask_for(50, verb, target).await;
-            assert!(given_up.sentence().contains("the end of `down data`, which is under way"), "{given_up:?}");
+            assert!(given_up.sentence().contains("the running command `down data` to finish"), "{given_up:?}");
         }
     }
     drop(turn);
@@ -335,7 +335,7 @@ async fn a_disk_that_does_not_answer_holds_up_its_own_resource_only() {
     let attach = world.ask(Verb::Attach, "data/0").await;
     assert_eq!((attach.code(), attach.sentence().contains("is being opened")), (Some(124), true), "{attach:?}");
     let down = world.ask_for(50, Verb::Down, "data").await;
-    assert!(down.sentence().ends_with("the end of `up data`, which is under way"), "{down:?}");
+    assert!(down.sentence().ends_with("the running command `up data` to finish"), "{down:?}");
     // The way out.
     world.ok(Verb::Detach, "data/0").await;
     world.ok(Verb::Down, "data").await;
@@ -502,7 +502,7 @@ async fn an_address_in_use_has_drbds_number_and_why_remembers_it() {
     assert_eq!(world.ask(Verb::Up, "logs").await.code(), Some(119));
     world.ok(Verb::Down, "logs").await;
     let why = world.ok(Verb::Why, "logs").await.text();
-    assert!(!why.contains("ended with"), "that is over: {why}");
+    assert!(!why.contains("to bring it up failed"), "that is over: {why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

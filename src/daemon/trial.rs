@@ -47,7 +47,8 @@ impl<'a> Trial<'a> {
         let name = &self.former.name;
         if self.node.has_grants(name).is_some() {
             // The manager could not stop it for that long, and a stop that fails has the node fenced.
-            let sentence = format!("{name} belongs to the cluster, which tries a change on all of its nodes at once");
+            let sentence =
+                format!("{name} is managed by the cluster, which applies a change to all of its nodes together");
             return Err(Problem::Cluster {
                 sentence,
                 is_usage: false,
@@ -60,7 +61,7 @@ impl<'a> Trial<'a> {
         };
         let Err(problem) = outcome else { return Ok(()) };
         self.take_back(out).await?;
-        let sentence = format!("{problem}; what ran before runs again, and the configuration says something else");
+        let sentence = format!("{problem}; the previous settings were restored, and now differ from the configuration");
         let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence);
         Err(Problem::Refused(refusal.next(format!("adjust --dry-run {name}"))))
     }
@@ -84,7 +85,7 @@ impl<'a> Trial<'a> {
     }
 
     pub(super) async fn take_back(&self, out: &Out) -> Result<(), Problem> {
-        tracing::warn!(resource = self.former.name, "a change has failed its trial: what ran before is to run again");
+        tracing::warn!(resource = self.former.name, "a change failed its trial; restoring the previous settings");
         carry_out(self.node, self.config, &compare(self.node, self.former.clone()).await?, out).await
     }
 }

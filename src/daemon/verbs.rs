@@ -36,7 +36,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         return Err(Problem::Unknown { sentence: format!("{} has no option {option}", request.verb) });
     }
     if let (None, Some(volume)) = (&request.resource, request.volume) {
-        return Err(Problem::Unknown { sentence: format!("volume {volume} of which resource? Name it too") });
+        return Err(Problem::Unknown { sentence: format!("volume {volume} needs a resource name") });
     }
     if let Some((subcommand, _)) = subcommand {
         return differences::perform(node, subcommand, request, out).await.map(|()| Response::done());

@@ -43,7 +43,7 @@ pub struct AllowedClient {
 
 /// Text that is no [`AllowedClient`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("RESOURCE[/VOLUME]=NAME is expected, with the number of a volume and a DNS name or an address")]
+#[error("expected RESOURCE[/VOLUME]=NAME, with a volume number and a DNS name or an address")]
 pub struct AllowedClientError;
 
 impl FromStr for AllowedClient {
@@ -76,7 +76,8 @@ impl Catalogue for Guarded<'_> {
     fn find(&self, name: &str) -> Option<Export> {
         let mut export = self.exports.find(name)?;
         if !self.may_open(&export) {
-            export.refusal = Some(format!("your certificate has no name that --nbd-allow gives for {}", export.name));
+            export.refusal =
+                Some(format!("no name in your certificate is permitted by --nbd-allow for {}", export.name));
         }
         Some(export)
     }

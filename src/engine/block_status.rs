@@ -139,7 +139,7 @@ impl Question {
             }
         };
         let no_bitmap =
-            || Reply::Error(NbdErrno::EIO, "there is no disk here that has that bitmap; see `shimai why`".to_owned());
+            || Reply::Error(NbdErrno::EIO, "this node has no disk with that bitmap; see `shimai why`".to_owned());
         (id, query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(no_bitmap, Reply::Status))
     }
 }

@@ -137,7 +137,8 @@ impl Exports<'_> {
         }
         if let Some(asked) = tenure.filter(|_| tenure != self.resource.tenure()) {
             return Some(format!(
-                "{name} is not served in tenure {asked}: others may have written since, so drop what is cached and mount it anew"
+                "{name} is no longer served in tenure {asked}: another node may have written since, so drop cached \
+                 data and mount it again"
             ));
         }
         (bytes == 0).then(|| format!("{name} has no disk here, and its size is not known"))

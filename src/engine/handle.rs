@@ -86,7 +86,7 @@ pub enum EngineError {
         source: std::io::Error,
     },
     /// The lists of the specification do not fit each other.
-    #[error("{what}: {found} where the settings have {expected}")]
+    #[error("{what}: got {found}, but the settings have {expected}")]
     Mismatch {
         /// Which list.
         what: &'static str,
@@ -99,7 +99,7 @@ pub enum EngineError {
     #[error("the resource is not running")]
     NotRunning,
     /// The thread does not read its messages.
-    #[error("the resource does not answer: {0} messages wait for it")]
+    #[error("the resource is not responding: {0} messages are queued for it")]
     Busy(usize),
 }
 
@@ -241,7 +241,7 @@ impl ResourceHandle {
             return Err(mismatch("backing paths", spec.backing.len(), spec.settings.volumes.len()));
         }
         let system = |action| move |source| EngineError::System { action, source };
-        let mailbox = Mailbox::new(MESSAGES_MAX).map_err(system("make a mailbox"))?;
+        let mailbox = Mailbox::new(MESSAGES_MAX).map_err(system("create a message queue"))?;
         let post = Post { mailbox, is_closed: Arc::new(AtomicBool::new(false)) };
         let name = spec.settings.name.clone();
         let (ready, started) = mpsc::channel();
@@ -499,9 +499,7 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
         fn drop(&mut self) {
             self.0.close();
             if std::thread::panicking() {
-                tracing::error!(
-                    "the resource's thread panicked; its clients and its peer see what they see of a crash"
-                );
+                tracing::error!("the resource's thread panicked; to its clients and its peer this looks like a crash");
             }
         }
     }
@@ -518,7 +516,7 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
     };
     let _ = ready.send(Ok(resource.io_backend()));
     if let Err(error) = resource.run() {
-        tracing::error!(%error, "the resource's thread ends");
+        tracing::error!(%error, "the resource's thread is exiting");
     }
     drop(resource);
     drop(close_at_end);

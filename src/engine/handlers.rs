@@ -58,7 +58,7 @@ pub(super) fn begin(
         theirs.deliver(Control::HandlerEnded { id, exit: exit.and_then(exit_code) });
     });
     let error = begun.err()?;
-    tracing::error!(resource, "handler {}: no thread: {error}", handler.name());
+    tracing::error!(resource, "handler {}: cannot start a thread: {error}", handler.name());
     tell(&spec.handler_calls, &call, Some(NOT_RUN));
     failed
 }
@@ -86,8 +86,8 @@ fn perform(resource: &str, handler: Handler, command: &Command) -> Option<Exit> 
         }
     }
     match report.exit {
-        Exit::Code(code) => tracing::info!(resource, "handler {name} ended with code {code}"),
-        Exit::Signal(signal) => tracing::error!(resource, "handler {name} was ended by signal {signal}"),
+        Exit::Code(code) => tracing::info!(resource, "handler {name} exited with code {code}"),
+        Exit::Signal(signal) => tracing::error!(resource, "handler {name} was killed by signal {signal}"),
         Exit::Deadline => {
             tracing::error!(resource, "handler {name} was killed after {} s", HANDLER_PATIENCE.as_secs());
         }

@@ -211,7 +211,7 @@ impl Keeper {
                 continue;
             }
             if files::free_bytes(state_directory)? < reserve_bytes + PIECE_BYTES {
-                return Err(io::Error::other(format!("{} has no room left", state_directory.display())));
+                return Err(io::Error::other(format!("{} has no space left", state_directory.display())));
             }
             for (at, granule) in granules.zip(self.read_disk(piece)?.chunks(GRANULE_BYTES as usize)) {
                 let Entry::Vacant(entry) = self.saved.entry(at) else { continue };
@@ -240,7 +240,7 @@ impl Keeper {
         let is_kept = |at: u64| self.source.needed.within(at..whole.end.min(at + GRANULE_BYTES)).next().is_some();
         let granules = whole.clone().step_by(GRANULE_BYTES as usize);
         if !granules.clone().all(is_kept) {
-            return Ok(Reply::Error(NbdErrno::EINVAL, "this image has only what has changed (--since)".into()));
+            return Ok(Reply::Error(NbdErrno::EINVAL, "this image contains only the changed blocks (--since)".into()));
         }
         let mut buffer = self.read_disk(whole.clone())?;
         for (at, granule) in granules.zip(buffer.chunks_mut(GRANULE_BYTES as usize)) {
@@ -251,7 +251,7 @@ impl Keeper {
             };
             self.scratch.read_exact_at(granule, *offset)?;
             if crc32c::crc32c(granule) != *sum {
-                return Err(io::Error::other(format!("what was saved of byte {at} has come back changed")));
+                return Err(io::Error::other(format!("the saved copy of byte {at} is corrupt")));
             }
         }
         let part = &buffer[(bytes.start - whole.start) as usize..(bytes.end - whole.start) as usize];

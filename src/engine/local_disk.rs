@@ -202,7 +202,7 @@ impl LocalDisks {
         let opened = self.disks.get(volume).and_then(Option::as_ref)?;
         let measured = opened.measure();
         if let Err(error) = &measured {
-            tracing::warn!(%error, "a disk does not say how large it is");
+            tracing::warn!(%error, "cannot get the size of a disk");
         }
         let (data_bytes, metadata_bytes) = measured.unwrap_or((opened.data.size(), opened.metadata_size()));
         Some(Event::Measured { volume, data_bytes, metadata_bytes })

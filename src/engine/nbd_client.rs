@@ -260,8 +260,8 @@ impl NbdClient {
     pub(super) fn close(&mut self, reason: &CloseReason) {
         self.has_taken_leave = reason.is_orderly();
         match reason.is_silent_refusal() {
-            true => tracing::info!(client = self.id, %reason, "a client is closed"),
-            false => tracing::debug!(client = self.id, %reason, "a client is closed"),
+            true => tracing::info!(client = self.id, %reason, "closed a client's connection"),
+            false => tracing::debug!(client = self.id, %reason, "closed a client's connection"),
         }
         self.is_closing = true;
     }
@@ -291,7 +291,7 @@ impl NbdClient {
     pub(super) fn close_for(&mut self, reason: &str) {
         self.has_taken_leave = false;
         if !self.is_closing {
-            tracing::info!(client = self.id, host = self.host, reason, "a client is closed");
+            tracing::info!(client = self.id, host = self.host, reason, "closed a client's connection");
         }
         self.is_closing = true;
     }

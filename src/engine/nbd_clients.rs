@@ -134,7 +134,7 @@ impl Clients {
                 |client: &&mut NbdClient| client.hoards_since.is_some_and(|since| since + HOARDING_PATIENCE <= now);
             let worst = self.touch_all(|_| true).filter(is_late).max_by_key(|client| client.payload_bytes_held());
             if let Some(client) = worst.filter(|_| is_scarce) {
-                client.give_up("others wait for the memory that it holds, and it neither sends nor reads", now, ring);
+                client.give_up("it holds memory that other clients need, and neither sends nor reads", now, ring);
             }
         }
         let mut over = Vec::new();

@@ -237,11 +237,11 @@ impl NbdServer {
     ) -> Option<NbdClient> {
         let half = self.clients.limits.clients.div_ceil(2);
         if host.is_some() && self.clients.iter().filter(|client| client.host == host).count() >= half {
-            tracing::warn!(host, "a client was turned away: its host has {half} connections already");
+            tracing::warn!(host, "rejected a client: its host already has {half} connections");
             return None;
         }
         if !self.make_room(percent_in_use(&socket), now, ring) {
-            tracing::warn!(clients = self.clients.iter().len(), "a client was turned away");
+            tracing::warn!(clients = self.clients.iter().len(), "rejected a client");
             return None;
         }
         self.next_client += 1;
@@ -260,7 +260,7 @@ impl NbdServer {
         let surplus = (silent + 1).saturating_sub(silent_max).max(usize::from(is_full));
         for oldest in self.clients.touch_all(NbdClient::is_negotiating).take(surplus) {
             oldest.makes_room = true;
-            oldest.give_up("others wait for its place, and it opened no export", now, ring);
+            oldest.give_up("it opened no export, and other clients are waiting for a connection slot", now, ring);
         }
         !is_full || silent > 0
     }
@@ -331,7 +331,7 @@ impl NbdServer {
         // Before anything is answered. What the earlier ones have asked until now stays ahead of all that follows an answer.
         for (id, open, name) in successors {
             for earlier in clients.touch_all(|it| it.id < id && it.open == open && it.name() == Some(&name)) {
-                earlier.give_up("it has come back on another connection", exports.now, ring);
+                earlier.give_up("it has reconnected on another connection", exports.now, ring);
             }
         }
     }
@@ -444,7 +444,7 @@ impl NbdServer {
 /// Sets the options of a TCP client's socket, and returns the client's host.
 fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
     if let Err(error) = tcp::configure(socket, &CLIENT_OPTIONS) {
-        tracing::warn!(%error, "a client that vanishes may not be noticed");
+        tracing::warn!(%error, "cannot enable keepalive, so a dead client may not be detected");
     }
     tcp::peer_address(socket).ok().map(|address| address.ip().to_string())
 }

@@ -106,7 +106,7 @@ pub enum OfflineError {
         reason: LayoutError,
     },
     /// What should be written would not be read again.
-    #[error("{path}: the text describes metadata that cannot be used here: {reason}; nothing was changed", path = path.display())]
+    #[error("{path}: the dump describes metadata that cannot be used on this device: {reason}; nothing was changed", path = path.display())]
     Unusable {
         /// Which device.
         path: PathBuf,
@@ -131,7 +131,7 @@ pub enum OfflineError {
         is_striped: bool,
     },
     /// Something is there.
-    #[error("{path}: there is {found}; nothing was changed (--force overwrites it)", path = path.display())]
+    #[error("{path}: found {found}; nothing was changed (--force overwrites it)", path = path.display())]
     Occupied {
         /// Which device.
         path: PathBuf,
@@ -140,8 +140,8 @@ pub enum OfflineError {
     },
     /// Internal metadata would take the end of what is there; force does not help.
     #[error(
-        "{path}: there is {name}{taken}; internal metadata would leave {usable} KiB, and what lies behind would be lost \
-         to it; nothing was changed",
+        "{path}: found {name}{taken}; internal metadata would leave {usable} KiB and overwrite the rest; nothing \
+         was changed",
         path = path.display(),
         taken = taken(extent),
         usable = usable_bytes >> 10
@@ -157,7 +157,7 @@ pub enum OfflineError {
         usable_bytes: u64,
     },
     /// A device of its own for metadata is in use for something else; force does not help.
-    #[error("{path}: there is {name}, which metadata on this device would destroy; nothing was changed", path = path.display())]
+    #[error("{path}: found {name}, which metadata on this device would destroy; nothing was changed", path = path.display())]
     InTheWay {
         /// Which device.
         path: PathBuf,
@@ -186,8 +186,9 @@ pub enum OfflineError {
     },
     /// Metadata where the disk once ended, and metadata at its end.
     #[error(
-        "{path}: there is metadata where the disk ended when it had {known} bytes, as it was left here, and at its end now: \
-         somebody else has moved it, or another disk's is there; nothing was changed (--forget takes the one at the end)",
+        "{path}: found metadata both at the disk's previous end ({known} bytes) and at its current end: another \
+         tool moved it, or one belongs to another disk; nothing was changed (--forget uses the one at the current \
+         end)",
         path = path.display()
     )]
     TwoPlaces {
@@ -198,8 +199,9 @@ pub enum OfflineError {
     },
     /// The new metadata would overlap the old one.
     #[error(
-        "{path}: the disk has grown from {old} to {new} bytes, which is too little: the new metadata would overlap the old \
-         one, and a crash in between could lose both; let it grow more, or shrink it back; nothing was changed",
+        "{path}: the disk has grown from {old} to {new} bytes, which is too little: the new metadata would overlap \
+         the old, and a crash during the move could lose both; grow it further, or shrink it back; nothing was \
+         changed",
         path = path.display()
     )]
     TooNear {
@@ -237,7 +239,7 @@ fn why_not(max_peers: u32, is_striped: bool) -> &'static str {
     match (max_peers, is_striped) {
         (1, true) => " with another activity log",
         (1, false) => "",
-        _ => ", which knows one",
+        _ => ", which supports only one",
     }
 }
 

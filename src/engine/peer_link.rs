@@ -180,7 +180,7 @@ impl PeerLinks {
     fn adopt(&mut self, connection: OwnedFd, now: Instant, events: &mut VecDeque<Event>) {
         let Ok(address) = tcp::peer_address(&connection) else { return };
         let Some(peer) = self.peers.iter().position(|peer| is_same_host(peer.peer.ip(), address.ip())) else {
-            tracing::warn!(%address, "a connection from a stranger was closed");
+            tracing::warn!(%address, "closed a connection from an unknown address");
             self.rejection = Some(format!(
                 "a connection from {} was rejected: that is not the peer's configured address",
                 address.ip()
@@ -354,9 +354,10 @@ impl PeerLinks {
             if let Origin::Accepted(_) = origin {
                 self.rejection = Some(format!("an incoming connection failed: {}", ended.reason));
             }
-            events.extend(
-                origin.event(Err(format!("{}; has it `tls yes` too, and a certificate for its name?", ended.reason))),
-            );
+            events.extend(origin.event(Err(format!(
+                "{}; check that the peer also has `tls yes` and a certificate for its name",
+                ended.reason
+            ))));
             return socket.stream.end(now, Closing::Drained, ring);
         }
         // Between open and ended the machine is told once; what it queued meanwhile goes nowhere.

@@ -61,7 +61,7 @@ impl PeerListener {
     /// Connections inherit their buffers from it.
     pub(super) fn tune(&self, stream: &StreamOptions) {
         if let Err(error) = tcp::set_buffers(&self.socket, stream) {
-            tracing::warn!(address = %self.address, %error, "the listener keeps its buffers");
+            tracing::warn!(address = %self.address, %error, "cannot set the listener's buffer sizes");
         }
     }
 
@@ -87,7 +87,7 @@ impl PeerListener {
             Err(error) => {
                 // We can still dial; that is all that a peer sees of this, so it is worth a line.
                 if self.retry_at.is_none() {
-                    tracing::warn!(%error, "peers cannot connect; it is tried again");
+                    tracing::warn!(%error, "cannot listen for peers; retrying");
                 }
                 self.retry_at = Some(now + TAKEN_RETRY_INTERVAL);
                 self.failure = Some(error.to_string());

@@ -78,7 +78,7 @@ pub(super) fn begin(
         return Some(Event::Disk { ticket, result: Ok(Bytes::new()) });
     };
     let failed = move |error: std::io::Error| DiskError {
-        operation: "note of the size",
+        operation: "the record of the disk size",
         offset: 0,
         bytes: sizes.newest,
         reason: error.to_string(),

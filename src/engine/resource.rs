@@ -655,7 +655,7 @@ impl ResourceLoop {
             let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
             if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
                 volume.reason = match self.opening[index] {
-                    Some(_) => Some("it is being opened, and has not answered yet".to_owned()),
+                    Some(_) => Some("opening the disk has not completed yet".to_owned()),
                     None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
                 };
             }
@@ -710,20 +710,22 @@ impl ResourceLoop {
                 self.reasons.begin(id, volume, Aim::Open);
                 self.answers.insert(id, answer);
             }
-            Err(error) => answer(Err(refuse(ConfigurationRefusal::OutOfMemory, format!("no helper thread: {error}")))),
+            Err(error) => {
+                answer(Err(refuse(ConfigurationRefusal::OutOfMemory, format!("cannot start a helper thread: {error}"))))
+            }
         }
     }
 
     /// What stands in the way of another attach.
     fn has_disk_already(&self, volume: usize) -> Option<&'static str> {
         match self.opening[volume] {
-            Some(id) if self.answers.contains_key(&id) => Some("is being opened for an attach that waits for it"),
-            Some(_) => Some("is still being opened for an attach that was given up"),
+            Some(id) if self.answers.contains_key(&id) => Some("is being opened for a pending attach"),
+            Some(_) => Some("is still being opened for an attach that was cancelled"),
             None if !self.disks.has(volume) => None,
             None => match self.resource.volume_facts(volume).disk {
-                DiskState::Failed => Some("is being let go"),
+                DiskState::Failed => Some("is being detached"),
                 DiskState::Diskless | DiskState::Attaching => Some("is being attached"),
-                _ => Some("attached already"),
+                _ => Some("already attached"),
             },
         }
     }

@@ -66,8 +66,8 @@ pub struct Applied {
 pub enum ApplyError {
     /// See [`Unusable::Refuse`].
     #[error(
-        "no usable activity log, but the disk was in use by a Primary ({corrupt_blocks} damaged blocks): the blocks that \
-         were being written are not known"
+        "the activity log is unusable ({corrupt_blocks} damaged blocks) and the disk was in use by a Primary, so \
+         the blocks that were being written are unknown"
     )]
     NoUsableLog {
         /// Blocks that are no records.

@@ -122,7 +122,7 @@ impl FromStr for Placement {
             "flex-external" => Ok(Self::FlexibleExternal),
             _ => word.parse().map(Self::Indexed).map_err(|_| UnknownWord {
                 word: word.to_owned(),
-                what: "place for metadata",
+                what: "metadata location",
                 known: "internal, flex-external, 0 to 255",
             }),
         }
@@ -191,7 +191,7 @@ pub enum LayoutError {
         bytes: u64,
     },
     /// v08 knows one peer, v09 at most 31.
-    #[error("{format} metadata for {max_peers} peers: allowed are 1 to {maximum}")]
+    #[error("{format} metadata for {max_peers} peers: the allowed range is 1 to {maximum}")]
     Peers {
         /// Which format.
         format: Format,
@@ -201,7 +201,7 @@ pub enum LayoutError {
         maximum: u32,
     },
     /// The activity log is smaller than 32 KiB or larger than 32 MiB.
-    #[error("an activity log of {stripes} stripes of {stripe_blocks} blocks: allowed are 8 to 8192 blocks in all")]
+    #[error("an activity log of {stripes} stripes of {stripe_blocks} blocks: the total must be 8 to 8192 blocks")]
     Striping {
         /// Stripes asked for.
         stripes: u32,
@@ -209,10 +209,10 @@ pub enum LayoutError {
         stripe_blocks: u32,
     },
     /// Slots of a shared device have the default activity log and 4 KiB a bit, always.
-    #[error("indexed metadata has an activity log of 1 stripe of 8 blocks and 4096 bytes a bit, nothing else")]
+    #[error("indexed metadata supports only an activity log of 1 stripe of 8 blocks, and 4096 bytes per bit")]
     IndexedShape,
     /// Not a power of two from 4 KiB to 1 MiB (v08: not 4 KiB).
-    #[error("{bytes_per_bit} bytes a bit: allowed are 4096 and, for v09, the powers of two up to 1048576")]
+    #[error("{bytes_per_bit} bytes per bit: allowed are 4096 and, for v09, the powers of two up to 1048576")]
     BytesPerBit {
         /// What was asked for.
         bytes_per_bit: u32,

@@ -123,21 +123,19 @@ pub enum SuperblockError {
         magic: u32,
     },
     /// Metadata, of a DRBD newer than this program.
-    #[error("metadata of a newer version (magic {magic:#010x}); v08 and v09 can be read here")]
+    #[error("metadata of a newer version (magic {magic:#010x}); only v08 and v09 are supported")]
     NewerVersion {
         /// Its magic.
         magic: u32,
     },
     /// Metadata, of DRBD 0.7 or older.
-    #[error("metadata of an older version (v07 or before, magic {magic:#010x}); v08 and v09 can be read here")]
+    #[error("metadata of an older version (v07 or before, magic {magic:#010x}); only v08 and v09 are supported")]
     OlderVersion {
         /// Its magic.
         magic: u32,
     },
     /// Metadata that every tool reads, and nobody but a kernel works with.
-    #[error(
-        "one bit of the bitmap stands for {bytes_per_bit} bytes; only bitmaps with 4096 bytes a bit are served here"
-    )]
+    #[error("the bitmap has {bytes_per_bit} bytes per bit; only 4096 bytes per bit are supported")]
     CoarseBitmap {
         /// How many bytes of data one bit covers.
         bytes_per_bit: u32,
@@ -461,9 +459,9 @@ mod tests {
         assert_eq!(refusal(|it| it.al_offset_sectors = -72), "v09 al_offset: expected -64, found -72");
         assert_eq!(refusal(|it| it.bm_offset_sectors = -72), "v09 bm_offset: expected -80, found -72");
         assert_eq!(refusal(|it| it.md_size_sectors = 80), "v09 md_size_sect: expected 88, found 80");
-        assert_eq!(refusal(|it| it.max_peers = 32), "v09 metadata for 32 peers: allowed are 1 to 31");
+        assert_eq!(refusal(|it| it.max_peers = 32), "v09 metadata for 32 peers: the allowed range is 1 to 31");
         assert!(refusal(|it| it.striping.stripes = 0).contains("0 stripes of 8 blocks"));
-        assert!(refusal(|it| it.bytes_per_bit = 512).contains("512 bytes a bit"));
+        assert!(refusal(|it| it.bytes_per_bit = 512).contains("512 bytes per bit"));
         let agreed = refusal(|it| it.effective_size_sectors = 130_985);
         assert_eq!(agreed, "v09 effective_size: expected 0 to 130984, found 130985");
         let index = refusal(|it| it.peers[7].bitmap_index = Some(3));

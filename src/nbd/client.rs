@@ -58,10 +58,10 @@ pub enum ClientError {
     #[error("the server sent {0}")]
     Malformed(#[from] DecodeError),
     /// It cannot do what we need.
-    #[error("the server does not speak fixed newstyle")]
+    #[error("the server does not support fixed newstyle negotiation")]
     NotFixedNewstyle,
     /// It answers something else.
-    #[error("the server answered option {actual} where {expected} was asked")]
+    #[error("the server replied to option {actual} instead of {expected}")]
     WrongOption {
         /// What was asked.
         expected: OptionKind,
@@ -86,13 +86,13 @@ pub enum ClientError {
     #[error("the server sent a reply of {0} bytes")]
     BadLength(u32),
     /// No request of that name is in flight.
-    #[error("the server answered cookie {0:#x}, which is not in flight")]
+    #[error("the server replied to cookie {0:#x}, which is not in flight")]
     UnknownCookie(u64),
     /// Data for a place that was not read, or for nothing read at all.
-    #[error("the server answered cookie {0:#x} with data it did not ask for")]
+    #[error("the server replied to cookie {0:#x} with data that was not requested")]
     UnwantedData(u64),
     /// A read ended with parts missing.
-    #[error("the server answered cookie {0:#x} with less than was read")]
+    #[error("the server replied to cookie {0:#x} with less data than requested")]
     MissingData(u64),
     /// A chunk we cannot make sense of.
     #[error("the server sent a chunk {0}")]

@@ -29,20 +29,20 @@ const CLIENT_FLAGS_BYTES: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// More than [`STRING_BYTES_MAX`] bytes.
-    #[error("a name has {STRING_BYTES_MAX} bytes at most, not {0}")]
+    #[error("a name has at most {STRING_BYTES_MAX} bytes, not {0}")]
     TooLong(usize),
     /// Contains a zero byte.
-    #[error("a name has no NUL in it")]
+    #[error("a name must not contain NUL")]
     Nul,
     /// Is not text.
-    #[error("a name is UTF-8")]
+    #[error("a name must be UTF-8")]
     NotUtf8,
 }
 
 /// Why the data of an option make no sense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum OptionError {
-    #[error("the lengths inside the option do not add up to its own")]
+    #[error("the lengths inside the option do not match the option's length")]
     Lengths,
     #[error(transparent)]
     Name(#[from] NameError),
@@ -185,7 +185,7 @@ impl Negotiation {
             return Step::Starved;
         }
         self.expect = Expect::Header;
-        let message = format!("an option has {} bytes at most here", limits.option_bytes_max);
+        let message = format!("an option has at most {} bytes", limits.option_bytes_max);
         refuse(kind, OptionReplyKind::ERR_TOO_BIG, &message, out)
     }
 
@@ -201,7 +201,7 @@ impl Negotiation {
             OptionKind::ABORT => on_abort(out),
             OptionKind::EXPORT_NAME if self.tls == Tls::Required => Step::Closed(CloseReason::TlsRequired),
             _ if self.tls == Tls::Required => {
-                refuse(kind, OptionReplyKind::ERR_TLS_REQD, "TLS is required here; connect by nbds://", out)
+                refuse(kind, OptionReplyKind::ERR_TLS_REQD, "TLS is required; connect with nbds://", out)
             }
             OptionKind::EXPORT_NAME => self.on_export_name(&data, catalogue, out),
             OptionKind::LIST => on_list(&data, catalogue, out),
@@ -211,7 +211,7 @@ impl Negotiation {
             OptionKind::LIST_META_CONTEXT | OptionKind::SET_META_CONTEXT => {
                 self.on_contexts(kind, data, catalogue, out)
             }
-            _ => refuse(kind, OptionReplyKind::ERR_UNSUP, "this server does not know the option", out),
+            _ => refuse(kind, OptionReplyKind::ERR_UNSUP, "this server does not support the option", out),
         }
     }
 
@@ -219,8 +219,8 @@ impl Negotiation {
         let kind = OptionKind::STARTTLS;
         match self.tls {
             Tls::Off => refuse(kind, OptionReplyKind::ERR_POLICY, "TLS needs TCP and --nbd-tls-certificates", out),
-            Tls::Started => refuse(kind, OptionReplyKind::ERR_INVALID, "TLS has begun already", out),
-            _ if !data.is_empty() => refuse(kind, OptionReplyKind::ERR_INVALID, "the option has no data", out),
+            Tls::Started => refuse(kind, OptionReplyKind::ERR_INVALID, "TLS is already active", out),
+            _ if !data.is_empty() => refuse(kind, OptionReplyKind::ERR_INVALID, "the option takes no data", out),
             _ if behind.len() > 0 => Step::Closed(CloseReason::PlainTextBehindStartTls),
             Tls::Optional | Tls::Required => {
                 (self.tls, self.headers, self.chosen) = (Tls::Started, Headers::Simple, None);
@@ -311,10 +311,10 @@ impl Negotiation {
 
     fn on_headers(&mut self, kind: OptionKind, headers: Headers, data: &[u8], out: &mut Vec<Output>) -> Step {
         if !data.is_empty() {
-            return refuse(kind, OptionReplyKind::ERR_INVALID, "the option has no data", out);
+            return refuse(kind, OptionReplyKind::ERR_INVALID, "the option takes no data", out);
         }
         if headers < self.headers {
-            return refuse(kind, OptionReplyKind::ERR_EXT_HEADER_REQD, "64-bit headers were agreed on", out);
+            return refuse(kind, OptionReplyKind::ERR_EXT_HEADER_REQD, "extended headers were already negotiated", out);
         }
         self.headers = headers;
         acknowledge(kind, BytesMut::new(), out)
@@ -330,7 +330,7 @@ impl Negotiation {
     ) -> Step {
         let chooses = kind == OptionKind::SET_META_CONTEXT;
         if chooses && self.headers == Headers::Simple {
-            return refuse(kind, OptionReplyKind::ERR_INVALID, "ask for structured replies first", out);
+            return refuse(kind, OptionReplyKind::ERR_INVALID, "negotiate structured replies first", out);
         }
         let (name, queries) = match parse_context_request(&mut data) {
             Ok(request) => request,
@@ -390,7 +390,7 @@ fn on_abort(out: &mut Vec<Output>) -> Step {
 fn on_list(data: &[u8], catalogue: &dyn Catalogue, out: &mut Vec<Output>) -> Step {
     let kind = OptionKind::LIST;
     if !data.is_empty() {
-        return refuse(kind, OptionReplyKind::ERR_INVALID, "the option has no data", out);
+        return refuse(kind, OptionReplyKind::ERR_INVALID, "the option takes no data", out);
     }
     let mut answer = BytesMut::new();
     for export in catalogue.exports() {
@@ -411,7 +411,7 @@ fn acknowledge(kind: OptionKind, mut answer: BytesMut, out: &mut Vec<Output>) ->
 
 fn refuse_unknown(kind: OptionKind, name: &str, out: &mut Vec<Output>) -> Step {
     let message = if name.is_empty() {
-        "there is no default export here; ask for one by name".to_owned()
+        "there is no default export; request one by name".to_owned()
     } else {
         format!("there is no export \"{name}\" here")
     };

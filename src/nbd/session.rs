@@ -93,7 +93,7 @@ pub enum CloseReason {
     #[error("the client disconnected")]
     Disconnected,
     /// `ABORT`.
-    #[error("the client gave up negotiating")]
+    #[error("the client aborted the negotiation")]
     Aborted,
     /// Flags that were not offered.
     #[error("the client answered the greeting with flags {0}")]
@@ -116,19 +116,19 @@ pub enum CloseReason {
         limit: u32,
     },
     /// It would not understand the reply.
-    #[error("the client sent option {0} without offering to read replies to options")]
+    #[error("the client sent option {0} without negotiating fixed newstyle")]
     NotFixedNewstyle(OptionKind),
     /// Bytes behind `STARTTLS`, which anybody on the way could have put there.
-    #[error("the client sent plain text behind STARTTLS")]
+    #[error("the client sent plain text after STARTTLS")]
     PlainTextBehindStartTls,
     /// `EXPORT_NAME` in plain text.
-    #[error("the client asked for an export without TLS, which is required here")]
+    #[error("the client requested an export without TLS, which is required")]
     TlsRequired,
     /// `EXPORT_NAME` of something that is no name.
-    #[error("the client asked for an export by a bad name: {0}")]
+    #[error("the client requested an export with an invalid name: {0}")]
     BadName(#[from] NameError),
     /// `EXPORT_NAME` of an export there is not.
-    #[error("the client asked for export \"{0}\", which is not here")]
+    #[error("the client requested export \"{0}\", which does not exist")]
     UnknownExport(String),
     /// `EXPORT_NAME` of an export that cannot be opened now.
     #[error("export \"{name}\" is refused: {refusal}")]

@@ -155,10 +155,10 @@ fn check_no_extent(request: &RequestHeader) -> Result<(), Refused> {
 fn check_extent(request: &RequestHeader, export: &Export, bytes_max: u64) -> Result<(), Refused> {
     let RequestHeader { command, offset, bytes, .. } = *request;
     if bytes == 0 {
-        return refuse(NbdErrno::EINVAL, format!("{command} of nothing"));
+        return refuse(NbdErrno::EINVAL, format!("{command} of 0 bytes"));
     }
     if bytes > bytes_max {
-        return refuse(NbdErrno::EINVAL, format!("{command} of {bytes} bytes; {bytes_max} is the most"));
+        return refuse(NbdErrno::EINVAL, format!("{command} of {bytes} bytes; the maximum is {bytes_max}"));
     }
     if offset.checked_add(bytes).is_none_or(|end| end > export.bytes) {
         let grows = matches!(command, CommandNumber::WRITE | CommandNumber::WRITE_ZEROES);
@@ -198,7 +198,7 @@ fn block_status(request: &RequestHeader, contexts: Vec<Context>) -> CommandKind 
 }
 
 fn unknown_command(request: &RequestHeader) -> Refused {
-    Refused { errno: NbdErrno::EINVAL, message: format!("{}: no such command here", request.command) }
+    Refused { errno: NbdErrno::EINVAL, message: format!("{}: unsupported command", request.command) }
 }
 
 fn refuse<T>(errno: NbdErrno, message: String) -> Result<T, Refused> {

@@ -39,7 +39,7 @@ pub const EXPORT_NAME_PADDING_BYTES: usize = 124;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// Fewer bytes than the header has.
-    #[error("a header of {expected} bytes was cut short at {actual}")]
+    #[error("a header of {expected} bytes was truncated at {actual}")]
     Short {
         /// Size of the header.
         expected: usize,
@@ -47,7 +47,7 @@ pub enum DecodeError {
         actual: usize,
     },
     /// The bytes do not begin with the magic.
-    #[error("magic {actual:#x} where {expected:#x} belongs")]
+    #[error("magic {actual:#x} instead of {expected:#x}")]
     Magic {
         /// The magic of this header.
         expected: u64,

@@ -230,7 +230,7 @@ pub enum RequestError {
     #[error("the disk failed")]
     Disk,
     /// The volume has become smaller since the request was made.
-    #[error("the volume ends before that")]
+    #[error("the request is beyond the end of the volume")]
     BeyondEnd,
     /// The resource is going down.
     #[error("the resource is shutting down")]

@@ -93,7 +93,7 @@ impl Resource {
             return Ok(());
         };
         if !matches!(link.phase, Phase::Up) || self.is_shaking_hands(peer) {
-            let sentence = "the nodes are comparing what they have; try again";
+            let sentence = "a handshake is in progress; try again";
             return Err(Refusal::state(StateRefusal::InTransientState, sentence));
         }
         let states = || (0..self.volumes.len()).map(|volume| self.view(volume, peer).conn);
@@ -161,7 +161,7 @@ impl Resource {
         let pause = self.peers[peer].settings.connect_interval;
         let name = self.peers[peer].settings.name.clone();
         let sentence =
-            format!("connection to {name}: options were changed and may follow there, so it is looked for again");
+            format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
         self.log(LogLevel::Info, sentence);
         self.start_connecting(peer, pause);
     }

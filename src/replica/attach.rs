@@ -90,7 +90,7 @@ impl Resource {
         if self.volumes[volume].disk_state != DiskState::Diskless || self.volumes[volume].attach.is_some() {
             let refusal = Refusal::configuration(
                 ConfigurationRefusal::AlreadyAttached,
-                format!("volume {} has a disk already", self.volumes[volume].settings.number),
+                format!("volume {} already has a disk", self.volumes[volume].settings.number),
             );
             self.answer(command, Err(refusal));
             return;
@@ -501,8 +501,8 @@ impl Resource {
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let sentence = match state.exposed.same_as(own) {
             true if self.is_known_stale(volume) => "the peer's disk has newer data than this disk".to_owned(),
-            true => "this disk may lack writes that were answered, and that only the peer has".to_owned(),
-            false => format!("this disk has generation {own}, applications saw {}", state.exposed),
+            true => "this disk may lack acknowledged writes that only the peer has".to_owned(),
+            false => format!("this disk has generation {own}, but applications saw {}", state.exposed),
         };
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
         Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
@@ -529,12 +529,12 @@ impl Resource {
         let agreed = superblock.effective_size_sectors;
         let wanted = self.volumes[volume].settings.size_sectors;
         if wanted > most {
-            let sentence = format!("`size` asks for {wanted} sectors, the disk has room for {most}");
+            let sentence = format!("`size` asks for {wanted} sectors, but the disk has room for {most}");
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
         }
         let consistent = superblock.flags.contains(DeviceFlags::CONSISTENT);
         if consistent && agreed > most {
-            let sentence = format!("the replicated device had {agreed} sectors, the disk has room for {most}");
+            let sentence = format!("the replicated device had {agreed} sectors, but the disk has room for {most}");
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
         }
         let size = if agreed == 0 { most } else { agreed.min(most) };
@@ -572,7 +572,7 @@ impl Resource {
                 return self.settle_size(volume, false);
             }
             // Only the peer's disk is smaller, and nothing is on it that would count.
-            let sentence = format!("this disk holds a device of {own} sectors, the peer has room for {sectors}");
+            let sentence = format!("this disk holds a device of {own} sectors, but the peer has room for {sectors}");
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
         }
         state.device_sectors = sectors;
@@ -770,9 +770,9 @@ fn choose(found: Vec<(u64, Judged)>, facts: DeviceFacts) -> Result<(u64, Judged)
         && let Some(other) = others.first()
     {
         let sentence = format!(
-            "there is metadata where the disk ended when it had {first} bytes, as it was left here, and at its end now, \
-             after {other}: somebody else has moved it, or another disk's is there (check-resize --forget takes the one at \
-             the end)"
+            "found metadata both at the disk's previous end ({first} bytes) and at its current end ({other}): \
+             another tool moved it, or one belongs to another disk (check-resize --forget uses the one at the \
+             current end)"
         );
         return Err(Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence));
     }
@@ -785,6 +785,6 @@ fn fits(sectors: u64, most: u64) -> Result<(), Refusal> {
     if sectors <= most {
         return Ok(());
     }
-    let sentence = format!("the replicated device has {sectors} sectors, the disk has room for {most}");
+    let sentence = format!("the replicated device has {sectors} sectors, but the disk has room for {most}");
     Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence))
 }

@@ -164,10 +164,14 @@ impl Resource {
                 // It was on its way when our disk went.
                 return;
             }
-            return self.lose_connection(peer, ConnectionState::ProtocolError, "a bitmap that nobody waits for");
+            return self.lose_connection(peer, ConnectionState::ProtocolError, "unexpected bitmap packet");
         };
         let (Some(receiver), Some(disk)) = (exchange.receiver.as_mut(), self.volumes[volume].disk.as_mut()) else {
-            return self.lose_connection(peer, ConnectionState::ProtocolError, "a bitmap after its end");
+            return self.lose_connection(
+                peer,
+                ConnectionState::ProtocolError,
+                "bitmap data after the end of the bitmap",
+            );
         };
         let mut merge = match their_bits.as_mut() {
             Some(bitmap) => Merge { bitmap, slot: 0 },

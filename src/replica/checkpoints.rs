@@ -225,7 +225,7 @@ impl Resource {
         let oldest = whole.keys().next().copied().filter(|_| whole.len() > CHECKPOINTS_MAX);
         self.say_of_checkpoint(volume, id, 0, Says::Has);
         if let Some(oldest) = oldest {
-            self.log(LogLevel::Warn, format!("checkpoint {oldest} is forgotten: {CHECKPOINTS_MAX} are kept"));
+            self.log(LogLevel::Warn, format!("deleted checkpoint {oldest}: only {CHECKPOINTS_MAX} are kept"));
             self.forget_checkpoint(oldest);
         }
     }
@@ -317,7 +317,7 @@ impl Resource {
             return self.lose_connection(
                 peer,
                 ConnectionState::ProtocolError,
-                "it asks for pages that it does not read",
+                "the peer requests checkpoint pages faster than it reads them",
             );
         }
         if from == 0 && self.checkpoints(volume).contains_key(&id) {

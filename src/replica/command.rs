@@ -149,7 +149,7 @@ impl Resource {
         if idle.is_empty() {
             return Err(Refusal::configuration(
                 ConfigurationRefusal::AlreadyConnected,
-                format!("{} is connected, or looking for its peer, already", self.settings.name),
+                format!("{} is already connected or connecting", self.settings.name),
             ));
         }
         for peer in idle {
@@ -231,12 +231,12 @@ impl Resource {
             return self.answer(id, Err(refusal));
         }
         if !force && (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
-            let sentence = "the nodes are comparing what they have; try again";
+            let sentence = "a handshake is in progress; try again";
             return self.answer(id, Err(Refusal::state(StateRefusal::InTransientState, sentence)));
         }
         self.commands.detaching.push((volume, id));
         if force {
-            return self.abandon_operations(volume, "the disk is given up by force");
+            return self.abandon_operations(volume, "the disk was detached by force");
         }
         for peer in 0..self.peers.len() {
             let view = self.view(volume, peer);
@@ -244,7 +244,7 @@ impl Resource {
             let judged = super::state::transition(view, wanted, self.rules(volume), Origin::Wish);
             if let Err(code) = judged {
                 self.commands.forget_detach(id);
-                let sentence = format!("{}: this is the only good copy that is in use", code.text());
+                let sentence = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
                 let refusal = Refusal::state(code, sentence).next(format!("secondary {}", self.settings.name));
                 return self.answer(id, Err(refusal));
             }
@@ -284,7 +284,7 @@ impl Resource {
         if self.remove_snapshot(volume) {
             return Ok(());
         }
-        let sentence = format!("nothing is kept of volume {}", self.volumes[volume].settings.number);
+        let sentence = format!("volume {} has no undo snapshot", self.volumes[volume].settings.number);
         Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence))
     }
 
@@ -298,7 +298,7 @@ impl Resource {
             let next = if stand_alone {
                 format!("connect {name}")
             } else {
-                format!("up {name}    (on {other}; this node looks for it already)")
+                format!("up {name}    (on {other}; this node is already trying to connect)")
             };
             let refusal = Refusal::from(StateRefusal::NeedConnection).next(next);
             return self.answer(id, Err(refusal));
@@ -402,8 +402,8 @@ impl Resource {
 
     fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
         if !suspended && self.awaits_manager() {
-            let sentence = "a copy that counts is lost, and could be promoted without what is answered now: I/O goes on by itself \
-                            when a majority of the cluster has heard of that";
+            let sentence = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
+                 once a majority of the cluster has recorded the loss";
             let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
             return Err(Refusal { next: Some("quorum status".into()), ..refusal });
         }
@@ -411,7 +411,7 @@ impl Resource {
             (0..self.peers.len()).for_each(|peer| self.end_silent_handshake(peer));
             if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
                 // A new generation would be due, and generations are being compared.
-                let sentence = "the nodes are comparing what they have; try again";
+                let sentence = "a handshake is in progress; try again";
                 return Err(Refusal::state(StateRefusal::InTransientState, sentence));
             }
         }

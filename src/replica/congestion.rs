@@ -58,7 +58,7 @@ impl Resource {
             OnCongestion::Block => {}
             OnCongestion::PullAhead => self.pull_ahead(volume, peer),
             OnCongestion::Disconnect => {
-                let sentence = "the link cannot keep up with what is written (on-congestion disconnect)";
+                let sentence = "the link cannot keep up with the writes (on-congestion disconnect)";
                 self.stand_alone(peer, sentence);
             }
         }

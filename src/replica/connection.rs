@@ -148,7 +148,7 @@ impl Resource {
         if matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             let state = &mut self.peers[peer];
             let before = match (&state.turned_away, &state.last_loss) {
-                (Some(why), _) => format!(" (last caller: {why})"),
+                (Some(why), _) => format!(" (last incoming connection: {why})"),
                 (None, Some(why)) => format!(" (the last connection ended: {why})"),
                 (None, None) => String::new(),
             };
@@ -254,7 +254,7 @@ impl Resource {
                 return self.lose_connection(
                     peer,
                     ConnectionState::ProtocolError,
-                    "it asks, and does not read the answers",
+                    "the peer sends requests but does not read the replies",
                 );
             }
             let reader = if stream == Stream::Data { &mut link.data_reader } else { &mut link.meta_reader };

@@ -86,7 +86,7 @@ impl Resource {
             return self.answer(id, Err(refusal));
         }
         if let Some(before) = self.commands.resolving.replace(id) {
-            let refusal = Refusal::state(StateRefusal::InTransientState, "another command has taken its place");
+            let refusal = Refusal::state(StateRefusal::InTransientState, "another command replaced it");
             self.answer(before, Err(refusal));
         }
     }
@@ -102,7 +102,7 @@ impl Resource {
         let is_connected =
             |peer: usize| volumes.clone().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if (0..self.peers.len()).any(is_connected) {
-            let sentence = format!("{} is connected: there is no split brain to be solved", self.settings.name);
+            let sentence = format!("{} is connected: there is no split brain to resolve", self.settings.name);
             let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, sentence);
             return Err(refusal.next(format!("status {}", self.settings.name)));
         }
@@ -134,7 +134,7 @@ impl Resource {
         let result = if (0..self.peers.len()).all(agrees) {
             Ok(())
         } else if let Some(alone) = self.peers.iter().find(|peer| matches!(peer.connection, Connection::Off)) {
-            let reason = alone.reason.clone().unwrap_or_else(|| "the connection was given up".into());
+            let reason = alone.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
             let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
             Err(refusal.next(format!("split-brain show {}", self.settings.name)))
         } else {
@@ -153,7 +153,7 @@ impl Resource {
         self.forget_decision();
         for peer in 0..self.peers.len() {
             if self.peers[peer].link().is_some_and(|link| link.awaits_verdict) {
-                self.stand_alone_and_listen(peer, "the peer has not answered what was decided about the split brain");
+                self.stand_alone_and_listen(peer, "the peer did not reply to the split-brain resolution");
             }
         }
     }
@@ -182,18 +182,19 @@ impl Resource {
         let name = self.peers[peer].settings.name.clone();
         match word {
             Word::Heard => {
-                let sentence = format!("{name} does its part, and connects by itself");
+                let sentence = format!("{name} has applied the resolution and will reconnect");
                 self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
             }
             Word::Undecided => {
-                self.log(LogLevel::Debug, format!("connection to {name}: it is StandAlone since a split brain"));
+                self.log(LogLevel::Debug, format!("connection to {name}: it is StandAlone after a split brain"));
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.peer_protocol = Some(theirs.clone());
                 }
                 self.end_link(peer, ConnectionState::NetworkFailure);
                 let resource = &self.settings.name;
                 let reason = format!(
-                    "{name} is StandAlone since a split brain; shimai split-brain resolve --keep NODE {resource} solves it"
+                    "{name} is StandAlone after a split brain; resolve it with shimai split-brain resolve --keep \
+                     NODE {resource}"
                 );
                 self.peers[peer].reason = Some(reason);
                 if self.going_down {
@@ -203,13 +204,13 @@ impl Resource {
                 }
             }
             Word::InUse => {
-                let sentence = format!("{name} is Primary and in use: it does not give its data up");
+                let sentence = format!("{name} is Primary and in use, so its data cannot be discarded");
                 self.stand_alone_and_listen(peer, &sentence);
             }
             Word::Decided => {
                 let both_keep = self.peers[peer].decided == Some(Decided::KeepOurs) && !theirs.discard_my_data;
                 if both_keep {
-                    let sentence = "the operators of both nodes have decided for their own data; decide on one of them";
+                    let sentence = "the operators of both nodes chose to keep their own data; choose one node";
                     self.stand_alone_and_listen(peer, sentence);
                 }
                 return both_keep;
@@ -233,7 +234,7 @@ impl Resource {
 
     /// The handshake has found a split brain, and we are told to lose: the next one will find us ready to.
     pub(super) fn give_up_and_meet_again(&mut self, peer: usize) {
-        let sentence = "its operator has decided for its data: ours is given up";
+        let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
         self.give_up_own(peer);
     }
@@ -338,7 +339,7 @@ impl Resource {
             (Phase::Features, Packet::ConnectionFeatures(theirs)) => {
                 let agreed = self.own_features(peer).agree(&theirs);
                 let Some((version, features)) = agreed.ok().filter(|(_, both)| both.contains(Features::WORDS)) else {
-                    return self.send_away(peer, "it does not know how to speak of a split brain");
+                    return self.send_away(peer, "the peer does not support split-brain resolution messages");
                 };
                 let secret = self.peers[peer].digests.authentication.is_some();
                 let challenge = self.random.challenge();
@@ -368,7 +369,7 @@ impl Resource {
                 }
             }
             (Phase::Protocol, Packet::Protocol(theirs)) => self.hear_word(peer, &theirs),
-            _ => self.send_away(peer, "it says something else than was expected"),
+            _ => self.send_away(peer, "the peer sent an unexpected packet"),
         }
     }
 
@@ -387,7 +388,7 @@ impl Resource {
         match answer {
             Word::Heard => {
                 let kept = if theirs.discard_my_data { "our" } else { "its" };
-                self.log(LogLevel::Warn, format!("the operator of {name} has decided for {kept} data"));
+                self.log(LogLevel::Warn, format!("the operator of {name} chose to keep {kept} data"));
                 self.peers[peer].reason = None;
                 self.peers[peer].discard_my_data = false;
                 self.peers[peer].without_undo = false;
@@ -398,16 +399,19 @@ impl Resource {
             }
             Word::InUse => {
                 let sentence =
-                    format!("the operator of {name} has decided for its data; this node is in use and keeps its own");
+                    format!("the operator of {name} chose to keep its data, but this node is in use and keeps its own");
                 self.log(LogLevel::Warn, sentence);
             }
-            _ => self.log(LogLevel::Debug, format!("{name} has come without a decision about the split brain")),
+            _ => self.log(LogLevel::Debug, format!("{name} connected without a split-brain resolution")),
         }
     }
 
     fn send_away(&mut self, peer: usize, reason: &str) {
         let name = self.peers[peer].settings.name.clone();
-        self.log(LogLevel::Debug, format!("{name} came while this node is StandAlone, and was sent away: {reason}"));
+        self.log(
+            LogLevel::Debug,
+            format!("{name} connected while this node is StandAlone, and was rejected: {reason}"),
+        );
         self.dismiss(peer, Closing::AtOnce);
     }
 
@@ -445,7 +449,7 @@ impl Resource {
 
     pub(super) fn on_audience_timer(&mut self, peer: usize) {
         if self.audience_deadline(peer).is_some_and(|ends| ends <= self.now) {
-            self.send_away(peer, "it took too long");
+            self.send_away(peer, "it timed out");
         }
     }
 }

@@ -106,7 +106,7 @@ impl Resource {
     pub(super) fn on_state(&mut self, volume: usize, peer: usize, word: StateWord) {
         let tuple = self.peer_tuple(volume, peer);
         let Some(mut theirs) = understand(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
-            let reason = format!("a state word that no state has: {:#010x}", word.0);
+            let reason = format!("invalid state word: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
         if self.peers[peer].volumes[volume].sync_added
@@ -117,7 +117,7 @@ impl Resource {
             return self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
-                "its role has changed while a volume grows",
+                "the peer's role changed while a volume was growing",
             );
         }
         if theirs.conn == ConnectionState::StartingSyncS && self.view(volume, peer).conn == ConnectionState::Connected {
@@ -282,7 +282,9 @@ impl Resource {
     fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
         if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
             // It must stay whole as long as it counts.
-            return Err(NoWay::AgainstRecord("its disk is back, and is compared when the cluster knows of its loss"));
+            return Err(NoWay::AgainstRecord(
+                "the peer's disk is back, and will be compared once the cluster has recorded its loss",
+            ));
         }
         let mut own = self.own_tuple(volume, peer).expect("asked only with a disk");
         // Both must judge by the same numbers: applications may have written since ours was told.
@@ -352,7 +354,7 @@ impl Resource {
             return Err(NoWay::Refused(reason));
         }
         if dry_run {
-            self.log(LogLevel::Info, format!("volume {number}: dry run: nothing of this is done"));
+            self.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
             return Err(NoWay::Refused(RefuseReason::DryRun));
         }
         if decision.demote_first {
@@ -380,7 +382,11 @@ impl Resource {
     /// it ends; the next one finds a Secondary. There another policy counts, that for one Primary less, which need not come to
     /// the same: so we say by ourselves that our data is given up, as an operator would. A promotion takes that back.
     fn demote_and_meet_again(&mut self, peer: usize) {
-        self.lose_connection(peer, ConnectionState::NetworkFailure, "demoted first, since a policy gives its data up");
+        self.lose_connection(
+            peer,
+            ConnectionState::NetworkFailure,
+            "demoting first, because a policy discards this node's data",
+        );
         if self.role == Role::Primary {
             self.give_up_own(peer);
         }
@@ -502,8 +508,7 @@ impl Resource {
         }
         let is_compared = theirs.disk >= DiskState::Negotiating;
         if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
-            let sentence =
-                "the disk that is being attached is old, and the one that it was to be compared with is gone";
+            let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
             self.volumes[volume].dropped_because = Some(sentence.to_owned());
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
@@ -566,7 +571,7 @@ impl Resource {
         let changed = self.change(volume, peer, new, origin);
         self.volumes[volume].openers = openers;
         if let Err(refusal) = changed {
-            return self.refuse_as_we_are(peer, &format!("{refusal}: the two nodes' states do not go together"));
+            return self.refuse_as_we_are(peer, &format!("{refusal}: the states of the two nodes conflict"));
         }
         if old.conn < C::Connected {
             self.peers[peer].reason = None;

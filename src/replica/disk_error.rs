@@ -247,7 +247,7 @@ impl Resource {
         }
         for peer in unconfirmed {
             self.peers[peer].receive.withhold_acks(false);
-            self.part_to_rejoin(peer, "the disk failed with the peer's writes on it");
+            self.part_to_rejoin(peer, "the disk failed with writes from the peer in flight");
         }
         self.release_if_drained(volume);
     }

@@ -44,10 +44,10 @@ impl Resource {
             if self.pending.iter().any(|(_, it)| is_late(it)) {
                 let number = self.volumes[volume].settings.number;
                 let sentence =
-                    format!("volume {number}: the disk has not answered for {} s (disk-timeout)", limit.as_secs_f32());
+                    format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
                 self.volumes[volume].dropped_because = Some(sentence.clone());
                 self.log(LogLevel::Error, sentence);
-                self.abandon_operations(volume, "it has not answered in time");
+                self.abandon_operations(volume, "the disk timed out");
             }
         }
     }

@@ -70,7 +70,7 @@ impl Resource {
     /// A fact: it has happened.
     pub(super) fn change_fact(&mut self, volume: usize, peer: usize, new: View) {
         if let Err(refusal) = self.change(volume, peer, new, Origin::Fact) {
-            self.log(LogLevel::Debug, format!("ignored a state that cannot be: {refusal}"));
+            self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
         }
     }
 
@@ -204,7 +204,7 @@ impl Resource {
         }
         self.rejoin = None;
         if std::mem::take(&mut self.suspended_no_data) {
-            self.log(LogLevel::Info, "data can be reached again: I/O goes on");
+            self.log(LogLevel::Info, "UpToDate data is reachable again: I/O resumes");
             (0..self.volumes.len()).for_each(|volume| self.release_frozen(volume));
         }
     }
@@ -284,7 +284,7 @@ impl Resource {
             match new {
                 Ok(new) if new != old => self.commit(volume, peer, old, new),
                 Ok(_) => {}
-                Err(refusal) => self.log(LogLevel::Debug, format!("ignored a state that cannot be: {refusal}")),
+                Err(refusal) => self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}")),
             }
         }
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);

@@ -109,7 +109,7 @@ impl Resource {
         if !self.door.is_frozen() {
             self.door.freeze(true);
             let name = self.peers[peer].settings.name.clone();
-            self.log(LogLevel::Warn, format!("I/O is suspended until it is known that {name} is not in use"));
+            self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
         }
     }
 
@@ -135,13 +135,13 @@ impl Resource {
         }
         if self.volumes.iter().all(|volume| volume.disk_state < DiskState::Consistent) {
             self.log(LogLevel::Warn, "Not fencing peer, I'm not even Consistent myself.");
-            return self.thaw("there is nothing here that could be continued");
+            return self.thaw("this node has no usable data to continue with");
         }
         self.peers[peer].fence = self.run_handler(Handler::FencePeer, None, Some(peer));
         if self.peers[peer].fence.is_none() {
             let name = self.peers[peer].settings.name.clone();
-            self.log(LogLevel::Error, format!("{name} cannot be fenced: no handler fence-peer is configured"));
-            self.peers[peer].fence_words = Some("no handler fence-peer is configured".into());
+            self.log(LogLevel::Error, format!("{name} cannot be fenced: no fence-peer handler is configured"));
+            self.peers[peer].fence_words = Some("no fence-peer handler is configured".into());
         }
     }
 
@@ -152,7 +152,7 @@ impl Resource {
         self.stirred = true;
         let is_good = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
         let ended = exit_words(exit);
-        self.peers[peer].fence_words = Some(format!("the handler fence-peer {ended}"));
+        self.peers[peer].fence_words = Some(format!("the fence-peer handler {ended}"));
         let Some((verdict, words)) = judge(exit, is_good) else {
             return self.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
         };
@@ -173,7 +173,7 @@ impl Resource {
             self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
-                "its copy does not count any more, and can be resynced",
+                "the peer's copy has left the in-sync set, and can be resynced",
             );
         }
         if self.peers[peer].link().is_none() {
@@ -197,7 +197,7 @@ impl Resource {
                 let number = self.volumes[volume].settings.number;
                 self.log(
                     LogLevel::Warn,
-                    format!("volume {number}: what was found out about the peer cannot be followed: {refusal}"),
+                    format!("volume {number}: cannot apply the result of fencing the peer: {refusal}"),
                 );
             }
         }
@@ -218,7 +218,7 @@ impl Resource {
             return;
         }
         if self.door.is_managed() {
-            return self.thaw("every copy that counts has what is answered");
+            return self.thaw("every in-sync copy has all acknowledged writes");
         }
         let pairs = || (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |volume| (volume, peer)));
         if pairs().all(|(volume, peer)| self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_away(peer)) {
@@ -270,7 +270,7 @@ impl Resource {
                 self.peers[peer].volumes[volume].generation_due &= has_written;
             }
         }
-        self.thaw("this node steps down");
+        self.thaw("this node is being demoted");
     }
 
     /// A resync has ended on its source: a peer that was fenced needs it no longer, if all is good on both nodes.

@@ -259,7 +259,7 @@ impl Resource {
     pub(super) fn on_naming_timer(&mut self, volume: usize) {
         if self.volumes[volume].unnamed_until.is_some_and(|until| until <= self.now) {
             let number = self.volumes[volume].settings.number;
-            self.log(LogLevel::Warn, format!("volume {number}: the peer does not begin a generation for its disk"));
+            self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
             self.stop_waiting_for_name(volume);
         }
     }

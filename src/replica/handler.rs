@@ -74,7 +74,7 @@ impl Handler {
 
 /// In words for a log line.
 pub(super) fn exit_words(exit: Option<u8>) -> String {
-    exit.map_or_else(|| "did not end by itself".to_owned(), |code| format!("returned {code}"))
+    exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
 }
 
 impl Resource {

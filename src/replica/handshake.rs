@@ -84,7 +84,7 @@ impl Resource {
                 self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
             }
             (Phase::Protocol, Packet::AuthChallenge(_)) => {
-                self.refuse_terms(peer, "the peer wants authentication; cram-hmac-alg is not set here");
+                self.refuse_terms(peer, "the peer requires authentication, but cram-hmac-alg is not set on this node");
             }
             (_, other) => {
                 let reason = format!("unexpected {} during the handshake", name(&other));
@@ -107,7 +107,7 @@ impl Resource {
         link.meta_reader.agree(version, features);
         if version < 100 && self.volumes.len() > 1 {
             let reason =
-                format!("version {version} of the protocol knows one volume, this resource has {}", self.volumes.len());
+                format!("protocol version {version} supports one volume, but this resource has {}", self.volumes.len());
             return self.refuse_caller(peer, &reason);
         }
         let link = self.peers[peer].link_mut().expect("still there");
@@ -258,7 +258,11 @@ impl Resource {
     pub(super) fn on_sizes(&mut self, volume: usize, peer: usize, theirs: Sizes) {
         if self.is_unknown_to_peer(volume, peer) {
             // Role and disk were free to change since we told them.
-            return self.lose_connection(peer, ConnectionState::NetworkFailure, "it speaks of a volume late");
+            return self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "the peer announced a volume after the handshake",
+            );
         }
         let ours = request_bytes_max(self.version(peer));
         let most = theirs.max_bio_size.clamp(4096, ours);

@@ -25,15 +25,18 @@ use crate::wire::packet::Packet;
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Why nobody syncs, if the two ways to know who has the data do not agree.
-const AGAINST_RECORD: &str = "by their generations the peer has the newer data, by the cluster's record only this node has all that was \
-                              acknowledged; `shimai primary --force` there keeps the peer's, `shimai invalidate` there this node's";
+const AGAINST_RECORD: &str = "the generations show newer data on the peer, but the cluster records that only this node has all acknowledged \
+     writes; run `shimai primary --force` on the peer to keep its data, or `shimai invalidate` on the peer to keep \
+     this node's";
 
 /// The same on the other node.
-const AGAINST_OUR_RECORD: &str = "by their generations this node has the newer data, by the cluster's record only the peer has all that was \
-                                  acknowledged; `shimai primary --force` here keeps this node's, `shimai invalidate` here the peer's";
+const AGAINST_OUR_RECORD: &str = "the generations show newer data on this node, but the cluster records that only the peer has all acknowledged \
+     writes; run `shimai primary --force` here to keep this node's data, or `shimai invalidate` here to keep the \
+     peer's";
 
 /// Why nobody syncs yet.
-const BEFORE_GRANT: &str = "both copies count, and are made equal when the cluster has promoted one of them";
+const BEFORE_GRANT: &str =
+    "both copies are in the in-sync set, and will be resynced after the cluster has promoted one of them";
 
 /// What the listener knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,15 +117,23 @@ impl fmt::Display for Objection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Silent => f.write_str(
-                "the peer does not say which grant it has: its manager is off, or something on the way has removed the offer; \
-                 a kernel with DRBD has to be declared, by `shimai resource update VOLUME peer-kind=kernel`",
+                "the peer did not send its grant: its manager is off, or the offer was removed in transit; declare \
+                 a kernel DRBD peer with `shimai resource update VOLUME peer-kind=kernel`",
             ),
             Self::Stranger { expected, found } => write!(f, "this is {found:?}, not {expected:?}"),
             Self::Charter { own, found } => {
-                write!(f, "the peer belongs to another cluster, or to voters that were left behind: charter {found}, ours is {own}")
+                write!(
+                    f,
+                    "the peer belongs to another cluster or an outdated membership: its membership epoch is \
+                     {found}, and this node's is {own}"
+                )
             }
-            Self::OldStart { latest, found } => write!(f, "the daemon there has started again: {latest} is known, not {found}"),
-            Self::Epoch { epoch, floor } => write!(f, "grant {epoch} is over: nothing before {floor} is accepted"),
+            Self::OldStart { latest, found } => {
+                write!(f, "the peer's daemon has restarted: its known incarnation is {latest}, not {found}")
+            }
+            Self::Epoch { epoch, floor } => {
+                write!(f, "grant {epoch} has expired: grants before {floor} are not accepted")
+            }
         }
     }
 }

@@ -128,7 +128,7 @@ impl Resource {
         let now = self.now;
         let link = self.peers[peer].link().expect("the caller has seen it");
         if self.handshake_deadline(peer, link).is_some_and(|at| at <= now) {
-            return self.lose_connection(peer, ConnectionState::Timeout, "the handshake took too long");
+            return self.lose_connection(peer, ConnectionState::Timeout, "the handshake timed out");
         }
         if self.knock_out(peer).is_some_and(|at| at <= now) {
             let settings = &self.peers[peer].settings;

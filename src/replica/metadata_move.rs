@@ -96,8 +96,7 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
     let too_small = |sentence| Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
     if old.placement == Placement::Internal && facts.data_bytes < disk.facts.data_bytes {
         return Err(too_small(format!(
-            "the disk has become smaller ({} bytes, it had {}), and the end of it is where its metadata was: make it as \
-             large as it was",
+            "the disk has become smaller ({} bytes, it had {}), which cut off its metadata: grow it back",
             facts.data_bytes, disk.facts.data_bytes
         )));
     }
@@ -115,7 +114,7 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
         return match layout.usable_sectors < disk.superblock.effective_size_sectors {
             true => Err(Refusal::configuration(
                 ConfigurationRefusal::MetaDiskTooSmall,
-                format!("the metadata's device has room for the bitmap of {} sectors only", layout.usable_sectors),
+                format!("the metadata device has room for the bitmap of only {} sectors", layout.usable_sectors),
             )),
             false => Ok(Place::Stays(layout)),
         };
@@ -126,8 +125,8 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
         return Err(Refusal::configuration(
             ConfigurationRefusal::InvalidRequest,
             format!(
-                "the disk has grown by too little: its new metadata would overlap the old one, and a crash while it is \
-                 moved could lose both; let it grow by {} KiB more",
+                "the disk has grown by too little: the new metadata would overlap the old, and a crash during the \
+                 move could lose both; grow it by {} KiB more",
                 least.div_ceil(1024)
             ),
         ));
@@ -232,7 +231,7 @@ impl Resource {
                 Step::RememberBoth => self.move_failed(volume, &error),
                 // The next attach tries again.
                 Step::RememberNew => {
-                    self.log(LogLevel::Warn, format!("where the metadata is cannot be remembered: {error}"));
+                    self.log(LogLevel::Warn, format!("cannot record the location of the metadata: {error}"));
                     self.end_move(volume);
                 }
                 _ => self.on_metadata(volume, Err(error), |_, _| {}),
@@ -347,7 +346,7 @@ impl Resource {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.moving = None;
         self.stirred = true;
-        let sentence = format!("the metadata stays where it was: its new place cannot be remembered: {error}");
+        let sentence = format!("the metadata was not moved, because its new location cannot be recorded: {error}");
         self.place_is_refused(volume, Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, sentence));
     }
 }

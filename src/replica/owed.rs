@@ -57,7 +57,10 @@ impl Resource {
             return self.give_up_owed(volume);
         }
         let owed = std::mem::take(&mut self.volumes[volume].owed);
-        self.log(LogLevel::Info, format!("{} answered writes that were not confirmed are sent again", owed.len()));
+        self.log(
+            LogLevel::Info,
+            format!("retransmitting {} acknowledged writes that the peer had not confirmed", owed.len()),
+        );
         self.send_in_order(peer, owed);
         self.release_frozen(volume);
     }
@@ -120,6 +123,6 @@ impl Resource {
         state.is_missing_writes = true;
         state.flushes.iter_mut().for_each(|(_, flush)| flush.fail());
         let number = state.settings.number;
-        self.log(LogLevel::Error, format!("volume {number}: a write that was answered may be lost"));
+        self.log(LogLevel::Error, format!("volume {number}: an acknowledged write may be lost"));
     }
 }

@@ -128,7 +128,8 @@ impl Resource {
         }
         let view = self.view(volume, peer);
         if view.role == Role::Primary && view.peer != Role::Primary {
-            let reason = format!("{} writes although it is not Primary, and we are", self.peers[peer].settings.name);
+            let reason =
+                format!("{} sent a write although it is not Primary and this node is", self.peers[peer].settings.name);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         let at = &mut self.peers[peer].volumes[volume];
@@ -292,7 +293,7 @@ impl Resource {
             return;
         }
         let obstacle = match self.peer_writes[write].void {
-            true => Some("the disk does not follow its sender"),
+            true => Some("the disk does not accept writes from this peer"),
             false => (!self.volumes[volume].has_disk()).then_some("no disk"),
         };
         if let Some(reason) = obstacle {

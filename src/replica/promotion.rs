@@ -89,8 +89,8 @@ impl Resource {
         if self.role == Role::Primary {
             if force && !(0..self.volumes.len()).all(|volume| self.reaches_data(volume)) {
                 let name = &self.settings.name;
-                let sentence =
-                    "this node is Primary and reaches no good data; a disk is not declared good under its applications";
+                let sentence = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
+                     applications use the volume";
                 let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, sentence);
                 return self
                     .answer(id, Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))));
@@ -98,7 +98,8 @@ impl Resource {
             return self.answer(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
-            let refusal = Refusal::state(StateRefusal::InTransientState, "another role change is under way; try again");
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
             return self.answer(id, Err(refusal));
         }
         // One that has failed for the disk of one volume may have left the superblock of another on its way.
@@ -250,26 +251,28 @@ impl Resource {
                     // Forced here, what was acknowledged and is only on the peer's disk would be given up.
                     let sentence = format!("{sentence}, where the disk that is not attached may hold newer data");
                     let next = format!(
-                        "attach {resource}/{number}    (on {name}; that disk is lost for good: shimai primary --force \
-                         {resource})"
+                        "attach {resource}/{number}    (on {name}; if that disk is permanently lost: shimai \
+                         primary --force {resource})"
                     );
                     return Refusal::state(code, sentence).next(next);
                 } else if is_connected {
                     format!("primary --force {resource}")
                 } else if view.conn == ConnectionState::StandAlone {
-                    format!("connect {resource}    (there is no other copy: shimai primary --force {resource})")
+                    format!("connect {resource}    (if there is no other copy: shimai primary --force {resource})")
                 } else {
                     format!(
-                        "up {resource}    (on {name}; this node looks for it already; there is no other copy: shimai \
-                         primary --force {resource})"
+                        "up {resource}    (on {name}; this node is already trying to connect; if there is no other \
+                         copy: shimai primary --force {resource})"
                     )
                 };
                 Refusal::state(code, sentence).next(next)
             }
             StateRefusal::PrimaryNop => {
-                let found = towards.fence_words.as_deref().unwrap_or("nothing is known of it");
-                Refusal::state(code, format!("{}: {found}", code.text()))
-                    .next(format!("up {resource}    (on {name}; it is not in use: shimai primary --force {resource})"))
+                let found = towards.fence_words.as_deref().unwrap_or("its state is unknown");
+                Refusal::state(code, format!("{}: {found}", code.text())).next(format!(
+                    "up {resource}    (on {name}; if it is certainly not in use: shimai primary --force \
+                         {resource})"
+                ))
             }
             code => Refusal::state(code, code.text()).next(format!("why {resource}")),
         }
@@ -312,8 +315,8 @@ impl Resource {
         if self.role == Role::Primary || !self.commands.promotion.as_ref().is_some_and(is_early) {
             return;
         }
-        self.log(LogLevel::Info, "the promotion is given up: nobody waits for it any more");
-        self.fail_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was given up"));
+        self.log(LogLevel::Info, "the promotion was cancelled, because its caller stopped waiting");
+        self.fail_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was cancelled"));
     }
 
     /// A promotion has not come true: peers that have agreed to it hear that.
@@ -389,7 +392,8 @@ impl Resource {
             |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
         let forced: Vec<usize> = (0..self.volumes.len()).filter(is_forced).collect();
         if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
-            let sentence = "the peer's disk has come meanwhile, and this one is being synced from it; try again";
+            let sentence =
+                "the peer's disk was attached in the meantime, and this disk is being resynced from it; try again";
             return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
         }
         if forced.is_empty() {
@@ -524,7 +528,8 @@ impl Resource {
             return self.answer(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
-            let refusal = Refusal::state(StateRefusal::InTransientState, "another role change is under way; try again");
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
             return self.answer(id, Err(refusal));
         }
         if let Some(refusal) = self.refuse_while_open().filter(|_| self.commands.leaving_clients != Some(id)) {

@@ -285,7 +285,7 @@ impl Resource {
 
     pub(super) fn on_data_reply(&mut self, volume: usize, peer: usize, reply: ReadReply) {
         let Some((read, piece)) = self.remote_piece(peer, reply.block_id, reply.sector) else {
-            let reason = format!("an answer to a read of {} that was not asked", reply.sector);
+            let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
         let range = self.reads[read].pieces[piece].0;

@@ -386,7 +386,7 @@ impl Resource {
         let view = self.view(volume, peer);
         if view.replicates() && self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
             // It was cut before this peer was there, or before it was known how little it takes.
-            let reason = format!("a write of {} bytes that began before is more than this peer takes", range.bytes());
+            let reason = format!("a pending write of {} bytes exceeds the limit of this peer", range.bytes());
             self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
         let view = self.view(volume, peer);

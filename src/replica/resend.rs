@@ -104,7 +104,10 @@ impl Resource {
     fn resend(&mut self, peer: usize) {
         let Some(Kept { mut writes, .. }) = self.peers[peer].kept.take() else { return };
         let name = self.peers[peer].settings.name.clone();
-        self.log(LogLevel::Info, format!("{name} is back in time: {} unconfirmed writes are sent again", writes.len()));
+        self.log(
+            LogLevel::Info,
+            format!("{name} reconnected in time: retransmitting {} unconfirmed writes", writes.len()),
+        );
         if mutant(129) {
             self.on_epoch_confirmed(peer, std::mem::take(&mut writes));
         }

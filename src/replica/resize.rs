@@ -130,7 +130,7 @@ impl Resource {
         let (name, number) = (&self.settings.name, state.settings.number);
         let transient = |sentence: &str| Err(Refusal::state(StateRefusal::InTransientState, sentence));
         if state.resize.is_some() || state.size_change.is_some() {
-            return transient("another resize is under way; try again");
+            return transient("another resize is in progress; try again");
         }
         if state.attach.is_some() || (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
             return transient("the disk is being attached, or compared with the peer's; try again");
@@ -140,7 +140,7 @@ impl Resource {
             return Err(refusal.next(format!("attach {name}/{number}")));
         }
         if wanted.sectors.is_some_and(|_| wanted.limit() == 0) {
-            let sentence = format!("a size of {} sectors is too small: 8 at least", wanted.sectors.unwrap_or(0));
+            let sentence = format!("a size of {} sectors is too small: the minimum is 8", wanted.sectors.unwrap_or(0));
             return Err(Refusal::configuration(C::InvalidRequest, sentence));
         }
         for peer in 0..self.peers.len() {
@@ -152,7 +152,7 @@ impl Resource {
                 );
             }
             if self.is_secondary_counted_alone(peer) && !wanted.assume_clean {
-                return transient("only the Secondary's copy counts, and would be resynced; try again when both count");
+                return transient("only the Secondary's copy is in sync; try again when both copies are");
             }
             if view.role == Role::Secondary && view.peer == Role::Secondary {
                 let sentence = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
@@ -218,8 +218,7 @@ impl Resource {
             && disk.layout.placement != crate::metadata::layout::Placement::Internal;
         if limit > room && is_short_of_bitmap || limit == 0 && is_short_of_bitmap && room <= state.device_sectors {
             let sentence = format!(
-                "the bitmap of volume {number} is on a device of its own, which has room for that of {room} sectors; \
-                 the disk has {}",
+                "the external metadata of volume {number} has room for the bitmap of {room} sectors; the disk has {}",
                 disk.facts.data_bytes / SECTOR_BYTES
             );
             return Err(Refusal::configuration(C::MetaDiskTooSmall, sentence));
@@ -241,8 +240,8 @@ impl Resource {
             }
             if view.conn < ConnectionState::Connected && grows && !wanted.assume_peer_has_space {
                 let sentence = format!(
-                    "{name} is not connected, so nobody knows whether it has room for {sectors} sectors (then \
-                     --assume-peer-has-space)"
+                    "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
+                     has, use --assume-peer-has-space)"
                 );
                 return Err(
                     Refusal::configuration(C::InvalidRequest, sentence).next(format!("connect {}", self.settings.name))
@@ -282,7 +281,7 @@ impl Resource {
                 peers.join(", ")
             );
             let refusal = Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
-            Err(refusal.next(format!("resize {}    (after its disk there has grown)", self.settings.name)))
+            Err(refusal.next(format!("resize {}    (after growing the peer's disk)", self.settings.name)))
         };
         self.answer_resize(volume, result);
     }
@@ -318,10 +317,17 @@ impl Resource {
                 }
                 let sentence = match asked {
                     _ if limit_before.is_some() => {
-                        "the connection was lost meanwhile; the volume may keep its size: try again when it is back"
+                        "the connection was lost during the resize; the volume may keep its size, so try again \
+                         after it reconnects"
                     }
-                    0 => "the connection was lost meanwhile; both nodes agree on the size when it is back",
-                    _ => "the connection was lost meanwhile; give the same size on both nodes, then connect them",
+                    0 => {
+                        "the connection was lost during the resize; the nodes will agree on the size when they \
+                         reconnect"
+                    }
+                    _ => {
+                        "the connection was lost during the resize; set the same size on both nodes, then connect \
+                         them"
+                    }
                 };
                 self.answer_resize(volume, Err(Refusal::state(StateRefusal::NeedConnection, sentence)));
             }
@@ -337,7 +343,7 @@ impl Resource {
 
     fn needs_peer_disk(&self, volume: usize, peer: usize) -> Refusal {
         let (name, number) = (&self.peers[peer].settings.name, self.volumes[volume].settings.number);
-        let sentence = format!("{name} has no disk for volume {number}, so nobody knows how large it may be");
+        let sentence = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
         Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
             .next(format!("attach {}/{number}    (on {name})", self.settings.name))
     }
@@ -478,19 +484,19 @@ impl Resource {
         }
         if sectors != device && self.peers.iter().any(|peer| peer.volumes[volume].exchange.is_some()) {
             // No node takes another size then; a bitmap that changes its length in the middle means nothing.
-            let reason = format!("another size ({device} -> {sectors} sectors) while bitmaps are exchanged");
+            let reason = format!("the size changed ({device} -> {sectors} sectors) during the bitmap exchange");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         if sectors > device && self.view(volume, peer).conn.is_syncing() {
             // For the peer the resync is over, and it waits for one of what was added, which nobody would begin.
-            let reason = format!("another size ({device} -> {sectors} sectors) while a resync runs");
+            let reason = format!("the size changed ({device} -> {sectors} sectors) during a resync");
             return self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
         self.set_size(volume, sectors, flags & Sizes::NO_RESYNC == 0);
         if sectors > device {
             self.plan_sync_of_added(volume, peer, flags);
         } else if sectors < device && self.view(volume, peer).conn > ConnectionState::Connected {
-            let reason = format!("another size ({device} -> {sectors} sectors) while blocks are copied or compared");
+            let reason = format!("the size changed ({device} -> {sectors} sectors) during a resync or verify");
             self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
     }
@@ -519,7 +525,7 @@ impl Resource {
         }
         let number = self.volumes[volume].settings.number;
         if flags & Sizes::NO_RESYNC != 0 {
-            let sentence = format!("volume {number}: what was added is not resynced (--assume-clean)");
+            let sentence = format!("volume {number}: the added space is not resynced (--assume-clean)");
             return self.log(LogLevel::Info, sentence);
         }
         let resolve = self.peers[peer].link().is_some_and(|link| link.resolve);
@@ -621,7 +627,7 @@ impl Resource {
     /// We have become Primary. A peer that hears of that before it grows takes us for the source of what is added.
     pub(super) fn stop_waiting_for_added(&mut self, peer: usize) {
         if self.waits_for_added(peer) {
-            self.part_to_rejoin(peer, "our role has changed while a volume grows");
+            self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
         }
     }
 

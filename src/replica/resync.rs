@@ -253,7 +253,7 @@ impl Resource {
         if !self.judge_end_of_source(volume, peer) && self.is_answered(peer, ping) {
             // The target stopped early: what is left stays out of sync.
             let left = self.bits_left(volume, peer);
-            let reason = format!("the target says it is done with {left} blocks left");
+            let reason = format!("the resync target reported completion with {left} blocks left");
             self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
     }

@@ -58,7 +58,7 @@ impl Resource {
                 // It was on its way when our disk went.
                 return;
             }
-            let reason = format!("a resync begins in state {conn}");
+            let reason = format!("unexpected start of a resync in state {conn}");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
@@ -411,7 +411,7 @@ impl Resource {
             // Of a resync that was given up: its late answers are harmless.
             return;
         }
-        let reason = format!("{what} for sector {sector} that was not asked for");
+        let reason = format!("{what} for sector {sector} that was not requested");
         self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
     }
 

@@ -337,7 +337,9 @@ impl Resource {
         let volume_number = self.volumes[volume].settings.number;
         self.log(
             LogLevel::Info,
-            format!("volume {volume_number}: keeping what the resync is going to discard, as snapshot {number}"),
+            format!(
+                "volume {volume_number}: saving the blocks that the resync will overwrite in undo snapshot {number}"
+            ),
         );
         self.store(volume, number, StorePending::Begin { volume, number }, StoreOperation::Begin(facts));
     }
@@ -365,8 +367,8 @@ impl Resource {
         }
         let use_ = if found.is_clean { "closed" } else { "in use" };
         let reason = format!(
-            "the disk has generation {} and says that it is {use_}, which is not how it was left here: somebody else has \
-             had it",
+            "the disk has generation {} and is marked as {use_}, which differs from how this node left it: another \
+             system has used it",
             GenerationId(found.generation)
         );
         self.give_up_snapshot(volume, &reason);
@@ -418,7 +420,7 @@ impl Resource {
         };
         if !self.volumes[volume].has_disk() || !is_awaited {
             let number = self.volumes[volume].settings.number;
-            self.log(LogLevel::Info, format!("volume {number}: nothing was discarded, nothing has to be kept"));
+            self.log(LogLevel::Info, format!("volume {number}: nothing was discarded, so no undo snapshot is needed"));
             self.drop_unfinished_snapshot(volume);
             return self.pump_copies(volume);
         }
@@ -567,14 +569,17 @@ impl Resource {
         if let Some(old) = snapshots.live.replace(live) {
             debug_assert!(old.held.is_empty() || online.is_some(), "no write is under way while a snapshot is made");
             self.resubmit_held(volume, old.held.into_iter().map(|held| (held.ticket, held.operation)));
-            let sentence = format!("snapshot {} is over: a younger one takes its place", old.number);
+            let sentence = format!("snapshot {} was replaced by a newer one", old.number);
             self.log(LogLevel::Warn, sentence);
             // Should it be found again, the younger one is, too.
             self.remove_store(volume, old.number);
         }
         self.resubmit_held(volume, held);
         let volume_number = self.volumes[volume].settings.number;
-        self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} is whole, {kib} KiB were copied"));
+        self.log(
+            LogLevel::Info,
+            format!("volume {volume_number}: snapshot {number} is complete, {kib} KiB were copied"),
+        );
         self.continue_after_snapshot(volume, peer, online);
     }
 
@@ -608,9 +613,9 @@ impl Resource {
         }
         let (name, number) = (&self.settings.name, self.volumes[volume].settings.number);
         let sentence = format!(
-            "volume {number}: the writes of this node that the resync would discard cannot be kept: {reason}. Nothing was \
-             discarded. Make room in the state directory and connect again, or give them up for good: shimai connect \
-             --discard-my-data --no-undo {name}"
+            "volume {number}: cannot save the writes of this node that the resync would discard: {reason}. Nothing \
+             was discarded. Free space in the state directory and connect again, or discard them permanently: \
+             shimai connect --discard-my-data --no-undo {name}"
         );
         self.log(LogLevel::Error, sentence.clone());
         self.stand_alone(peer, &sentence);
@@ -623,7 +628,8 @@ impl Resource {
             format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
         } else {
             format!(
-                "volume {number}: what the resync of the invalidated disk discards is not kept, and cannot be had back: {reason}"
+                "volume {number}: the data that the resync of the invalidated disk overwrites is not saved, and \
+                 cannot be recovered: {reason}"
             )
         };
         self.log(LogLevel::Warn, sentence);
@@ -660,7 +666,8 @@ impl Resource {
         let Some(live) = self.volumes[volume].snapshots.live.as_ref() else { return };
         let number = self.volumes[volume].settings.number;
         let sentence = format!(
-            "volume {number}: snapshot {} is given up, what this node lost in the split brain cannot be had back: {reason}",
+            "volume {number}: snapshot {} was abandoned, so the writes that this node lost in the split brain \
+             cannot be recovered: {reason}",
             live.number
         );
         self.log(LogLevel::Error, sentence);
@@ -689,7 +696,7 @@ impl Resource {
     pub(super) fn on_snapshot_expired(&mut self, volume: usize, number: u64) {
         if self.volumes[volume].snapshots.live(number).is_some() {
             let volume_number = self.volumes[volume].settings.number;
-            self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} has come to its age and goes"));
+            self.log(LogLevel::Info, format!("volume {volume_number}: snapshot {number} has expired and is deleted"));
             self.remove_snapshot(volume);
         }
     }

@@ -256,7 +256,7 @@ impl Resource {
                 self.fail_disk(volume);
             }
             Err(error) => {
-                self.on_store_error(volume, number, &format!("what is to be kept cannot be read: {error}"));
+                self.on_store_error(volume, number, &format!("cannot read the blocks to save: {error}"));
             }
         }
     }

@@ -73,7 +73,7 @@ impl Resource {
     fn ask_peer(&mut self, volume: usize, peer: usize, change: StateChange, agreement: Agreement) {
         if self.peers[peer].request.is_some() || self.peers[peer].request_overtaken {
             let refusal =
-                Refusal::state(StateRefusal::InTransientState, "another change is being agreed on; try again");
+                Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
             return self.on_refused(agreement, refusal);
         }
         let whole = matches!(agreement, Agreement::Disconnect(..)) && self.version(peer) >= 100;
@@ -186,7 +186,11 @@ impl Resource {
             }
             Agreement::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
                 // It would take the name of that one for the name of this one. A handshake finds its data given up.
-                self.lose_connection(peer, ConnectionState::NetworkFailure, "another resync has begun meanwhile");
+                self.lose_connection(
+                    peer,
+                    ConnectionState::NetworkFailure,
+                    "another resync has started in the meantime",
+                );
                 self.answer(id, Ok(()));
             }
             Agreement::InvalidateRemote(id) => {
@@ -202,7 +206,7 @@ impl Resource {
                 let begun = self.begin_verify(volume, peer, part);
                 if begun == Err(StateRefusal::ResyncRunning) {
                     // It waits for blocks to compare, and nothing on the wire takes a verify back.
-                    self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has begun meanwhile");
+                    self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has started in the meantime");
                 }
                 self.answer(id, begun.map_err(Refusal::from));
             }
@@ -245,7 +249,7 @@ impl Resource {
                 self.answer(id, Ok(()));
             }
             Agreement::Invalidate(id) | Agreement::InvalidateRemote(id) | Agreement::Verify(id, _) => {
-                let refusal = Refusal::state(StateRefusal::NeedConnection, "the connection was lost meanwhile");
+                let refusal = Refusal::state(StateRefusal::NeedConnection, "the connection was lost in the meantime");
                 self.answer(id, Err(refusal));
             }
         }
@@ -316,7 +320,7 @@ impl Resource {
                 1
             }
             Err(refusal) => {
-                self.log(LogLevel::Info, format!("refused a change the peer asked for: {refusal}"));
+                self.log(LogLevel::Info, format!("refused a state change that the peer requested: {refusal}"));
                 refusal.number()
             }
         }
@@ -403,9 +407,9 @@ impl Resource {
             if let Some(link) = self.peers[peer].link_mut() {
                 link.outdated = true;
             }
-            self.lose_connection(peer, ConnectionState::TearDown, "the peer has left and outdated itself");
+            self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and outdated itself");
         } else if outdates(change.mask.pdsk(), change.value.pdsk()) {
-            self.lose_connection(peer, ConnectionState::TearDown, "the peer has left and goes on alone");
+            self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and continues alone");
             self.outdate_us();
         } else {
             self.note_leaving(peer);

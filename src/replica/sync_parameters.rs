@@ -74,7 +74,7 @@ impl Resource {
                 return self.refuse_terms(peer, &reason);
             }
             if !self.take_over_digest(peer, option, theirs) {
-                let reason = format!("the peer uses {option} \"{theirs}\" from now on, which is not known here");
+                let reason = format!("the peer switched to {option} \"{theirs}\", which this node does not support");
                 return self.stand_alone(peer, &reason);
             }
         }
@@ -132,7 +132,10 @@ impl Resource {
             "resync-rate {}, c-plan-ahead {}, c-delay-target {}, c-fill-target {}s, c-max-rate {}",
             told.rate_kib, told.plan_ahead, told.delay_target, told.fill_target, told.max_rate_kib
         );
-        self.log(LogLevel::Info, format!("volume {number}, peer {name}: the peer's resync pace counts: {pace}"));
+        self.log(
+            LogLevel::Info,
+            format!("volume {number}, peer {name}: using the peer's resync rate settings: {pace}"),
+        );
     }
 }
 

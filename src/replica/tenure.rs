@@ -116,7 +116,7 @@ impl Resource {
         }
         // A peer that is there already would keep the old one, and not be the one that counts later. Connecting tells it.
         for peer in 0..self.peers.len() {
-            self.lose_connection(peer, ConnectionState::NetworkFailure, "the data goes on in a new generation");
+            self.lose_connection(peer, ConnectionState::NetworkFailure, "a new data generation was started");
         }
     }
 
@@ -216,7 +216,10 @@ impl Resource {
             self.door.freeze(true);
             self.own_loss_told = true;
             self.actions.push(Action::TellLoss(LostCopy::Own));
-            self.log(LogLevel::Warn, "I/O is suspended until the manager knows that this node's disk does not count");
+            self.log(
+                LogLevel::Warn,
+                "I/O is suspended until the manager has removed this node's disk from the in-sync set",
+            );
         }
     }
 
@@ -350,7 +353,11 @@ impl Resource {
     pub(super) fn part(&mut self, id: CommandId, keeps_secondary: bool) {
         let is_kept = |peer: &usize| keeps_secondary && self.peers[*peer].role == Role::Secondary;
         for peer in (0..self.peers.len()).filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
-            self.lose_connection(peer, ConnectionState::NetworkFailure, "this node follows the one that served before");
+            self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "this node takes over from the previous Primary",
+            );
         }
         self.commands.parting.push(id);
     }

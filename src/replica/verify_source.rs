@@ -54,7 +54,8 @@ impl Resource {
             return self.answer(id, Err(refusal));
         }
         if part.stop.is_some() && !self.may_stop_early(peer) {
-            let sentence = format!("{}: it expects a verify to go on to the end", StateRefusal::NotSupported.text());
+            let sentence =
+                format!("{}: the peer does not support a stop sector for verify", StateRefusal::NotSupported.text());
             return self.answer(id, Err(Refusal::state(StateRefusal::NotSupported, sentence)));
         }
         if moves_the_end {
@@ -77,7 +78,7 @@ impl Resource {
                 "the configuration has no verify-alg in net; both nodes need the same one".into(),
                 Some(format!("adjust {name}    (after adding it, on both nodes)")),
             ),
-            StateRefusal::NoVerifyAlg => (format!("\"{}\" is none that is known here", settings.verify_alg), None),
+            StateRefusal::NoVerifyAlg => (format!("\"{}\" is not a supported algorithm", settings.verify_alg), None),
             StateRefusal::ResyncRunning => (format!("volume {number} is {}", view.conn), None),
             _ => (
                 format!("volume {number} is {} here and {} on {other}", view.disk, view.pdsk),
@@ -202,7 +203,7 @@ impl Resource {
         // Of a verify that was given up: late answers are harmless.
         let open = self.verify_source(volume, peer)?.open.get(&sector.block().0).copied();
         let Some(key) = open.filter(|key| self.asked_range(*key) == Some(range)) else {
-            let reason = format!("an answer about {range}, which was not to be verified");
+            let reason = format!("unexpected verify reply for {range}");
             self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
             return None;
         };

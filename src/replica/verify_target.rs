@@ -67,12 +67,12 @@ impl Resource {
             BlockId::IN_SYNC => Verdict::Same,
             BlockId::OUT_OF_SYNC => Verdict::Differs,
             other => {
-                let reason = format!("a verdict {:#x} that there is not", other.to_u64());
+                let reason = format!("invalid verify result {:#x}", other.to_u64());
                 return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
             }
         };
         if range.end().0 > self.volumes[volume].device_sectors || ack.bytes > REQUEST_BYTES_MAX {
-            let reason = format!("a verdict on {range}, beyond the device or above 1 MiB");
+            let reason = format!("a verify result for {range}, beyond the device or above 1 MiB");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         if self.verify_target(volume, peer).is_none() {

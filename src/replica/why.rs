@@ -63,7 +63,7 @@ fn reach(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> String {
             noted(format!("wait-connect {name}"), notes)
         }
         Some(peer) if peer.connection != ConnectionState::StandAlone => {
-            let place = format!("on {}; this node looks for it already", peer.name);
+            let place = format!("on {}; this node is already trying to connect", peer.name);
             noted(format!("up {name}"), &[&[place.as_str()], notes].concat())
         }
         _ => noted(format!("connect {name}"), notes),
@@ -76,14 +76,14 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
     let mut found = Vec::new();
     if status.suspended.user {
         found.push(explanation(
-            "requests of applications are held: an operator suspended them",
+            "application I/O is suspended: an operator suspended it",
             "suspend-io holds reads and writes until resume-io",
             format!("shimai resume-io {name}"),
         ));
     }
     if status.suspended.no_data {
         found.push(explanation(
-            "requests of applications are held: neither this disk nor the peer's can be used",
+            "application I/O is suspended: neither this disk nor the peer's can be used",
             "on-no-data-accessible suspend-io: requests wait for data instead of failing; only the disk that was in use last \
              has it",
             data_back(status),
@@ -91,20 +91,23 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
     }
     if status.suspended.fencing && status.is_granted {
         found.push(explanation(
-            "requests of applications are held: a copy is lost, and the cluster still counts it",
-            "what is answered is on every copy that counts, and it takes a quorum to strike one off",
+            "application I/O is suspended: a copy is lost, and the cluster still lists it as in sync",
+            "an acknowledged write must be on every in-sync copy, and removing a copy from that set needs quorum",
             "shimai quorum explain".to_owned(),
         ));
     } else if status.suspended.fencing {
         let other = status.peers.first().map_or("the peer", |peer| &peer.name);
         found.push(explanation(
-            format!("requests of applications are held: it is not known whether {other} is in use"),
-            "fencing resource-and-stonith: they wait until the handler fence-peer says that the peer is not in use, or the \
-             peer is back",
-            noted(format!("up {name}"), &[
-                &format!("on {other}; this node looks for it already"),
-                &format!("{other} is not in use: shimai resume-io {name}"),
-            ]),
+            format!("application I/O is suspended: it is not known whether {other} is in use"),
+            "fencing resource-and-stonith: I/O waits until the fence-peer handler has fenced the peer, or the peer \
+             is back",
+            noted(
+                format!("up {name}"),
+                &[
+                    &format!("on {other}; this node is already trying to connect"),
+                    &format!("if {other} is certainly not in use: shimai resume-io {name}"),
+                ],
+            ),
         ));
     }
     found
@@ -143,27 +146,28 @@ fn disk(
                 "volume {number} has no disk here: {}",
                 volume.reason.as_deref().unwrap_or("it was not attached since the resource came up")
             ),
-            "without a disk of its own a node reads and writes the peer's; a disk that failed is not taken back unasked, and \
-             one without metadata is not attached",
-            why_causes::remedy_for_attach(name, volume)
-                .unwrap_or_else(|| format!("shimai attach {target}    (a new disk first: shimai create-md {target})")),
+            "a diskless node uses the peer's disk; a failed disk is not reattached automatically, and a disk \
+             without metadata cannot be attached",
+            why_causes::remedy_for_attach(name, volume).unwrap_or_else(|| {
+                format!("shimai attach {target}    (for a new disk, first: shimai create-md {target})")
+            }),
         )),
         DiskState::Attaching => Some(explanation(
             format!("the metadata of volume {number} is being read"),
-            "a disk serves nothing before its metadata has been judged",
+            "a disk is not used before its metadata has been checked",
             None,
         )),
         DiskState::Failed => Some(explanation(
             format!(
-                "the disk of volume {number} failed and is being let go{}; what is in flight on it has to end first",
+                "the disk of volume {number} failed and is being detached{}; its pending I/O must complete first",
                 volume.reason.as_ref().map_or_else(String::new, |reason| format!(" ({reason})"))
             ),
-            "on-io-error detach: a disk that fails is given up, the peer's serves",
-            noted(format!("detach {target} --force"), &["applications do not wait for it from then on"]),
+            "on-io-error detach: a failed disk is detached, and the peer's disk serves the I/O",
+            noted(format!("detach {target} --force"), &["applications then no longer wait for it"]),
         )),
         DiskState::Negotiating => Some(explanation(
             format!("volume {number} is attached and its generations are being compared with the peer's"),
-            "a disk attached while connected is judged by a new handshake",
+            "attaching a disk while connected needs a new handshake",
             None,
         )),
         DiskState::Inconsistent => {
@@ -172,7 +176,7 @@ fn disk(
         }
         DiskState::Outdated => Some(explanation(
             format!("the data of volume {number} is older than the peer's"),
-            "an Outdated disk is never promoted nor read: the newer copy may hold writes that were acknowledged",
+            "an Outdated disk is never promoted or read, because the newer copy may hold acknowledged writes",
             newer_data(name, number, peer),
         )),
         DiskState::Consistent if is_connected && peer.is_some_and(|(_, it)| it.peer_disk <= DiskState::Failed) => {
@@ -184,7 +188,7 @@ fn disk(
             ))
         }
         DiskState::Consistent => Some(explanation(
-            format!("the data of volume {number} is whole, but nobody knows whether the peer has newer data"),
+            format!("the data of volume {number} is consistent, but the peer may have newer data"),
             "after a start without the peer a disk is Consistent; the handshake, or an operator, makes it UpToDate",
             noted(format!("wait-connect {name}"), &[&lost_disk(name)]),
         )),
@@ -223,23 +227,24 @@ fn inconsistent(
         // The resync, running or held, speaks for itself.
         _ if is_resynced => None,
         DiskState::UpToDate => Some(explanation(
-            format!("the data of volume {number} is incomplete, the peer's is good, and no resync runs"),
-            "a resync begins when both ends compare their generations, which they do at each connect",
+            format!("the data of volume {number} is incomplete, the peer's is UpToDate, and no resync is running"),
+            "a resync starts when the nodes compare their generations, which they do at each connect",
             format!("shimai disconnect {name} && shimai connect {name}"),
         )),
         DiskState::Inconsistent => Some(explanation(
-            format!("volume {number} is Inconsistent on both nodes: neither has ever been declared good"),
-            "fresh metadata says nothing about data; somebody has to say which disk counts, once",
+            format!("volume {number} is Inconsistent on both nodes: neither copy has been declared UpToDate"),
+            "new metadata does not show which disk has valid data; an operator must choose one disk, once",
             format!(
-                "shimai primary --force {name}    (this disk counts; two blank disks: shimai new-current-uuid --clear-bitmap \
-                 {name}/{number})"
+                "shimai primary --force {name}    (keeps this disk's data; for two blank disks: shimai \
+                 new-current-uuid --clear-bitmap {name}/{number})"
             ),
         )),
         peer_disk => Some(explanation(
             format!(
-                "the data of volume {number} is a mix of old and new, or was never declared good, and no good copy is in reach"
+                "the data of volume {number} is partly resynced or was never initialized, and no UpToDate copy is \
+                 reachable"
             ),
-            "an Inconsistent disk is neither promoted nor read without the good copy",
+            "an Inconsistent disk is not promoted or read without an UpToDate copy",
             good_copy(name, number, peer.map(|(peer, _)| peer), peer_disk),
         )),
     }
@@ -247,7 +252,7 @@ fn inconsistent(
 
 /// How an Inconsistent disk reaches the good copy.
 fn good_copy(name: &str, number: u16, peer: Option<&PeerStatus>, peer_disk: DiskState) -> String {
-    let lost = format!("there is no other copy: shimai primary --force {name}");
+    let lost = format!("if there is no other copy: shimai primary --force {name}");
     match peer {
         Some(peer) if peer.connection >= ConnectionState::Connected && peer_disk <= DiskState::Failed => {
             noted(format!("attach {name}/{number}"), &[&format!("on {}", peer.name), &lost])
@@ -265,13 +270,17 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
         && let Some((rule, command)) = peer.reason.as_deref().and_then(|reason| disagreement(name, reason))
     {
         // It is tried again for ever, and ends the same way each time.
-        return Some(explanation(format!("{other} answers, and the connection ends{because}"), rule, command));
+        return Some(explanation(
+            format!("{other} is reachable, but the connection is dropped{because}"),
+            rule,
+            command,
+        ));
     }
     match peer.connection {
         ConnectionState::StandAlone => Some(stand_alone(status, peer)),
         ConnectionState::Disconnecting | ConnectionState::TearDown => Some(explanation(
             format!("the connection to {other} is being closed{because}"),
-            "a connection that ends is cleaned up before a new one begins",
+            "a closed connection is cleaned up before the next attempt",
             None,
         )),
         ConnectionState::Unconnected
@@ -280,26 +289,26 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
         | ConnectionState::NetworkFailure
         | ConnectionState::ProtocolError => Some(explanation(
             format!("the connection to {other} was lost ({}){because}", peer.connection),
-            "it is tried again after connect-int",
+            "the node retries after connect-int",
             format!("shimai wait-connect {name}"),
         )),
         ConnectionState::WfConnection => Some(explanation(
             format!("{other} does not answer{because}"),
-            "a node that looks for its peer dials and listens until it comes, or until disconnect; ports and addresses of \
-             both ends must be as configured, and the peer must look too",
-            format!("shimai up {name}    (on {other}; here nothing needs to be done)"),
+            "a node keeps connecting and listening until its peer responds, or until disconnect; both nodes must \
+             be up, with the configured addresses and ports",
+            format!("shimai up {name}    (on {other}; nothing needs to be done on this node)"),
         )),
         ConnectionState::WfReportParams if !unheard(peer).is_empty() => Some(explanation(
             format!(
-                "{other} says nothing of volume {}, and volumes that it knows are connected",
+                "{other} does not report volume {}, although its other volumes are connected",
                 listed(&unheard(peer))
             ),
-            "both nodes must have the same volumes; of one that the peer lacks there is no copy",
+            "both nodes must have the same volumes; a volume that the peer lacks is not replicated",
             format!("shimai adjust {name}    (on {other}, after giving {name} the same volumes there)"),
         )),
         ConnectionState::WfReportParams => Some(explanation(
-            format!("{other} answers; the handshake is under way{because}"),
-            "nothing is replicated before both ends have compared their options and data",
+            format!("{other} is reachable; the handshake is in progress{because}"),
+            "nothing is replicated before the nodes have compared their options and generations",
             format!("shimai wait-connect {name}"),
         )),
         _ => None,
@@ -329,7 +338,7 @@ fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
         None
     } else if has(&["auth", "secret", "hmac", "challenge"]) {
         Some((
-            "both ends prove that they know the same shared-secret, by the same cram-hmac-alg",
+            "both nodes must have the same shared-secret and cram-hmac-alg",
             format!(
                 "shimai adjust {name}    (after making net {{ cram-hmac-alg, shared-secret }} equal on both nodes)"
             ),
@@ -341,7 +350,7 @@ fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
         ))
     } else if has(&["version"]) {
         Some((
-            "both ends must speak one version of the protocol, from 86 to 101",
+            "the nodes need a common protocol version between 86 and 101",
             format!("shimai connect {name}    (after updating the older node)"),
         ))
     } else {
@@ -353,14 +362,15 @@ fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
 fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     let (name, other) = (&status.name, &peer.name);
     let demote = if status.is_granted { "resource restart" } else { "secondary" };
-    let reason = peer.reason.as_deref().unwrap_or("nobody asked for a connection, or it was ended by disconnect");
-    let fact = format!("not connected to {other}, and not looking for it: {reason}");
+    let reason = peer.reason.as_deref().unwrap_or("no connection was requested, or it was closed with disconnect");
+    let fact = format!("not connected to {other}, and not trying to connect: {reason}");
     let lower = reason.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
     if has(&["a policy decides against"]) {
         return explanation(
             fact,
-            "after-sb-… gives up this node's changes, whatever --discard-my-data says, and no data is replaced under applications",
+            "after-sb-… discards this node's changes regardless of --discard-my-data, but data is never replaced \
+             while applications use it",
             format!(
                 "shimai {demote} {name} && shimai connect --discard-my-data {name}    (here; to keep this node's changes \
                  instead, set after-sb-… to disconnect on both first)"
@@ -370,27 +380,31 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     if has(&["split"]) {
         return explanation(
             fact,
-            "both nodes wrote without each other; no automatic rule (after-sb-…) says whose changes to give up",
+            "both nodes wrote while disconnected, and no automatic policy (after-sb-…) chooses whose changes to \
+             discard",
             format!(
-                "shimai connect --discard-my-data {name}    (on the node whose changes are given up, as Secondary; on the \
-                 other: shimai connect {name}; where both run shimai: shimai split-brain resolve --keep NODE {name})"
+                "shimai connect --discard-my-data {name}    (on the node whose changes are discarded, as \
+                 Secondary; on the other: shimai connect {name}; where both run shimai: shimai split-brain resolve \
+                 --keep NODE {name})"
             ),
         );
     }
     if has(&["unrelated"]) {
         return explanation(
             fact,
-            "disks whose generations have nothing in common are never synchronised unasked: one of them may be the wrong disk",
-            format!("shimai create-md --force {name}    (down, on the node whose data is given up; then up)"),
+            "disks with unrelated generations are never resynced automatically, because one of them may be the \
+             wrong disk",
+            format!("shimai create-md --force {name}    (on the node whose data is discarded, after down; then up)"),
         );
     }
     if has(&["but i am inconsistent"]) {
         return explanation(
             fact,
-            "neither disk is whole, and one that is Inconsistent is no source until somebody says that it counts",
+            "both disks are Inconsistent, and an Inconsistent disk cannot be a resync source until an operator \
+             forces it",
             format!(
-                "shimai {demote} {name} && shimai primary --force {name}    (on the node whose data is to count; then on both: \
-                 shimai connect {name})"
+                "shimai {demote} {name} && shimai primary --force {name}    (on the node whose data to keep; then \
+                 on both: shimai connect {name})"
             ),
         );
     }
@@ -399,21 +413,22 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
             fact,
             "two Primaries do not connect without allow-two-primaries",
             format!(
-                "shimai {demote} {name}    (on the node that is not to serve; then on both: shimai connect {name})"
+                "shimai {demote} {name}    (on the node that should not serve; then on both: shimai connect {name})"
             ),
         );
     }
     if has(&["but i am primary", "and feature flags"]) {
         return explanation(
             fact,
-            "the data under a Primary is not replaced, and this comparison cannot be settled while there is one",
+            "a Primary's data is never overwritten, so this resync cannot start while the node is Primary",
             format!("shimai {demote} {name}    (on the Primary; then on both: shimai connect {name})"),
         );
     }
     if has(&["can only connect to data"]) {
         return explanation(
             fact,
-            "a Primary without a disk takes only the generation that its applications know: another may have been written to",
+            "a diskless Primary accepts only the generation that its applications have seen, because another may \
+             contain other writes",
             format!("shimai {demote} {name} && shimai connect {name}"),
         );
     }
@@ -423,11 +438,11 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     if has(&["smaller", "size"]) {
         return explanation(
             fact,
-            "a peer whose disk is smaller than what is in use is refused: the end of the data would have no copy",
+            "a peer whose disk is smaller than the volume is refused, because the end of the data would have no copy",
             format!("shimai connect {name}    (after giving {other} a larger disk)"),
         );
     }
-    explanation(fact, "a StandAlone node stays alone until it is told to connect", format!("shimai connect {name}"))
+    explanation(fact, "a StandAlone node does not connect until it is told to", format!("shimai connect {name}"))
 }
 
 /// Marked blocks are copied from the node that was Primary when the connection ended: it has begun a generation then. Of two
@@ -439,7 +454,7 @@ fn repair(status: &ResourceStatus, peer: &PeerStatus) -> String {
     }
     noted(
         format!("primary {name} && shimai disconnect {name} && shimai connect {name}"),
-        &["on the node whose data is right"],
+        &["on the node whose data is correct"],
     )
 }
 
@@ -459,8 +474,8 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
     let how_far = volume.sync.as_ref().map_or_else(String::new, |sync| format!(", {:.1}% done", sync.done_percent));
     match volume.replication {
         C::StartingSyncS | C::StartingSyncT | C::WfBitMapS | C::WfBitMapT | C::WfSyncUuid => found.push(explanation(
-            format!("a resync of volume {number} {direction} {other} is about to begin ({})", volume.replication),
-            "both ends first agree which blocks differ",
+            format!("a resync of volume {number} {direction} {other} is about to start ({})", volume.replication),
+            "the nodes first exchange their bitmaps",
             None,
         )),
         C::SyncSource | C::SyncTarget => found.push(explanation(
@@ -471,31 +486,32 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
         C::PausedSyncS | C::PausedSyncT => found.push(paused(peer, volume, direction, &target, &how_far)),
         C::VerifyS | C::VerifyT => found.push(explanation(
             format!("volume {number} is compared with {other}{how_far}"),
-            "an online verify reads both disks and marks what differs; it ends early with `verify --stop 0` where it was begun",
+            "an online verify reads both disks and marks the differences; stop it early with `verify --stop 0` on \
+             the node that started it",
             None,
         )),
         C::Ahead => found.push(explanation(
             format!("volume {number} is Ahead of {other}, which lacks {} KiB", volume.out_of_sync_kib),
-            "on-congestion pull-ahead: the link took less than was written, so writes are only marked; when all that was sent is \
-             confirmed a resync follows by itself",
+            "on-congestion pull-ahead: the link is too slow, so writes are only marked in the bitmap; a resync \
+             starts automatically when the link has drained",
             format!("shimai wait-sync {target}"),
         )),
         C::Behind => found.push(explanation(
             format!("volume {number} is Behind {other} and lacks {} KiB or more", volume.out_of_sync_kib),
-            "on-congestion pull-ahead: the Primary writes more than the link takes, and a resync from there follows by itself; until \
-             its end this disk is old",
+            "on-congestion pull-ahead: the Primary writes faster than the link; a resync follows automatically, \
+             and this disk is outdated until it ends",
             format!("shimai wait-sync {target}"),
         )),
         C::Connected if own == DiskState::UpToDate && (DiskState::Inconsistent..=DiskState::Outdated).contains(&volume.peer_disk) => {
             found.push(explanation(
-                format!("the disk of volume {number} on {other} is {}, and no resync runs", volume.peer_disk),
-                "a disk that has failed a write, or a resync, gets nothing more until both ends compare their generations, which they do \
-                 at each connect",
+                format!("the disk of volume {number} on {other} is {}, and no resync is running", volume.peer_disk),
+                "a disk that failed a write or a resync receives nothing more until the nodes compare their \
+                 generations, which they do at each connect",
                 format!("shimai disconnect {name} && shimai connect {name}"),
             ));
         }
         _ if status.differing_kib(volume) > 0 => found.push(explanation(
-            format!("{} KiB of volume {number} are marked as different from {other}, and no resync runs", volume.out_of_sync_kib),
+            format!("{} KiB of volume {number} are marked as different from {other}, and no resync is running", volume.out_of_sync_kib),
             "a verify marks the blocks that differ, but cannot tell which copy is right; a reconnect would copy the Primary's, \
              right or wrong",
             noted(format!("differences {name}"), &[&format!("then: shimai repair {name} --from NODE")]),
@@ -504,7 +520,7 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
         _ if volume.out_of_sync_kib > 0 && volume.peer_disk > DiskState::Failed && own > DiskState::Failed => found
             .push(explanation(
                 format!(
-                    "{} KiB of volume {number} are marked as different from {other}, and no resync runs",
+                    "{} KiB of volume {number} are marked as different from {other}, and no resync is running",
                     volume.out_of_sync_kib
                 ),
                 "an online verify marks what differs and repairs nothing; the next connect copies the marked blocks from the Primary",
@@ -518,8 +534,8 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
             format!("{other} has no disk for volume {number}"),
             match own {
                 DiskState::UpToDate => "writes are stored here only, and marked for a resync",
-                own if own <= DiskState::Failed => "neither node has a disk in use: nothing can be read or written",
-                _ => "this node's disk is not current: nothing can be read or written until the peer's is back",
+                own if own <= DiskState::Failed => "neither node has a disk attached: nothing can be read or written",
+                _ => "this node's disk is not UpToDate: nothing can be read or written until the peer's is back",
             },
             format!("shimai attach {target}    (on {other})"),
         ));
@@ -529,13 +545,13 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
 
 fn paused(peer: &PeerStatus, volume: &PeerVolumeStatus, direction: &str, target: &str, how_far: &str) -> Explanation {
     let (other, number, held) = (&peer.name, volume.number, volume.resync_suspended);
-    let fact = |who: &str| format!("the resync of volume {number} {direction} {other} is held by {who}{how_far}");
-    let rule = "a resync runs while neither node holds it";
+    let fact = |who: &str| format!("the resync of volume {number} {direction} {other} is paused by {who}{how_far}");
+    let rule = "a resync runs only while neither node has paused it";
     if held.user {
         explanation(fact("an operator of this node"), rule, format!("shimai resume-sync {target}"))
     } else if held.dependency {
         explanation(
-            fact("another one that comes first (resync-after)"),
+            fact("another resync that must finish first (resync-after)"),
             "resyncs that share a disk or a link are done one after the other",
             "shimai status".to_owned(),
         )
@@ -551,8 +567,9 @@ fn role(status: &ResourceStatus) -> Option<Explanation> {
     }
     if status.is_granted {
         return Some(explanation(
-            "no node in sight is Primary: an application that opens the volume for writing is refused",
-            "the cluster promotes a node whose copy counts; `why` of the volume's service says what keeps it from that",
+            "no reachable node is Primary: applications cannot open the volume for writing",
+            "the cluster promotes a node with an in-sync copy; run `why` on the volume's service to see what \
+             prevents that",
             "shimai status".to_owned(),
         ));
     }
@@ -567,7 +584,7 @@ fn role(status: &ResourceStatus) -> Option<Explanation> {
     });
     (is_good || has_good_peer).then(|| {
         explanation(
-            "no node in sight is Primary: an application that opens the volume for writing is refused",
+            "no reachable node is Primary: applications cannot open the volume for writing",
             "exactly one node writes, and it is promoted by an operator or a manager",
             noted(format!("primary {}", status.name), risk.as_deref().as_slice()),
         )
@@ -644,7 +661,7 @@ mod tests {
         alone("options differ: protocol", "adjust data");
         alone("no common version", "connect data");
         alone("the peer's disk is smaller", "connect data");
-        case(&[(LINK, json!("StandAlone"))], "not looking for it", Some("connect data"));
+        case(&[(LINK, json!("StandAlone"))], "not trying to connect", Some("connect data"));
         case(&[(LINK, json!("WFConnection"))], "does not answer", Some("up data"));
         case(&[(LINK, json!("NetworkFailure"))], "lost (NetworkFailure)", Some("wait-connect data"));
         case(&[(LINK, json!("WFReportParams"))], "handshake", Some("wait-connect data"));
@@ -660,8 +677,8 @@ mod tests {
         let both = [(DISK, json!("Inconsistent")), (PEER_DISK, json!("Inconsistent"))];
         case(&both, "on both nodes", Some("primary --force data"));
         let lone = [(DISK, json!("Inconsistent")), (LINK, json!("StandAlone")), (PEER_DISK, json!("DUnknown"))];
-        case(&lone, "a mix", Some("connect data"));
-        case(&[(DISK, json!("Inconsistent"))], "no resync runs", Some("disconnect data && shimai connect data"));
+        case(&lone, "partly resynced", Some("connect data"));
+        case(&[(DISK, json!("Inconsistent"))], "no resync is running", Some("disconnect data && shimai connect data"));
         case(&[(PEER_DISK, json!("Diskless"))], "bravo has no disk", Some("attach data/0"));
     }
 
@@ -673,7 +690,7 @@ mod tests {
         let lone = [(LINK, json!("WFConnection")), (PEER_DISK, json!("DUnknown")), (PEER_ROLE, json!("Unknown"))];
         let with = |more: &[(&'static str, Value)]| [&lone[..], more].concat();
         let there = Some("up data    (on bravo");
-        case(&with(&[(DISK, json!("Inconsistent"))]), "no good copy", there);
+        case(&with(&[(DISK, json!("Inconsistent"))]), "no UpToDate copy", there);
         case(&with(&[(DISK, json!("Outdated"))]), "older", there);
         let held = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];
         case(&with(&held), "neither this disk nor the peer's", there);
@@ -685,7 +702,7 @@ mod tests {
         let gone = (PEER_DISK, json!("Diskless"));
         let there = Some("attach data/0    (on bravo");
         case(&[(DISK, json!("Outdated")), gone.clone()], "older", there);
-        case(&[(DISK, json!("Inconsistent")), gone.clone()], "no good copy", there);
+        case(&[(DISK, json!("Inconsistent")), gone.clone()], "no UpToDate copy", there);
         case(&[("/suspended", json!({"no_data": true})), (DISK, json!("Diskless")), gone], "neither", there);
         case(&[(DISK, json!("Outdated")), (REPLICATION, json!("SyncTarget"))], "older", Some("wait-sync data/0"));
         case(&[(DISK, json!("Outdated"))], "older", Some("disconnect data && shimai connect data"));
@@ -716,7 +733,11 @@ mod tests {
     fn a_refusal_that_repeats_at_each_try_is_explained_while_it_is_tried() {
         let reason = (REASON, json!("expected AuthResponse payload of wrong size: is cram-hmac-alg the same?"));
         case(&[(LINK, json!("WFConnection")), reason.clone()], "cram-hmac-alg", Some("adjust data"));
-        case(&[(LINK, json!("Unconnected")), reason], "answers, and the connection ends", Some("adjust data"));
+        case(
+            &[(LINK, json!("Unconnected")), reason],
+            "is reachable, but the connection is dropped",
+            Some("adjust data"),
+        );
     }
 
     #[test]
@@ -733,7 +754,7 @@ mod tests {
         assert!(found.len() == 1, "no better copy is promised: {found:#?}");
         case(
             &[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes)],
-            "nothing of volume 1",
+            "does not report volume 1",
             Some("adjust data    (on bravo"),
         );
     }
@@ -743,13 +764,13 @@ mod tests {
         let target = [(DISK, json!("Inconsistent")), (REPLICATION, json!("SyncTarget"))];
         case(&target, "resynchronised from bravo", Some("wait-sync data/0"));
         let held = |who: &str| [(REPLICATION, json!("PausedSyncT")), (HELD, json!({ who: true }))];
-        case(&held("user"), "held by an operator", Some("resume-sync data/0"));
-        case(&held("peer"), "held by the peer", Some("resume-sync data/0"));
+        case(&held("user"), "paused by an operator", Some("resume-sync data/0"));
+        case(&held("peer"), "paused by the peer", Some("resume-sync data/0"));
     }
 
     #[test]
     fn held_requests_name_who_holds_them() {
-        case(&[("/suspended", json!({"user": true}))], "an operator suspended them", Some("resume-io data"));
+        case(&[("/suspended", json!({"user": true}))], "an operator suspended it", Some("resume-io data"));
         case(&[("/suspended", json!({"fencing": true}))], "whether bravo is in use", Some("up data"));
         let lost = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];
         case(&lost, "neither this disk nor the peer's", Some("attach data/0"));
@@ -757,7 +778,7 @@ mod tests {
 
     #[test]
     fn a_pair_of_secondaries_waits_for_a_promotion() {
-        case(&[(ROLE, json!("Secondary"))], "no node in sight is Primary", Some("primary data"));
+        case(&[(ROLE, json!("Secondary"))], "no reachable node is Primary", Some("primary data"));
         assert_eq!(explain(&status(&[(ROLE, json!("Secondary")), (PEER_ROLE, json!("Primary"))])), []);
     }
 

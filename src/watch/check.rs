@@ -52,7 +52,7 @@ pub struct Scope<'a> {
 
 /// Text that is no size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("lag is a number of bytes, or of kB, MB, GB or TB")]
+#[error("lag must be a number of bytes, kB, MB, GB or TB")]
 pub struct LagError;
 
 /// As Patroni reads it: units are powers of 1024.
@@ -71,8 +71,8 @@ pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
 #[must_use]
 pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<String> {
     let is_meant = |name: &&String| scope.resource.is_none_or(|only| only == *name);
-    let no_quorum = || unless(report.has_quorum(), "no majority is heard");
-    let silent = || report.silent.iter().find(is_meant).map(|name| format!("{name}: its thread does not answer"));
+    let no_quorum = || unless(report.has_quorum(), "this node has no quorum");
+    let silent = || report.silent.iter().find(is_meant).map(|name| format!("{name}: its thread is not responding"));
     let resources = || {
         let mut meant = report.resources.iter().filter(|it| is_meant(&&it.status.name)).peekable();
         let down = || report.down.iter().find(is_meant).map(|name| format!("{name}: not up"));
@@ -84,7 +84,7 @@ pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<Stri
     match check {
         Check::Quorum => no_quorum(),
         Check::Liveness => silent(),
-        Check::Readiness if report.is_ending => Some("the daemon ends".into()),
+        Check::Readiness if report.is_ending => Some("the daemon is shutting down".into()),
         Check::Readiness if only_votes => no_quorum(),
         Check::Health => resources().or_else(no_quorum).or_else(|| missing_service(report, scope.resource)),
         _ => resources(),
@@ -97,17 +97,19 @@ fn of_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) 
     let is_primary = status.role == Role::Primary;
     match check {
         Check::Primary => {
-            unless(is_primary, "Secondary").or_else(|| unless(!vitals.lacks_lease, "the lease has ended"))
+            unless(is_primary, "Secondary").or_else(|| unless(!vitals.lacks_lease, "the lease has expired"))
         }
         Check::Health | Check::ReadWrite => also(Check::Primary)
-            .or_else(|| unless(resource.copies() > 0, "no current data is in reach"))
+            .or_else(|| unless(resource.copies() > 0, "no UpToDate data is reachable"))
             .or_else(|| unless(!status.suspended.any(), "I/O is suspended")),
         Check::Replica => unless(!is_primary, "Primary").or_else(|| behind(resource, lag_bytes)),
         Check::UpToDate => (resource.disk() != DiskState::UpToDate).then(|| resource.disk().to_string()),
         Check::Readiness => also(if is_primary { Check::ReadWrite } else { Check::Replica }),
         Check::Promotable if is_primary => also(Check::Primary),
-        Check::Promotable => unless(!status.is_granted, "the cluster decides who is Primary")
-            .or_else(|| unless(vitals.has_fencing, "without a `fencing` policy a node that is cut off is promoted too"))
+        Check::Promotable => unless(!status.is_granted, "the cluster chooses the Primary")
+            .or_else(|| {
+                unless(vitals.has_fencing, "without a `fencing` policy, a disconnected node can be promoted too")
+            })
             .or_else(|| unless(status.peers.iter().all(|peer| peer.role != Role::Primary), "the peer is Primary"))
             .or_else(|| also(Check::UpToDate)),
         Check::Quorum | Check::Liveness => None,
@@ -135,7 +137,7 @@ fn missing_service(report: &Report, resource: Option<&str>) -> Option<String> {
         let lines = || cluster.services.iter().filter(|it| it.service.split(':').next() == Some(name));
         let has_failed = cluster.failures.iter().any(|it| it.service == *name && it.node == *here);
         let is_due = has_failed || lines().any(|it| it.next_nodes.contains(here));
-        (is_due && !lines().any(|it| it.nodes.contains(here))).then(|| format!("{name} does not run here"))
+        (is_due && !lines().any(|it| it.nodes.contains(here))).then(|| format!("{name} is not running on this node"))
     })
 }
 

@@ -65,7 +65,7 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_cluster_quorum", "Whether this node has quorum."),
     ("shimai_cluster_survives_any_loss", "Whether the cluster would continue after the loss of any one member."),
     ("shimai_cluster_member_heard", "Whether this node receives heartbeats from a member."),
-    ("shimai_cluster_member_silent_seconds", "Time since the last heartbeat from a member that is not heard."),
+    ("shimai_cluster_member_silent_seconds", "Time since the last heartbeat from an unreachable member."),
     ("shimai_service_instances", "Running instances of a service; absent without quorum."),
     ("shimai_service_failures", "Failures of a service since the last cleanup, one for each node and operation."),
 ];

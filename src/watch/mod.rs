@@ -117,10 +117,15 @@ impl Report {
             found.push(Warning { subject: subject.into(), fact: fact.into(), rule: rule.into(), command });
         };
         for name in &self.silent {
-            warn(name, "its thread does not answer", "clients and the peer are served by that thread", "why {}");
+            warn(name, "its thread is not responding", "that thread serves the clients and the peer", "why {}");
         }
         for name in &self.down {
-            warn(name, "it is not up here", "a copy that is down gets no writes, and takes nothing over", "why {}");
+            warn(
+                name,
+                "it is not up on this node",
+                "a copy that is down receives no writes and cannot take over",
+                "why {}",
+            );
         }
         let of_cluster = self.cluster.iter().flat_map(|cluster| health::of_overview(cluster, &self.node));
         found.extend(of_cluster.map(Warning::of_finding));

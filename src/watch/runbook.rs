@@ -3,9 +3,9 @@
 use super::{Report, ResourceReport};
 
 const OF_A_CLUSTER: &str = "
-## {node} needs care
+## Maintenance on {node}
 
-Look that all is well, move everything away, and wait until the status shows nothing on {node}:
+Check that the cluster is healthy, put the node in standby, and wait until no service runs on {node}:
 
     shimai quorum explain
     shimai node standby {node}
@@ -15,59 +15,60 @@ Afterwards:
 
     shimai node unstandby {node}
 
-## A node is lost, and nothing has taken over
+## A node is lost, and its services have not failed over
 
     shimai cluster status
 
-If it says that fencing or a vote is waited for, see to it that the lost machine is off. Only then: `shimai stonith confirm NAME`.
+If the cluster is waiting for fencing or quorum, make sure that the lost machine is off. Only then run `shimai stonith confirm NAME`.
 
 ## A service has failed
 
     shimai timeline -1 --causes --since 1h
 
-`shimai why NAME` says what keeps it from running. When that is mended:
+`shimai why NAME` shows why it is not running. After you have fixed the cause:
 
     shimai resource cleanup
 
 ## Every quarter
 
-Keep what this prints, and run `shimai drill` on the arbiter:
+Save the output of this command, and run `shimai drill` on the arbiter:
 
     shimai config save
 ";
 
 const BY_HAND: &str = "
-## {resource} is to go from {node} to {peer}
+## Move {resource} from {node} to {peer}
 
-If Pacemaker or keepalived run it, tell them instead. End what uses it, then on {node} `shimai secondary {resource}`, and on {peer}
-`shimai primary {resource}`.
+If Pacemaker or keepalived manages it, move it with them. Otherwise stop its applications, run
+`shimai secondary {resource}` on {node}, and run `shimai primary {resource}` on {peer}.
 
-## {peer} is lost, and has served {resource}
+## {peer} is lost while it is the Primary of {resource}
 
-See to it that {peer} is off. Only then, on {node}: `shimai primary {resource}`.
+Make sure that {peer} is off. Only then run `shimai primary {resource}` on {node}.
 ";
 
 const OF_A_RESOURCE: &str = "
-## {resource} has one current copy, or a resync does not end
+## {resource} has only one UpToDate copy, or a resync does not finish
 
-This names the command that helps. It is not `invalidate-remote`, which throws away what {peer} has, whichever is newer.
+This command names the next step. Do not use `invalidate-remote`, which discards the data of {peer} even if it is newer.
 
     shimai why {resource}
 
 ## A disk of {resource} has failed on {node}
 
-Clients are served from {peer}'s. Replace {disks}, then on {node} `shimai create-md {resource}/NUMBER` and `shimai attach {resource}/NUMBER`.
+Clients are served from the disk of {peer}. Replace {disks}, then run `shimai create-md {resource}/NUMBER` and
+`shimai attach {resource}/NUMBER` on {node}.
 
-## {node} and {peer} have both written to {resource}
+## Split brain: {node} and {peer} have both written to {resource}
 
     shimai split-brain show {resource}
 
-End what uses it on the node that is to lose, then `shimai split-brain resolve {resource} --keep NODE`. `shimai split-brain undo {resource}`
-shows there afterwards what was given up.
+Stop the applications on the node whose writes you will discard, then run `shimai split-brain resolve {resource} --keep NODE`.
+Afterwards, `shimai split-brain undo {resource}` on that node exports the discarded data.
 
 ## Every month: {resource}
 
-Compare both disks with `shimai verify {resource}`, and restore a backup somewhere. This shows whether anything differs:
+Compare both disks with `shimai verify {resource}`, and test a restore from backup. This command shows any differences:
 
     shimai status {resource} --statistics
 ";
@@ -75,7 +76,7 @@ Compare both disks with `shimai verify {resource}`, and restore a backup somewhe
 /// The runbook of the node. Lines that are indented can be typed at any time.
 #[must_use]
 pub fn render(report: &Report) -> String {
-    let mut text = "# Runbook of {node}\n\nWhatever has happened, look first:\n\n    shimai top -1\n".to_owned();
+    let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
     text.extend(nodes.any(|node| node.name == report.node).then_some(OF_A_CLUSTER));
     text.extend(report.resources.iter().map(of_resource));

@@ -55,12 +55,12 @@ fn cluster(report: &Report) -> Vec<String> {
     let Some(cluster) = &report.cluster else { return Vec::new() };
     let members = cluster.members.iter().map(|member| {
         let node = cluster.nodes.iter().find(|node| node.name == member.name);
-        let state = if member.is_heard { node.map_or("arbiter", |node| &node.state) } else { "NOT HEARD" };
+        let state = if member.is_heard { node.map_or("arbiter", |node| &node.state) } else { "UNREACHABLE" };
         let services = cluster.services.iter().filter(|it| it.nodes.contains(&member.name));
         let services: Vec<String> = services.map(|it| format!("{} ({})", it.service, it.role)).collect();
         format!("  {:12} {state:12} {}", member.name, services.join(", "))
     });
-    let head = format!("cluster {}, led by {}", cluster.cluster, cluster.leader.as_deref().unwrap_or("nobody"));
+    let head = format!("cluster {}, led by {}", cluster.cluster, cluster.leader.as_deref().unwrap_or("no member"));
     let unknown = cluster.services.iter().find(|it| it.role == UNKNOWN).and_then(|it| it.reason.clone());
     [head].into_iter().chain(unknown).chain(members).collect()
 }

@@ -109,7 +109,7 @@ pub enum WireError {
         value: u32,
     },
     /// Compressed blocks that make no sense.
-    #[error("{command}: what it carries is no block of LZ4, or too large a one")]
+    #[error("{command}: the payload is not a valid LZ4 block, or is too large")]
     NotLz4 {
         /// Of which packet.
         command: Command,

@@ -6,14 +6,14 @@ use crate::lab::{Lab, PATIENCE};
 #[test]
 fn of_two_members_the_one_that_is_left_goes_on_when_a_person_says_so() {
     let mut lab = Lab::apart().begun_as_two(&[]);
-    assert!(lab.nodes[1].ok(&["status"]).contains("WARNING: two members vote, and there is no third"));
+    assert!(lab.nodes[1].ok(&["status"]).contains("WARNING: the cluster has only two votes"));
     let alive = lab.nodes[1].shimai(&["stonith", "confirm", "alpha"]);
     assert!(alive.err.contains("alpha is alive"), "{alive:?}");
 
     lab.kill(0);
     until("bravo knows that it cannot decide", PATIENCE, || {
         let votes = lab.nodes[1].ok(&["quorum", "status"]);
-        if votes.contains("NOBODY here decides") { Ok(()) } else { Err(votes) }
+        if votes.contains("this partition has NO quorum") { Ok(()) } else { Err(votes) }
     });
     assert!(!lab.is_primary(1), "nobody has said that alpha is dead");
     until("bravo goes on alone", PATIENCE, || {

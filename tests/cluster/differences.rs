@@ -22,7 +22,7 @@ fn differences_are_in_the_timeline_and_block_a_planned_move() {
     lab.nodes[2].ok(&[&to_bravo[..], &["--force"]].concat());
     lab.wait_served_by(1);
     lab.types(1, "repair data --from alpha");
-    lab.wait_to_read(2, &format!("resource move {CLONE} alpha"), "moves to alpha");
+    lab.wait_to_read(2, &format!("resource move {CLONE} alpha"), "will move to alpha");
     lab.wait_served_by(0);
 }
 

@@ -83,7 +83,7 @@ fn an_address_whose_agent_does_nothing_is_found() {
     let (exit, text, report) = Demo::new().run(&words);
     assert_eq!(exit, Some(10), "{text}");
     let (verdict, seen) = row(&report, "the volume is moved away");
-    assert!(verdict == "failed" && seen.contains("is not answered, although bob serves"), "{text}");
+    assert!(verdict == "failed" && seen.contains("gets no replies, although bob serves"), "{text}");
     assert_eq!(row(&report, "loses its power").0, "passed", "what does not need the address to move is well: {text}");
 }
 
@@ -92,7 +92,7 @@ fn a_fencing_device_that_lies_is_found() {
     let (exit, text, report) = Demo::new().run(&["--flaw", "fence", "--only", "fenced", "--patience", SHORT]);
     assert_eq!(exit, Some(10), "{text}");
     let (verdict, seen) = row(&report, "fenced");
-    assert!(verdict == "failed" && seen.contains("counts as fenced and is alive"), "{text}");
+    assert!(verdict == "failed" && seen.contains("is reported as fenced but is alive"), "{text}");
 }
 
 /// Pulls the cables of a lab.
@@ -110,7 +110,10 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     let drill = ["drill", "--client", "nbd://10.77.0.1/data,nbd://10.77.0.2/data"];
     let plan = lab.nodes[ARBITER].shimai(&drill);
     assert_eq!(plan.exit, Some(1), "{plan:?}");
-    assert!(plan.out.contains("serving node: its cable is pulled") && plan.err.contains("--confirm lab"), "{plan:?}");
+    assert!(
+        plan.out.contains("serving node: its network is disconnected") && plan.err.contains("--confirm lab"),
+        "{plan:?}"
+    );
     assert!(lab.is_primary(0), "a plan changes nothing");
 
     let hands = lab.scratch().join("hands");
@@ -127,7 +130,7 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     let more = ["--hands", &hands, "--only", "moved away,cable", "--patience", LONG, "--confirm", "lab"];
     let told = lab.nodes[ARBITER].shimai(&[&drill[..], &more].concat());
     assert_eq!(told.exit, Some(0), "{told:?}");
-    assert!(told.out.contains("2 passed, 0 failed, 0 left out"), "{told:?}");
+    assert!(told.out.contains("2 passed, 0 failed, 0 skipped"), "{told:?}");
     assert!(lab.is_primary(0), "it is served where it was");
     lab.wait_in_sync();
 }

@@ -60,7 +60,7 @@ fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
     shop.types(&format!("stonith create broken {ipmi} password=wrong pcmk_off_retries=1"));
     shop.types("stonith level add 1 alpha broken");
     shop.types("stonith level add 2 alpha bmc");
-    shop.refuses("fence check", "broken: PROBLEM: it does not answer");
+    shop.refuses("fence check", "broken: PROBLEM: the device does not respond");
     fs::write(shop.lab.scratch().join("stuck-alpha"), "").expect("the folder is ours");
     shop.crash("alpha");
     shop.does(&["power off", "start bravo"]);

@@ -51,7 +51,7 @@ fn the_log_is_not_begun_on_a_volume() {
     run(tool("mkfs.ext4").arg("-q").arg(&disk).arg("8M"));
     run(tool("mount").args(["-o", "loop"]).arg(disk).arg(&state));
     let _mounted = Mounted(state);
-    lab.wait_to_read(0, "cluster init lab", "needs a disk of the node's own");
+    lab.wait_to_read(0, "cluster init lab", "needs a local disk");
 }
 
 #[test]

@@ -181,7 +181,7 @@ fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
     shop.refuses("resource restart shop alpha", "does not run on alpha");
     shop.types("resource restart shop bravo");
     shop.does(&["stop bravo", "start bravo"]);
-    shop.says("service leftovers shop", "alpha: nothing was found\nbravo: shop: its agent says that it runs");
+    shop.says("service leftovers shop", "alpha: nothing was found\nbravo: shop: its agent reports that it is running");
 
     shop.types("service update shop domain=");
     shop.types("constraint location shop prefers bravo=50");

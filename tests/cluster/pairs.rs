@@ -25,7 +25,7 @@ pub(crate) fn begin_pair(mut lab: Lab) -> Lab {
 }
 
 fn wait_until_armed(lab: &Lab) {
-    (0..2).for_each(|side| lab.wait_to_read(side, "quorum explain", "cuts its power"));
+    (0..2).for_each(|side| lab.wait_to_read(side, "quorum explain", "fences it and continues alone"));
 }
 
 /// Whose power was cut so far.

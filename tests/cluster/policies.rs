@@ -50,7 +50,7 @@ fn a_program_says_where_services_go_and_a_bad_answer_changes_nothing() {
     // One that hangs keeps nobody from taking over.
     shop.lab.wait_in_sync();
     shop.types("property set policy-exec=/usr/bin/yes");
-    shop.says("cluster status", "has not ended within");
+    shop.says("cluster status", "did not exit within");
     shop.lab.kill(1);
     shop.lab.wait_served_by(0);
     shop.types("property unset policy-exec");
@@ -116,7 +116,7 @@ fn a_node_that_was_put_out_runs_nothing_until_it_has_rebooted_and_let_itself_in(
     fs::write(folder.join("broken"), "").expect("the folder is ours");
     fs::remove_dir_all(shop.lab.nodes[0].run_dir()).expect("a reboot empties it");
     shop.lab.start(0);
-    shop.says("status", "alpha is not unfenced, and runs nothing: disk: on: exit code 1");
+    shop.says("status", "alpha is not unfenced, so it runs no services: disk: on: exit code 1");
     shop.does(&[]);
     fs::remove_file(folder.join("broken")).expect("it is there");
     switched(&["on alpha"]);

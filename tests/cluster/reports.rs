@@ -140,7 +140,7 @@ fn node_without_quorum_shows_only_what_it_knows_of_itself() {
             .ok_or("not yet")
     });
     let log = fs::read_to_string(lab.nodes[0].log()).unwrap();
-    assert_eq!(log.matches("no majority is heard: stop address").count(), 1, "{log}");
+    assert_eq!(log.matches("this node has no quorum: stop address").count(), 1, "{log}");
     lab.network.heal();
     wait_for_health(&lab, "Health: OK");
     let full = lab.types(0, "status --full");

@@ -25,13 +25,13 @@ fn nodes_are_adjusted_together_or_not_at_all() {
     assert_refused(&lab, "adjust --trial 5 data", "adjust --all-nodes data");
     alpha.edit_config("protocol B", "protocol C");
     bravo.edit_config("disk0.img", "other.img");
-    assert_refused(&lab, "adjust --all-nodes data", "bravo answers: data belongs to the cluster");
+    assert_refused(&lab, "adjust --all-nodes data", "bravo answers: data is managed by the cluster");
     bravo.edit_config("other.img", "disk0.img");
     assert_eq!(lab.types(1, "adjust --all-nodes --plan data"), "");
 
     alpha.edit_config(&port(0), &port(1));
     bravo.edit_config(&port(0), &port(2));
-    assert_refused(&lab, "adjust --all-nodes --trial 2 data", "what ran before runs again on all nodes");
+    assert_refused(&lab, "adjust --all-nodes --trial 2 data", "all nodes were rolled back");
     lab.wait_in_sync();
     assert_eq!(lab.types(1, "adjust --all-nodes --plan data").matches("# addresses").count(), 2);
 

@@ -46,7 +46,7 @@ fn primary_with_a_full_state_directory_is_replaced_and_returns_with_its_store() 
     lab.wait_served_by(1);
     lab.wait_to_read(ARBITER, "quorum status", "alpha: MISSING");
     for line in ["status", "why"] {
-        lab.wait_to_read(ARBITER, line, "alpha: it is not heard, and its vote is missing");
+        lab.wait_to_read(ARBITER, line, "alpha: it is unreachable, and its vote is missing");
     }
     lab.wait_to_read(0, "status", "Health: NO QUORUM");
     directories.free(0);

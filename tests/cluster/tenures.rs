@@ -20,10 +20,10 @@ fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
     }
     assert!(old.write(0, &[2; 4096]).is_err(), "its session has ended");
     let refusal = open(&lab, 0, "data@1").err().expect("bravo has served since");
-    assert!(refusal.contains("not served in tenure 1"), "{refusal}");
+    assert!(refusal.contains("no longer served in tenure 1"), "{refusal}");
     assert_eq!(open(&lab, 0, "data/0@3").and_then(|mut nbd| nbd.read(0, 512)).expect("it is the third")[0], 1);
     for (side, line) in [(1, "primary data"), (0, "secondary data"), (1, "down data")] {
-        lab.wait_to_read(side, line, "data belongs to the cluster");
+        lab.wait_to_read(side, line, "data is managed by the cluster");
     }
 }
 
@@ -32,7 +32,7 @@ fn nothing_is_forced_beside_a_holder_that_lives() {
     let lab = Lab::new();
     lab.types(1, "disconnect data");
     let answer = lab.nodes[1].shimai(&["primary", "--force", "--yes", "data"]);
-    assert!(answer.exit != Some(0) && answer.err.contains("alpha holds it"), "{}", answer.err);
+    assert!(answer.exit != Some(0) && answer.err.contains("alpha holds the grant"), "{}", answer.err);
     lab.wait_to_read(1, "role data", "Secondary");
     open(&lab, 0, "data@1").and_then(|mut nbd| nbd.write(0, &[1; 4096])).expect("alpha goes on");
 }
@@ -40,7 +40,7 @@ fn nothing_is_forced_beside_a_holder_that_lives() {
 #[test]
 fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_says_so() {
     let mut lab = Lab::new();
-    lab.wait_to_read(1, "cluster promote data --alone alpha charlie", "a majority is there");
+    lab.wait_to_read(1, "cluster promote data --alone alpha charlie", "the cluster has quorum");
     lab.kill(ARBITER);
     lab.kill(0);
     lab.wait_to_read(1, "quorum status", "1 of 3");
@@ -49,7 +49,7 @@ fn an_operator_who_answers_for_all_others_goes_past_the_log_and_every_status_say
     open(&lab, 1, "data").and_then(|mut nbd| nbd.write(0, &[7; 4096])).expect("it is served");
     lab.kill(1);
     lab.start(1);
-    lab.wait_to_read(1, "status", "WARNING: data was promoted here past the cluster");
+    lab.wait_to_read(1, "status", "WARNING: data was promoted on this node outside the cluster");
     lab.start(ARBITER);
     lab.types(1, "cluster resume");
     lab.wait_served_by(1);
@@ -81,7 +81,7 @@ fn beside_a_peer_without_grants_the_manager_only_watches() {
     lab.wait_to_read(0, "config lint", "KERNEL-PEER");
     lab.types(1, "secondary data");
     pause(2 * LEASE);
-    assert!(!lab.is_primary(0), "nobody is promoted by itself");
+    assert!(!lab.is_primary(0), "there is no automatic promotion");
     lab.types(0, "primary data");
     lab.wait_to_read(0, "status", "Promoted: [ alpha ]");
     assert_ne!(lab.nodes[1].shimai(&["primary", "data"]).exit, Some(0));

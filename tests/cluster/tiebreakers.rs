@@ -31,7 +31,7 @@ fn the_disk_gives_its_vote_to_the_one_that_serves_or_to_the_one_that_is_left() {
     lab.network.part(0, 1);
     lab.wait_to_read(1, "quorum status", "alpha has claimed it");
     writer.wait_for(500, PATIENCE);
-    lab.wait_to_read(1, "fence ack alpha", "the other node went on alone");
+    lab.wait_to_read(1, "fence ack alpha", "the other node continued alone");
     assert!(lab.is_primary(0) && !lab.is_primary(1));
     lab.recover(&writer);
     wait_until_ready(&lab);
@@ -48,7 +48,7 @@ fn who_does_not_reach_the_router_leaves_the_vote_to_the_other() {
     let (writer, witnesses) = (lab.writer(91), lab.witnesses());
     lab.network.unplug(0);
     lab.wait_served_by(1);
-    lab.wait_to_read(0, "status", "takes no volume over: quorum-ping");
+    lab.wait_to_read(0, "status", "take over a volume: quorum-ping");
     lab.end(writer, witnesses);
 }
 
@@ -58,7 +58,7 @@ fn a_check_that_fails_keeps_a_node_from_taking_over_and_takes_nothing_away() {
     let (writer, witnesses) = (lab.writer(92), lab.witnesses());
     let fit = lab.scratch().join("fit");
     lab.nodes[0].ok(&["property", "set", &format!("quorum-exec=/bin/test -e {}", fit.display())]);
-    (0..2).for_each(|side| lab.wait_to_read(side, "quorum status", "has ended with 1"));
+    (0..2).for_each(|side| lab.wait_to_read(side, "quorum status", "exited with 1"));
     writer.wait_for(500, PATIENCE);
     assert_eq!(writer.sessions(), 1, "who serves goes on");
     lab.kill(0);
@@ -80,6 +80,6 @@ fn a_node_with_two_votes_does_without_the_one_with_one() {
     lab.kill(0);
     lab.wait_served_by(1);
     lab.wait_to_read(1, "quorum status", "alpha: MISSING");
-    lab.wait_to_read(1, "quorum votes bravo 1", "bring back who is missing first");
+    lab.wait_to_read(1, "quorum votes bravo 1", "bring back the missing members first");
     lab.end(writer, witnesses);
 }

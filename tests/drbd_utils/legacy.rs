@@ -76,7 +76,7 @@ fn unusual_placements_are_accepted() {
         let extents = |node| config.resolve("r", node).unwrap().volumes[0].options.al_extents;
         assert_eq!([extents("alice"), extents("bob")], [3389, 1237]);
         accepted(version, &format!("common {{ meta-disk internal; }} {}", pair("", "")), "is ignored in common");
-        accepted(version, &pair("meta-disk internal;", ""), "the last one counts");
+        accepted(version, &pair("meta-disk internal;", ""), "the last value applies");
         accepted(version, pair("", "").trim_end_matches('}'), "no closing brace");
     }
     let text = pair("connection { address 10.0.0.1:7789; address 10.0.0.2:7789; }", "node-id 0;");

@@ -249,7 +249,7 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     let elsewhere = socket.with_extension("away");
     fs::rename(&socket, &elsewhere).expect("it is there");
     for action in ["monitor", "stop"] {
-        agent.ends(b, action, &[], (GENERIC, "shimaid runs"));
+        agent.ends(b, action, &[], (GENERIC, "shimaid is running"));
     }
     fs::rename(&elsewhere, &socket).expect("it was there");
     agent.does(b, "monitor", SUCCESS);

@@ -199,7 +199,10 @@ fn nothing_is_restored_unasked_under_a_client_or_from_a_damaged_chain() {
     for byte in [1, 2] {
         client.write(u64::from(byte) << 20, &[byte; 4096]).unwrap();
         let words = ["backup", "--if-preferred", RESOURCE, cluster.scratch().to_str().unwrap()];
-        assert_eq!(cluster.nodes().map(|node| node.ok(&words).contains("no backup here")), [true, false]);
+        assert_eq!(
+            cluster.nodes().map(|node| node.ok(&words).contains("skipping the backup on this node")),
+            [true, false]
+        );
     }
     client.write(0, &[3; 4096]).unwrap();
     let (before, last) = (contents(&cluster.a), folder(&cluster, 2));
@@ -207,7 +210,7 @@ fn nothing_is_restored_unasked_under_a_client_or_from_a_damaged_chain() {
         let said = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
         assert!(said.contains(why), "{said}");
     };
-    refused(&cluster.b, "where it is Primary");
+    refused(&cluster.b, "restore it on the Primary");
     refused(&cluster.a, "is in use");
     drop(client);
     cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);

@@ -133,7 +133,7 @@ fn image_that_ended_for_lack_of_room_is_refused_with_that_reason() {
         serde_json::from_str(&cluster.b.ok(&["checkpoint", "create", RESOURCE, "--json"])).unwrap();
     nbd.write(0, &[2; 4096]).unwrap();
     let refused = Nbd::open(&cluster.b.nbd_socket(), &format!("data/0/{}", made[0].name)).err().unwrap();
-    assert!(refused.contains("has no room left"), "{refused}");
+    assert!(refused.contains("has no space left"), "{refused}");
 
     // A backup fails as soon as a write meets it.
     let folder = cluster.scratch().to_str().unwrap();
@@ -147,5 +147,5 @@ fn image_that_ended_for_lack_of_room_is_refused_with_that_reason() {
             Some(backup.join().unwrap()).filter(|answer| answer.exit != Some(0)).ok_or("the backup succeeded")
         })
     });
-    assert!(failed.err.contains("no backup was made") && failed.err.contains("has no room left"), "{failed:?}");
+    assert!(failed.err.contains("no backup was made") && failed.err.contains("has no space left"), "{failed:?}");
 }

@@ -63,7 +63,7 @@ fn who_sits_on_memory_that_another_waits_for_is_closed_on() {
     cluster.a.wait("it is read", LONG, |status| status.volumes[0].read_kib >= 160 << 10);
     let mut other = open(&cluster);
     other.read(0, 1 << 20).expect("a small request does not wait");
-    assert!(!cluster.a.log_tail().contains("others wait for the memory"));
+    assert!(!cluster.a.log_tail().contains("memory that other clients need"));
     other.read(0, 32 << 20).expect("a large one has its turn");
     assert!(deaf.iter_mut().any(|client| client.reply().is_err()));
 }

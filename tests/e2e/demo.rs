@@ -57,7 +57,7 @@ fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     let output = output(&mut command);
     assert!(output.status.success(), "{}", described(&command, &output));
     let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(summary(&text, "of these lost"), 0, "{text}");
+    assert_eq!(summary(&text, "of which lost"), 0, "{text}");
     assert!(summary(&text, "writes acknowledged") > 100, "{text}");
     assert!(summary(&text, "gap without a Primary") > 0, "{text}");
     for fact in ["killed (SIGKILL)", "Primary, serves nbd://127.0.0.1:", "in sync again", "blocks (", "alice Primary"] {
@@ -65,7 +65,7 @@ fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     }
     let place = |words: &str| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}"));
     assert!(place("killed (SIGKILL)") < place("first write acknowledged"), "{text}");
-    assert!(place("first write acknowledged") < place("started again"), "{text}");
+    assert!(place("first write acknowledged") < place("restarted"), "{text}");
     assert_nothing_left(&folder);
 }
 
@@ -103,7 +103,7 @@ fn process(child: &Child) -> Pid {
 
 #[test]
 fn an_interrupted_demonstration_leaves_nothing_behind() {
-    interrupted(&[], "writes of 4 KiB", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
+    interrupted(&[], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
 }
 
 /// A terminal sends the signal to the daemons, too.
@@ -119,14 +119,14 @@ fn a_terminated_demonstration_leaves_nothing_behind() {
 
 #[test]
 fn a_demonstration_that_would_be_kept_leaves_nothing_behind_if_it_does_not_come_to_its_end() {
-    interrupted(&["--keep"], "writes of 4 KiB", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
+    interrupted(&["--keep"], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
 }
 
 #[test]
 fn the_daemons_of_a_killed_demonstration_end_too() {
     let test = TempDir::new().expect("there is room for a folder");
     let (folder, log) = (folder(&test), test.path().join("log"));
-    let mut demo = begin(&folder, &[], &log, "writes of 4 KiB");
+    let mut demo = begin(&folder, &[], &log, "4 KiB writes");
     kill_child(&mut demo);
     until("the daemons have ended", LONG, || {
         let left = processes_in(&folder);

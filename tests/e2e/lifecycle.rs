@@ -172,7 +172,7 @@ fn an_adjustment_on_trial_is_taken_back_unless_the_peer_is_there_again() {
     let (before, after) = (format!(":{PORT}"), format!(":{}", PORT + 1));
     cluster.a.edit_config(&before, &after);
     let answer = cluster.a.shimai(&["adjust", "--trial", "2", RESOURCE]);
-    assert!(answer.exit != Some(0) && answer.err.contains("what ran before runs again"), "{answer:?}");
+    assert!(answer.exit != Some(0) && answer.err.contains("the previous settings were restored"), "{answer:?}");
     cluster.wait_both("connected as before", is_connected);
     assert!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]).contains("# addresses"));
 
@@ -228,7 +228,7 @@ fn adjust_lists_what_waits_for_the_next_attach_until_it_came() {
     assert_eq!(node.ok(&["adjust", RESOURCE]), "");
     node.edit_config("al-extents 200", "al-extents 200; size 8M");
     let sentence = node.refused(&["adjust", RESOURCE], 10);
-    assert!(sentence.contains("the size of data/0 cannot change while its disk is in use"), "{sentence}");
+    assert!(sentence.contains("the size of data/0 cannot change while its disk is attached"), "{sentence}");
 }
 
 /// Each volume has a slot of the device and leaves the others to whoever has them.
@@ -297,7 +297,7 @@ fn a_wait_for_a_resync_ends_when_both_disks_are_good_and_not_before() {
     cluster.a.ok(&["wait-connect", RESOURCE]);
     // Connected, and nobody has said which disk counts.
     let hopeless = cluster.a.refused(&["wait-sync", RESOURCE], 17);
-    assert!(hopeless.contains("Inconsistent here and Inconsistent on bravo, and no resync runs"), "{hopeless}");
+    assert!(hopeless.contains("Inconsistent here and Inconsistent on bravo, and no resync is running"), "{hopeless}");
     cluster.a.ok(&["primary", "--force", RESOURCE]);
     cluster.a.ok(&["pause-sync", RESOURCE]);
     for node in cluster.nodes() {
@@ -378,7 +378,7 @@ fn a_shutdown_whose_asker_has_gone_ends_in_order() {
     cluster.a.ok(&["resume-io", RESOURCE]);
     assert_eq!(cluster.a.wait_for_end(), Some(0));
     let log = std::fs::read_to_string(cluster.a.log()).expect("the daemon wrote it");
-    assert!(!log.contains("did not end within"), "{log}");
+    assert!(!log.contains("did not stop within"), "{log}");
     let ledger = load.died();
     ledger.check("alpha's disk", |block| read_at(&cluster.a.disks[0], block * BLOCK, BLOCK as usize));
 }
@@ -413,7 +413,7 @@ fn a_deadline_is_told_as_it_was_given() {
     cluster.a.start();
     cluster.a.up();
     let told = cluster.a.refused(&["--timeout", "1", "wait-connect", RESOURCE], 5);
-    assert!(told.contains("gave up after 1 s"), "{told}");
+    assert!(told.contains("timed out after 1 s"), "{told}");
     cluster.a.refused(&["--timeout", "0", "wait-connect", RESOURCE], 5);
 }
 
@@ -438,7 +438,7 @@ fn a_disk_that_does_not_answer_is_named_and_can_be_let_go() {
         assert!(told.contains(part), "{told}");
     };
     refused(&["up", RESOURCE], 20, "waited for: the disk of data/0 to be attached");
-    refused(&["down", RESOURCE], 20, "waited for: the end of `up data`, which is under way");
+    refused(&["down", RESOURCE], 20, "waited for: the running command `up data` to finish");
     refused(&["attach", RESOURCE], 10, "is being opened");
     refused(&["show-gi", RESOURCE], 20, "waited for: the metadata of data/0 to be read");
     node.ok(&["detach", RESOURCE]);
@@ -458,7 +458,7 @@ fn a_terminal_that_closes_ends_nothing() {
     cluster.a.signal(Signal::SIGHUP);
     until("the signal is told of", SHORT, || {
         let log = std::fs::read_to_string(cluster.a.log()).expect("the daemon writes it");
-        if log.contains("SIGHUP: serving on") { Ok(()) } else { Err(log) }
+        if log.contains("SIGHUP: still serving") { Ok(()) } else { Err(log) }
     });
     assert_eq!(cluster.a.ok(&["role", RESOURCE]), "Secondary/Unknown\n");
     assert_eq!(cluster.a.stop(), Some(0));

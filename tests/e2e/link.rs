@@ -60,7 +60,7 @@ fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_
         cluster.b.ok(&["disconnect", RESOURCE]);
         issuer.issue(&folder, "server", name, last_year);
         fs::write(folder.join("ca-cert.pem"), &trusted).unwrap();
-        provoke(&cluster.b, "the certificates were read again", || cluster.b.signal(Signal::SIGHUP));
+        provoke(&cluster.b, "reloaded the certificates", || cluster.b.signal(Signal::SIGHUP));
         cluster.b.ok(&["adjust", RESOURCE]);
     };
     for (issuer, name, last_year, why) in [

@@ -312,7 +312,7 @@ fn a_force_that_gives_writes_up_needs_a_word_but_not_under_drbds_name() {
     node.ok(&["disconnect", RESOURCE]);
     node.ok(&["outdate", RESOURCE]);
     let sentence = node.refused(&["primary", "--force", RESOURCE], 1);
-    assert!(sentence.contains("data/0: the data of bravo is Outdated: alpha has gone on without bravo"), "{sentence}");
+    assert!(sentence.contains("data/0: the data of bravo is Outdated: alpha continued without bravo"), "{sentence}");
     assert!(sentence.contains("has written since 20") && sentence.contains("primary --force --yes"), "{sentence}");
     assert_eq!(ok(node, "drbdadm role data:alpha"), "Secondary/Unknown\n");
     ok(node, "drbdadm primary --force data");
@@ -353,6 +353,6 @@ fn a_wait_is_as_long_as_is_configured_for_how_the_node_went_down() {
 
     // Nobody looks for the peer, as after a split brain.
     node.ok(&["disconnect", RESOURCE]);
-    assert!(refused(node, "drbdadm wait-connect data", 11).contains("nobody looks for its peer"));
+    assert!(refused(node, "drbdadm wait-connect data", 11).contains("is not trying to connect"));
     assert!(refused(node, "drbdadm wait-connect data --wait-after-sb", 5).contains("after 3 s"));
 }

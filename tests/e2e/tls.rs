@@ -195,8 +195,8 @@ fn a_hang_up_brings_new_hosts_and_revocations_unless_the_folder_is_broken() {
     let uris = [site.uri("db", ""), site.uri("db", "").replace(HOST, "localhost"), site.uri("web", "")];
     site.authority.issue(&site.folder("server/localhost"), "server", "localhost", FAR);
     for (list, words, expected) in [
-        (String::new(), "stay as they were", [true, false, true]),
-        (site.authority.revocation_of("web"), "were read again", [true, true, false]),
+        (String::new(), "the old ones stay in use", [true, false, true]),
+        (site.authority.revocation_of("web"), "reloaded the certificates", [true, true, false]),
     ] {
         fs::write(site.folder("server/ca-crl.pem"), list).unwrap();
         site.cluster.a.signal(Signal::SIGHUP);

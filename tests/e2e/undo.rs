@@ -191,11 +191,11 @@ fn what_cannot_be_kept_is_not_discarded() {
     fs::write(cluster.b.folder.join("state/snapshots"), "").expect("the folder is ours");
     let before = disk(&cluster.b);
     let refused = cluster.b.shimai(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
-    assert!(refused.exit != Some(0) && refused.err.contains("cannot be kept"), "{refused:?}");
+    assert!(refused.exit != Some(0) && refused.err.contains("cannot save the writes"), "{refused:?}");
     let status = cluster.b.wait("refused", LONG, |status| {
         is_stand_alone(status) && peer(status).reason.as_ref().is_some_and(|reason| reason.contains("--no-undo"))
     });
-    assert!(peer(&status).reason.as_ref().is_some_and(|reason| reason.contains("cannot be kept")));
+    assert!(peer(&status).reason.as_ref().is_some_and(|reason| reason.contains("cannot save the writes")));
     assert_same(&disk(&cluster.b), &before);
     cluster.b.ok(&["connect", "--discard-my-data", "--no-undo", RESOURCE]);
     if is_stand_alone(&cluster.a.status()) {

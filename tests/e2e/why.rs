@@ -201,7 +201,7 @@ fn connect_alpha_if_alone(cluster: &mut Cluster) {
 #[rustfmt::skip]
 const ROWS: &[Row] = &[
     Row { name: "bravo was told to disconnect", begin: |c| leave(&c.b),
-        asked: Bravo, fact: "not looking for it", command: "connect data", before: nothing, after: nothing },
+        asked: Bravo, fact: "not trying to connect", command: "connect data", before: nothing, after: nothing },
     Row { name: "bravo was told to disconnect, seen from alpha", begin: |c| { leave(&c.b); miss_bravo(c); },
         asked: Alpha, fact: "bravo does not answer", command: "up data", before: nothing, after: nothing },
     Row { name: "bravo is down", begin: |c| { c.b.ok(&["down", RESOURCE]); },
@@ -217,33 +217,33 @@ const ROWS: &[Row] = &[
     Row { name: "the Primary's disk was detached", begin: |c| { c.a.ok(&["detach", RESOURCE]); },
         asked: Alpha, fact: "no disk here", command: "attach data/0", before: nothing, after: nothing },
     Row { name: "requests are suspended", begin: |c| { c.a.ok(&["suspend-io", RESOURCE]); },
-        asked: Alpha, fact: "an operator suspended them", command: "resume-io data", before: nothing, after: nothing },
+        asked: Alpha, fact: "an operator suspended it", command: "resume-io data", before: nothing, after: nothing },
     Row { name: "nobody is Primary", begin: |c| { c.a.ok(&["secondary", RESOURCE]); },
-        asked: Alpha, fact: "no node in sight is Primary", command: "primary data", before: nothing, after: nothing },
+        asked: Alpha, fact: "no reachable node is Primary", command: "primary data", before: nothing, after: nothing },
     Row { name: "bravo is Outdated", begin: |c| { leave(&c.b); c.b.ok(&["outdate", RESOURCE]); },
         asked: Bravo, fact: "older than the peer's", command: "connect data", before: nothing, after: nothing },
     Row { name: "bravo is Inconsistent", begin: |c| { leave(&c.b); c.b.ok(&["invalidate", RESOURCE]); },
-        asked: Bravo, fact: "no good copy is in reach", command: "connect data", before: nothing, after: nothing },
+        asked: Bravo, fact: "no UpToDate copy is reachable", command: "connect data", before: nothing, after: nothing },
     Row { name: "a resync is held here", begin: paused_resync,
-        asked: Alpha, fact: "held by an operator", command: "resume-sync data/0", before: nothing, after: nothing },
+        asked: Alpha, fact: "paused by an operator", command: "resume-sync data/0", before: nothing, after: nothing },
     Row { name: "a resync is held there", begin: paused_resync,
-        asked: Bravo, fact: "held by the peer", command: "resume-sync data/0", before: nothing, after: nothing },
+        asked: Bravo, fact: "paused by the peer", command: "resume-sync data/0", before: nothing, after: nothing },
     Row { name: "split brain", begin: split_brain,
         asked: Bravo, fact: "plit", command: "connect --discard-my-data data", before: nothing, after: connect_alpha_if_alone },
     Row { name: "the secrets differ", begin: |c| bravo_comes_with(c, "sesame", "mustard"),
-        asked: Bravo, fact: "answers, and the connection ends", command: "adjust data",
+        asked: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
         before: |c| c.b.edit_config("mustard", "sesame"), after: connect_alpha_if_alone },
     Row { name: "the protocols differ", begin: |c| bravo_comes_with(c, "protocol C", "protocol A"),
-        asked: Bravo, fact: "not looking for it", command: "adjust data",
+        asked: Bravo, fact: "not trying to connect", command: "adjust data",
         before: |c| c.b.edit_config("protocol A", "protocol C"), after: connect_alpha_if_alone },
     Row { name: "the protocols differ since an adjustment", begin: |c| adjusted_bravo_meets_anew(c, "protocol C", "protocol A"),
         asked: Bravo, fact: "make `protocol` the same on both nodes", command: "adjust data",
         before: |c| c.b.edit_config("protocol A", "protocol C"), after: connect_alpha_if_alone },
     Row { name: "the algorithms differ", begin: |c| bravo_comes_with(c, "cram-hmac-alg sha1", "cram-hmac-alg sha256"),
-        asked: Bravo, fact: "answers, and the connection ends", command: "adjust data",
+        asked: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
         before: |c| c.b.edit_config("cram-hmac-alg sha256", "cram-hmac-alg sha1"), after: connect_alpha_if_alone },
     Row { name: "bravo is Inconsistent and alpha does not look for it", begin: inconsistent_and_looking,
-        asked: Bravo, fact: "no good copy is in reach", command: "up data", before: nothing, after: nothing },
+        asked: Bravo, fact: "no UpToDate copy is reachable", command: "up data", before: nothing, after: nothing },
     Row { name: "bravo is Outdated and alpha's disk was detached", begin: outdated_beside_a_detached_disk,
         asked: Bravo, fact: "older than the peer's", command: "attach data/0", before: nothing, after: nothing },
     Row { name: "bravo's disk was detached in the middle of a resync", begin: |c| { paused_resync(c); c.b.ok(&["detach", RESOURCE]); },
@@ -332,8 +332,7 @@ fn held_requests_are_let_go_by_the_peer_that_has_the_data() {
     cluster.b.kill9();
     cluster.a.wait("requests are held", LONG, |status| status.suspended.no_data);
     let found = why(&cluster.a);
-    let held =
-        found.iter().find(|one| one.fact.contains("requests of applications are held")).expect("it is explained");
+    let held = found.iter().find(|one| one.fact.contains("application I/O is suspended")).expect("it is explained");
     assert!(held.command == "up data" && held.note.starts_with("on bravo"), "{held:?}");
     cluster.b.start();
     cluster.b.up();
@@ -358,7 +357,7 @@ fn a_volume_that_only_one_node_has_is_named() {
     cluster.up();
     crate::harness::wait::until("why names the volume", LONG, || {
         let found = why(&cluster.a);
-        let is_named = found.iter().any(|one| one.fact.starts_with("bravo says nothing of volume 1"));
+        let is_named = found.iter().any(|one| one.fact.starts_with("bravo does not report volume 1"));
         if is_named { Ok(()) } else { Err(format!("{found:?}\n{}", cluster.a.ok(&["status", RESOURCE]))) }
     });
 }

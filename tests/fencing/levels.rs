@@ -25,7 +25,7 @@ fn a_node_is_powered_off_by_its_bmc_and_on_again() {
         let mut survivor = Survivor::new(folder.path(), &[("bmc2", "fence_ipmilan", &parameters)], &[]).await;
         let findings = survivor.service.check(&[("n2".to_owned(), Default::default())].into()).await;
         let findings: Vec<String> = findings.iter().map(ToString::to_string).collect();
-        assert_eq!(findings, ["bmc2: it answers", "bmc2: n2 is on", "n2: it can be fenced"]);
+        assert_eq!(findings, ["bmc2: the device responds", "bmc2: n2 is on", "n2: it can be fenced"]);
         let node = bmc.node().unwrap();
         survivor.fence(Wish::Reboot);
         let confirmation = survivor.confirmation().await;
@@ -37,7 +37,7 @@ fn a_node_is_powered_off_by_its_bmc_and_on_again() {
         }
         let said =
             survivor.history().await + &survivor.service.look(|fencing, _| fencing.device_lines()).await.join("\n");
-        assert!(said.contains("fenced, as bmc2 says") && said.contains("bmc2 on: done"), "{said}");
+        assert!(said.contains("fenced, confirmed by bmc2") && said.contains("bmc2 on: done"), "{said}");
         assert!(!said.contains(PASSWORD), "{said}");
     });
 }
@@ -96,7 +96,7 @@ fn a_device_that_hangs_is_killed_with_all_it_has_started() {
         let mut survivor = Survivor::new(folder.path(), &devices, &[]).await;
         survivor.fence(Wish::Off);
         let report = tokio::time::timeout(LONG, survivor.report()).await.unwrap();
-        assert!(report.to_string().contains("level 1, slow off: no answer in time"), "{report}");
+        assert!(report.to_string().contains("level 1, slow off: timed out"), "{report}");
         let child: u32 = std::fs::read_to_string(&child).unwrap().trim().parse().unwrap();
         until("what the agent has started is gone", || !is_alive(child));
     });

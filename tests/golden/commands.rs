@@ -110,7 +110,7 @@ fn a_configuration_comes_from_standard_input() {
     assert!(String::from_utf8_lossy(&output.stdout).contains("resource r {"));
     let output = place.run_with(&["-c", "-", "up", "r"], &text);
     assert_eq!(output.status.code(), Some(20));
-    assert!(said(&output).contains("the daemon reads the configuration itself"), "{}", said(&output));
+    assert!(said(&output).contains("the daemon cannot read the configuration"), "{}", said(&output));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_resource_that_is_not_served_does_not_keep_the_others_from_their_metadata() 
     let output = place.run(&["create-md", "all"]);
     assert_eq!(output.status.code(), Some(0), "{}", said(&output));
     assert!(
-        said(&output).contains("resource \"u\" is stacked on \"r\", which is not served; left out"),
+        said(&output).contains("resource \"u\" is stacked on \"r\", and stacking is not supported; left out"),
         "{}",
         said(&output)
     );
@@ -187,7 +187,7 @@ fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
     place.ok(&["restore-md", "--force", "r", "text"]);
     assert_eq!(place.ok(&["dump-md", "r"]), dump);
     fs::write(place.path("text"), [0xFF; 9]).expect("room");
-    assert!(place.refused(&["restore-md", "--force", "r", "text"], 20).contains("text is no text"));
+    assert!(place.refused(&["restore-md", "--force", "r", "text"], 20).contains("text is not a text file"));
 }
 
 /// A dump is read elsewhere than where it was made.
@@ -209,7 +209,7 @@ fn metadata_of_a_newer_version_is_not_to_be_replaced() {
     let disk = fs::File::options().write(true).open(place.path("r.img")).expect("the disk");
     disk.write_all_at(&0x8374_026E_u32.to_be_bytes(), (16 << 20) - 4096 + 0x3C).expect("room");
     let sentence = place.refused(&["dump-md", "r"], 1);
-    let expected = "r/0: r.img: metadata of a newer version (magic 0x8374026e); v08 and v09 can be read here\n";
+    let expected = "r/0: r.img: metadata of a newer version (magic 0x8374026e); only v08 and v09 are supported\n";
     assert_eq!(sentence, expected);
     assert!(place.refused(&["create-md", "r"], 1).contains("there is DRBD metadata of another version"));
 }
@@ -248,7 +248,7 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
     assert!(place.ok(&["help"]).contains("  cluster "));
     assert_eq!(
         place.refused(&["resource", "creat", "--help"], 1),
-        "shimai: \"creat\" is no command; did you mean \"create\"?\nnext: shimai help\n"
+        "shimai: \"creat\" is not a valid command; did you mean \"create\"?\nnext: shimai help\n"
     );
 }
 

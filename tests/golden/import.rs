@@ -32,15 +32,15 @@ fn every_hazard_of_the_guides_is_named_by_its_code() {
     let files = "setup.txt web.txt gfs2.txt database.txt fencing.txt runbook.txt keepalived.conf corosync.conf hosts";
     let (_, remarks, _) = import(files, &resource().replace("ha-node1", "ha01-1-heartbeat"));
     let fixes: [(&str, &str); 15] = [
-        ("UNSAFE-2NODE", "take an arbiter"),
+        ("UNSAFE-2NODE", "add an arbiter"),
         ("DUAL-PRIMARY", "promoted-max=2"),
-        ("SB-DISCARD", "set fencing"),
+        ("SB-DISCARD", "configure fencing"),
         ("VIP-FIRST", "VirtualIP --after WebServer"),
         ("BLIND-INVALIDATE", "shimai why"),
         ("VRRP-PASSWORD", "needs no password"),
         ("VRRP-ONE-SIDED", "the same scripts"),
-        ("SECRET", "read from a file"),
-        ("HOST-ADDRESS", "correct the one"),
+        ("SECRET", "read it from a file"),
+        ("HOST-ADDRESS", "correct the wrong one"),
         ("NO-AUTH", "secauth: on"),
         ("NOT-AT-BOOT", "pcs cluster enable"),
         ("PROC-DRBD", "shimai proc"),
@@ -127,7 +127,7 @@ fn the_resource_that_is_written_is_the_one_that_was_read() {
 #[test]
 fn half_a_configuration_is_not_written() {
     for (files, own, why) in
-        [("web.txt", "", "nothing makes /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]
+        [("web.txt", "", "no resource provides /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]
     {
         let (exit, remarks, text) = import(files, own);
         assert!(exit == 10 && text.is_none() && remarks.contains(why), "{exit}: {remarks}");

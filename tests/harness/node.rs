@@ -108,7 +108,7 @@ impl Node {
         let mut child = spawn(&mut self.daemon_command(), log);
         until(&format!("{}'s daemon answers", self.name), SHORT, || {
             if let Some(status) = child.try_wait().expect("it is our child") {
-                panic!("{}'s daemon ended with {status}:\n{}", self.name, self.log_tail());
+                panic!("{}'s daemon exited with {status}:\n{}", self.name, self.log_tail());
             }
             self.ask(Verb::Version, None).map(|_| ())
         });
@@ -169,7 +169,7 @@ impl Node {
     pub(crate) fn assert_alive(&mut self) {
         let child = self.daemon.as_mut().expect("the daemon was started");
         let ended = child.try_wait().expect("it is our child");
-        assert!(ended.is_none(), "{}'s daemon ended with {ended:?}:\n{}", self.name, self.log_tail());
+        assert!(ended.is_none(), "{}'s daemon exited with {ended:?}:\n{}", self.name, self.log_tail());
     }
 
     /// Runs `shimai` on this node.

@@ -598,7 +598,7 @@ impl World {
                 self.after(delay, Happening::HandlerEnds { node, life, id, exit });
             }
             Action::Log { level, sentence } => {
-                self.watch.has_warned[node] |= sentence.ends_with("a write that was answered may be lost");
+                self.watch.has_warned[node] |= sentence.ends_with("an acknowledged write may be lost");
                 self.note(|| format!("{}: [{level:?}] {sentence}", name(node)));
             }
         }

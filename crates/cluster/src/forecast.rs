@@ -42,7 +42,7 @@ impl Trouble {
             true => Ok(name.clone()),
             false => {
                 let hint = nearest(name, members.iter().copied()).map(|near| format!("; did you mean {near}?"));
-                Err(format!("{name:?} is no member of this cluster{}", hint.unwrap_or_default()))
+                Err(format!("{name:?} is not a member of this cluster{}", hint.unwrap_or_default()))
             }
         };
         let pair = |text: &String| {
@@ -61,7 +61,7 @@ impl Trouble {
             Ok((one.min(other).to_owned(), one.max(other).to_owned()))
         };
         if lost.is_empty() && cuts.is_empty() && bad_disks.is_empty() {
-            return Err("say what goes wrong: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
+            return Err("name a failure to simulate: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
         }
         Ok(Self {
             lost: lost.iter().map(known).collect::<Result<_, _>>()?,
@@ -76,7 +76,7 @@ impl Trouble {
 
     fn in_words(&self) -> String {
         let lost = self.lost.iter().map(|node| format!("{node} is lost"));
-        let cuts = self.cuts.iter().map(|(one, other)| format!("{one} and {other} do not hear each other"));
+        let cuts = self.cuts.iter().map(|(one, other)| format!("{one} and {other} cannot reach each other"));
         let disks = self.bad_disks.iter().map(|node| format!("the disks of {node} fail"));
         lost.chain(cuts).chain(disks).collect::<Vec<_>>().join(", and ")
     }
@@ -129,20 +129,18 @@ pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble
     let (left, needed) = (electorate.votes(|voter| sides.decides(&voter.name)), electorate.needed());
     let who = sides.deciding.join(" and ");
     let _ = match sides.means {
-        Some(Means::Fencing) => write!(text, "\n  * {who} has the other one's power cut, and goes on alone"),
-        Some(Means::Register) => write!(text, "\n  * {who} claims the vote of the quorum disk, and goes on alone"),
-        None if left == 0 => write!(
-            text,
-            "\n  * NOBODY decides, since {needed} votes are needed that hear each other: {}",
-            electorate.without_majority()
-        ),
-        None => write!(text, "\n  * {who} decide, with {left} of {} votes", electorate.all()),
+        Some(Means::Fencing) => write!(text, "\n  * {who} fences the other node and continues alone"),
+        Some(Means::Register) => write!(text, "\n  * {who} claims the vote of the quorum disk and continues alone"),
+        None if left == 0 => {
+            write!(text, "\n  * NO partition has quorum, which needs {needed} votes: {}", electorate.without_majority())
+        }
+        None => write!(text, "\n  * {who} have quorum, with {left} of {} votes", electorate.all()),
     };
     for node in sides.alive.iter().filter(|node| left > 0 && !sides.decides(node)) {
         let is_arbiter = state.members.get(*node).is_some_and(|member| member.kind == MemberKind::Arbiter);
         let then =
-            if is_arbiter { "its vote is missing" } else { "its writes wait at once, and it stops what it runs" };
-        let _ = write!(text, "\n  * {node} is cut off from them: {then}");
+            if is_arbiter { "its vote is missing" } else { "its writes block immediately, and it stops its services" };
+        let _ = write!(text, "\n  * {node} is cut off from the majority: {then}");
     }
     let plan = plan(state, &sides, now);
     let records: Vec<_> = effective::granted_volumes(&effective::configuration(state)).into_iter().collect();
@@ -184,33 +182,33 @@ fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
 /// Who serves a volume then, and where its data is.
 fn volume(record: &Record, sides: &Sides<'_>, next: Option<&str>) -> String {
     if record.counted.is_empty() {
-        return "nobody's data was declared good yet, so nobody serves it".into();
+        return "no copy has been declared UpToDate yet, so no node serves it".into();
     }
     let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
     let copies = record.counted.keys().map(String::as_str);
     let good: Vec<&str> = copies.clone().filter(|node| sides.has_good_disk(node)).collect();
     let waits = || {
         let all: Vec<&str> = copies.clone().collect();
-        format!("nobody can serve it: all acknowledged writes are only on {}, and wait there", all.join(" and "))
+        format!("no node can serve it: only {} has all acknowledged writes", all.join(" and "))
     };
     let serving = next.filter(|node| good.contains(node) && sides.decides(node));
     let Some(serving) = serving else {
         return match holder.filter(|node| sides.decides(node)) {
             Some(holder) if good.iter().any(|node| sides.trouble.hear(node, holder)) => {
-                format!("{holder} goes on, with the disk of {}", good.join(" and "))
+                format!("{holder} continues, using the disk of {}", good.join(" and "))
             }
-            _ if sides.deciding.is_empty() => "writes wait until somebody decides".into(),
+            _ if sides.deciding.is_empty() => "writes block until quorum is restored".into(),
             _ => waits(),
         };
     };
     let others: Vec<&str> =
         good.iter().copied().filter(|node| *node != serving && sides.trouble.hear(node, serving)).collect();
     let safety = match others.as_slice() {
-        [] => "no second copy follows until the trouble is over".to_owned(),
+        [] => "there is no second copy until the failure is repaired".to_owned(),
         others => format!("{} follows", others.join(" and ")),
     };
     match holder == Some(serving) {
-        true => format!("{serving} goes on serving it; {safety}"),
+        true => format!("{serving} continues to serve it; {safety}"),
         false => format!("{serving} takes over with every acknowledged write; {safety}"),
     }
 }
@@ -239,7 +237,7 @@ fn tell_services(current: &Plan, plan: &Plan, volumes: &[(String, String)], text
         }
     }
     if count == 0 {
-        text.push_str("\n  * all stay as they are");
+        text.push_str("\n  * no service moves");
     }
     if !plan.actions.is_empty() {
         text.push_str("\n\nIn this order:");
@@ -343,19 +341,29 @@ constraint order promote data-clone then start vip
     #[test]
     fn volumes_and_services_go_where_the_data_and_the_votes_are() {
         let takes_over =
-            "data: b takes over with every acknowledged write; no second copy follows until the trouble is over";
+            "data: b takes over with every acknowledged write; there is no second copy until the failure is repaired";
         check(
             "a",
             "",
             "",
-            &["If a is lost:", "b and c decide, with 2 of 3 votes", takes_over, "vip: Started on a -> Started on b"],
+            &[
+                "If a is lost:",
+                "b and c have quorum, with 2 of 3 votes",
+                takes_over,
+                "vip: Started on a -> Started on b",
+            ],
         );
-        check("b", "", "", &["data: a goes on serving it; no second copy", "a and c decide"]);
-        check("c", "", "", &["a and b decide", "data: a goes on serving it; b follows", "all stay as they are"]);
-        check("a c", "", "", &["NOBODY decides", "data: writes wait until somebody decides"]);
-        check("", "a-b a-c", "", &["b and c decide", "a is cut off from them: its writes wait at once", takes_over]);
+        check("b", "", "", &["data: a continues to serve it; no second copy", "a and c decide"]);
+        check("c", "", "", &["a and b decide", "data: a continues to serve it; b follows", "no service moves"]);
+        check("a c", "", "", &["NO partition has quorum", "data: writes block until quorum is restored"]);
+        check(
+            "",
+            "a-b a-c",
+            "",
+            &["b and c decide", "a is cut off from the majority: its writes block immediately", takes_over],
+        );
         check("", "", "a", &["data: b takes over with every acknowledged write", "promote data on b"]);
-        check("b", "", "a", &["nobody can serve it: all acknowledged writes are only on a and b"]);
+        check("b", "", "a", &["no node can serve it: only a and b has all acknowledged writes"]);
     }
 
     #[test]
@@ -365,8 +373,8 @@ constraint order promote data-clone then start vip
             let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
             Trouble::parse(&state, &owned(lost), &owned(cuts), &[]).unwrap_err()
         };
-        assert_eq!(parse(&["d"], &[]), "\"d\" is no member of this cluster");
+        assert_eq!(parse(&["d"], &[]), "\"d\" is not a member of this cluster");
         assert_eq!(parse(&[], &["a-d"]), "\"a-d\" does not name two members, as in a-b");
-        assert!(parse(&[], &[]).starts_with("say what goes wrong"));
+        assert!(parse(&[], &[]).starts_with("name a failure to simulate"));
     }
 }

@@ -200,21 +200,21 @@ impl Overview {
             }
         }
         if let Some(failure) = &self.failure {
-            let _ = write!(text, "\n\n{} FOLLOWS NOTHING ANY MORE: {failure}", self.seen_by);
+            let _ = write!(text, "\n\n{} HAS STOPPED APPLYING THE CLUSTER LOG: {failure}", self.seen_by);
         }
         if !self.turned_away.is_empty() {
-            text.push_str("\n\nTurned Away:");
+            text.push_str("\n\nRejected Connections:");
         }
         for Stranger { who, why, ago_s } in &self.turned_away {
             let _ = write!(text, "\n  * {who}: {why} ({} ago)", seconds(*ago_s));
         }
-        text.push_str("\n\nWhat Is Done Now:");
+        text.push_str("\n\nCurrent Activity:");
         for line in &self.work.doing {
             let _ = write!(text, "\n  {line}");
         }
         match (&self.work.idle, self.work.doing.is_empty()) {
             (Some(idle), _) => _ = write!(text, "\n  nothing: {idle}"),
-            (None, true) => text.push_str("\n  nothing: all is as it should be"),
+            (None, true) => text.push_str("\n  none: the cluster is in its configured state"),
             (None, false) => {}
         }
         text
@@ -234,8 +234,8 @@ impl Overview {
         words.push(match member.silent_for_s {
             _ if member.name == self.seen_by => "this one".to_owned(),
             _ if member.is_heard => "heard".to_owned(),
-            Some(silent) => format!("SILENT for {}", seconds(silent)),
-            None => "NEVER HEARD".to_owned(),
+            Some(silent) => format!("UNREACHABLE for {}", seconds(silent)),
+            None => "NEVER REACHED".to_owned(),
         });
         words.join(", ")
     }
@@ -311,7 +311,7 @@ mod tests {
             ],
             turned_away: vec![Stranger { who: "old".into(), why: "it has another certificate".into(), ago_s: 3.0 }],
             work: Work {
-                doing: vec!["round 7: 1 of 2 steps are over".into(), "  start web on a: for 3 s".into()],
+                doing: vec!["transition 7: 1 of 2 actions are complete".into(), "  start web on a: for 3 s".into()],
                 idle: None,
             },
             ..Overview::default()
@@ -321,15 +321,15 @@ Members:
   * alpha (1): node, this one
   * bravo (2): node, leads, heard
       10.0.0.2:7780 up, 0.4 ms
-  * charlie (3): arbiter, SILENT for 2 min
+  * charlie (3): arbiter, UNREACHABLE for 2 min
       10.0.0.2:7780 DOWN for 2 min: connection refused
-  * delta (4): node, has no vote yet, NEVER HEARD
+  * delta (4): node, has no vote yet, NEVER REACHED
 
-Turned Away:
+Rejected Connections:
   * old: it has another certificate (3.0 s ago)
 
-What Is Done Now:
-  round 7: 1 of 2 steps are over
+Current Activity:
+  transition 7: 1 of 2 actions are complete
     start web on a: for 3 s";
         assert_eq!(overview.members_and_work(), expected);
     }
@@ -341,7 +341,7 @@ What Is Done Now:
             let text = Overview { work, ..Overview::default() }.members_and_work();
             text.lines().last().unwrap_or_default().to_owned()
         };
-        assert_eq!(idle(None), "  nothing: all is as it should be");
+        assert_eq!(idle(None), "  none: the cluster is in its configured state");
         assert_eq!(idle(Some("nobody leads")), "  nothing: nobody leads");
     }
 }

@@ -173,13 +173,15 @@ fn volumes(text: &mut String, state: &ClusterState) {
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
         if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             lines.push(format!(
-                "  * {resource}: WAITS until somebody says which data is good: `shimai primary --force {resource}` on that node"
+                "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
+                 node that has the data"
             ));
         }
     }
     for resource in unprotected.values() {
         lines.push(format!(
-            "  * {resource}: NOT PROTECTED: its peer is a kernel, so only `shimai primary {resource}` promotes it"
+            "  * {resource}: NOT PROTECTED: its peer runs kernel DRBD, so only `shimai primary {resource}` \
+             promotes it"
         ));
     }
     if !lines.is_empty() {

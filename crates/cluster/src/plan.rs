@@ -148,13 +148,13 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disabled => f.write_str("its target-role is Stopped"),
-            Self::NoNode => f.write_str("no node may run it"),
+            Self::NoNode => f.write_str("no node is allowed to run it"),
             Self::FailedTooOften => f.write_str("it has failed too often"),
-            Self::NotWith(other) => write!(f, "it must be where {other} is"),
-            Self::NotBeside(other) => write!(f, "it must not be where {other} is"),
-            Self::EnoughInstances => f.write_str("there are as many instances as there may be"),
-            Self::Leftover => f.write_str("it has left the configuration"),
-            Self::Waits(other) => write!(f, "{other} has to come first, and cannot"),
+            Self::NotWith(other) => write!(f, "it must run on the same node as {other}"),
+            Self::NotBeside(other) => write!(f, "it must not run on the same node as {other}"),
+            Self::EnoughInstances => f.write_str("the clone already has its maximum number of instances"),
+            Self::Leftover => f.write_str("it was deleted from the configuration"),
+            Self::Waits(other) => write!(f, "it is ordered after {other}, which cannot start"),
             Self::NoQuorum => f.write_str("there is no quorum"),
             Self::Blocked => f.write_str("it is blocked after a failure, and waits for an operator"),
             Self::FailedForGood => f.write_str("it has failed, and its on-fail is stop"),
@@ -162,7 +162,8 @@ impl fmt::Display for Reason {
             Self::MayRun(node) => {
                 write!(
                     f,
-                    "{node} is lost, and may still run it for some seconds; if it is off: shimai stonith confirm {node}"
+                    "{node} is lost and may still run it for some seconds; if that node is off: shimai stonith \
+                     confirm {node}"
                 )
             }
         }
@@ -184,17 +185,17 @@ impl fmt::Display for Action {
         match task {
             Task::Probe => write!(f, "probe {service} on {node}"),
             Task::Cancel(interval) => write!(f, "cancel the {interval:?} monitor of {service} on {node}"),
-            Task::Forgive => write!(f, "forget the failures of {service} on {node}"),
+            Task::Forgive => write!(f, "clear the failures of {service} on {node}"),
             Task::Reload => write!(f, "reload {service} on {node}"),
-            Task::Forget => write!(f, "forget {service} on {node}"),
+            Task::Forget => write!(f, "clear the history of {service} on {node}"),
             Task::Shutdown => write!(f, "let {node} shut down"),
             Task::Fence => write!(f, "fence {node} ({service})"),
             Task::Demote => write!(f, "demote {service} on {node}"),
             Task::Stop => write!(f, "stop {service} on {node}"),
             Task::Start => write!(f, "start {service} on {node}"),
             Task::Promote => write!(f, "promote {service} on {node}"),
-            Task::MigrateTo => write!(f, "send {service} away from {node} while it runs"),
-            Task::MigrateFrom => write!(f, "take {service} in on {node} while it runs"),
+            Task::MigrateTo => write!(f, "live-migrate {service} away from {node}"),
+            Task::MigrateFrom => write!(f, "complete the live migration of {service} on {node}"),
             Task::Monitor(interval) => write!(f, "monitor {service} on {node} every {interval:?}"),
         }
     }

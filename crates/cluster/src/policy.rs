@@ -60,10 +60,10 @@ pub enum PolicyError {
     #[error(r#"its answer is not like {{"SERVICE": ["NODE", …], …}}: {0}"#)]
     Form(#[from] serde_json::Error),
     /// Members of groups and clones go where these go, and a fencing device that is nowhere fences nobody.
-    #[error("it places {0:?}, which is not among the services that it was told of")]
+    #[error("it places {0:?}, which is not one of the services in its input")]
     Service(String),
     /// An arbiter is none.
-    #[error("it wants {service} on {node:?}, which is not among the nodes that it was told of")]
+    #[error("it places {service} on {node:?}, which is not one of the nodes in its input")]
     Node {
         /// Which service.
         service: String,
@@ -160,7 +160,7 @@ impl Wishes {
 #[must_use]
 pub fn prune(written: &Configuration) -> Option<Change> {
     let kept = written.locations.iter().filter(|location| is_ours(location) && is_node(written, &location.node));
-    replace(written, kept.cloned().collect(), "policy-exec has wanted something on a node that has left".into())
+    replace(written, kept.cloned().collect(), "policy-exec placed a service on a node that has left".into())
 }
 
 fn placeable(written: &Configuration) -> impl Iterator<Item = &Service> {

@@ -71,15 +71,17 @@ pub enum Outlook {
 }
 
 /// Of two members that cannot fence each other.
-const NO_THIRD_VOTE: &str = "two members vote, and there is no third: if one is lost, nothing is taken over by itself";
+const NO_THIRD_VOTE: &str =
+    "the cluster has only two votes, so it cannot fail over automatically if one member is lost";
 
 /// Of a cluster whose services go on without a majority.
-const IGNORES_QUORUM: &str = "no-quorum-policy is ignore: both halves of a divided cluster run everything, and what runs twice may destroy its data";
+const IGNORES_QUORUM: &str =
+    "no-quorum-policy is ignore: both halves of a partitioned cluster run every service, which can corrupt data";
 
 /// What helps those two.
-const CURE: &str = "The one that is left cannot know whether the other is dead. An arbiter is the third vote, on any small machine: \
-                    `shimai cluster token` here, `shimai cluster join --arbiter` there. So is a disk that both reach: \
-                    `shimai property set quorum-disk=DISK`. Or each has a switch for the other's power: `shimai stonith create`.";
+const CURE: &str = "The surviving node cannot know whether the other is dead. Add an arbiter as a third vote, on any small \
+     machine: run `shimai cluster token` here and `shimai cluster join --arbiter` there. Or add a shared quorum \
+     disk: `shimai property set quorum-disk=DISK`. Or configure power fencing: `shimai stonith create`.";
 
 /// How many votes decide.
 #[must_use]
@@ -163,8 +165,8 @@ impl Electorate {
     #[must_use]
     pub fn status(&self) -> String {
         let (heard, all, needed) = (self.heard(), self.all(), self.needed());
-        let verdict = if self.has_majority() { "this part of the cluster decides" } else { "NOBODY here decides" };
-        let mut text = format!("Votes: {heard} of {all} are heard, {needed} are needed: {verdict}");
+        let verdict = if self.has_majority() { "this partition has quorum" } else { "this partition has NO quorum" };
+        let mut text = format!("Votes: {heard} of {all} are present, {needed} are needed: {verdict}");
         for voter in &self.voters {
             let kind = if voter.kind == MemberKind::Arbiter { " (arbiter)" } else { "" };
             let _ = write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_heard { "heard" } else { "MISSING" });
@@ -197,7 +199,7 @@ impl Electorate {
     fn troubles(&self) -> impl Iterator<Item = String> {
         let disk = self.readiness.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
         let veto = self.readiness.veto.iter();
-        disk.chain(veto.map(|why| format!("this node fences nobody and takes no volume over: {why}")))
+        disk.chain(veto.map(|why| format!("this node will not fence or take over a volume: {why}")))
     }
 
     /// What would follow if any further member were lost.
@@ -207,7 +209,7 @@ impl Electorate {
         let (all, needed) = (self.all(), self.needed());
         let _ = write!(
             text,
-            "\n\nOf {all} votes, {needed} decide, so {} may be missing. If one more is lost:",
+            "\n\nQuorum needs {needed} of {all} votes, so {} may be missing. If one more member is lost:",
             all - needed
         );
         for voter in self.voters.iter().filter(|voter| voter.is_heard) {
@@ -216,14 +218,14 @@ impl Electorate {
             if !lost.is_empty() {
                 let _ = write!(
                     text,
-                    ". The only current copy of {} is there: it waits until {} is back",
+                    ". It has the only in-sync copy of {}, which stays unavailable until {} is back",
                     lost.join(", "),
                     voter.name
                 );
             }
         }
         if self.heard() == 0 {
-            text.push_str("\n  * nobody is heard, so there is nothing to lose");
+            text.push_str("\n  * no member is reachable");
         }
         text
     }
@@ -232,11 +234,11 @@ impl Electorate {
     #[must_use]
     pub const fn without_majority(&self) -> &'static str {
         match self.policy {
-            NoQuorum::Stop => "services stop, and writes wait",
-            NoQuorum::Demote => "what is promoted is demoted, the rest stops, and writes wait",
-            NoQuorum::Suicide => "the nodes are ended",
-            NoQuorum::Freeze => "services stay as they are, nothing is taken over, and writes wait",
-            NoQuorum::Ignore => "services go on as if all were well (no-quorum-policy=ignore), and writes wait",
+            NoQuorum::Stop => "services stop, and writes block",
+            NoQuorum::Demote => "promoted services are demoted, the others stop, and writes block",
+            NoQuorum::Suicide => "the nodes are reset",
+            NoQuorum::Freeze => "services keep running, nothing fails over, and writes block",
+            NoQuorum::Ignore => "services run as if there were quorum (no-quorum-policy=ignore), and writes block",
         }
     }
 
@@ -244,16 +246,19 @@ impl Electorate {
         let (needed, then) = (self.needed(), self.without_majority());
         match (outlook, kind) {
             (Outlook::GoesOn { left }, MemberKind::Node) => {
-                format!("{left} votes are left, and {needed} are needed: the others take over what ran there")
+                format!("{left} votes are left, and {needed} are needed: the other nodes take over its services")
             }
             (Outlook::GoesOn { left }, MemberKind::Arbiter) => {
                 format!("{left} votes are left, and {needed} are needed: nothing stops")
             }
-            (Outlook::AfterFencing, _) => "the other one cuts its power, and goes on alone".to_owned(),
-            (Outlook::WithDisk, _) => "the other one claims the vote of the quorum disk, and goes on alone".to_owned(),
+            (Outlook::AfterFencing, _) => "the other node fences it and continues alone".to_owned(),
+            (Outlook::WithDisk, _) => {
+                "the other node claims the vote of the quorum disk and continues alone".to_owned()
+            }
             (Outlook::ByHand, _) => {
                 format!(
-                    "the other one has no majority: {then}, until this one is back or `shimai stonith confirm` says that it is dead"
+                    "the other node has no majority: {then}, until this node is back or `shimai stonith confirm` \
+                     declares it dead"
                 )
             }
             (Outlook::Stops { left }, _) => {
@@ -322,14 +327,14 @@ mod tests {
         three.copies.insert("data".into(), ["a".to_owned()].into());
         three.copies.insert("logs".into(), ["a".to_owned(), "b".to_owned()].into());
         let expected = "\
-Votes: 3 of 3 are heard, 2 are needed: this part of the cluster decides
+Votes: 3 of 3 are present, 2 are needed: this partition has quorum
   * a: heard
   * b: heard
   * c (arbiter): heard
 
-Of 3 votes, 2 decide, so 1 may be missing. If one more is lost:
-  * a: 2 votes are left, and 2 are needed: the others take over what ran there. The only current copy of data is there: it waits until a is back
-  * b: 2 votes are left, and 2 are needed: the others take over what ran there
+Quorum needs 2 of 3 votes, so 1 may be missing. If one more member is lost:
+  * a: 2 votes are left, and 2 are needed: the other nodes take over its services. It has the only in-sync copy of data, which stays unavailable until a is back
+  * b: 2 votes are left, and 2 are needed: the other nodes take over its services
   * c: 2 votes are left, and 2 are needed: nothing stops";
         assert_eq!(three.explain(), expected);
     }
@@ -338,17 +343,16 @@ Of 3 votes, 2 decide, so 1 may be missing. If one more is lost:
     fn two_votes_without_a_third_are_called_what_they_are() {
         let text = electorate("a b").explain();
         for expected in [
-            "there is no third: if one is lost, nothing is taken over by itself.\nThe one that is left cannot know",
+            "so it cannot fail over automatically if one member is lost.\nThe surviving node cannot know",
             "`shimai cluster join --arbiter`",
-            "* a: the other one has no majority: services stop, and writes wait, until this one is back or `shimai stonith confirm`",
+            "* a: the other node has no majority: services stop, and writes block, until this node is back or \
+             `shimai stonith confirm`",
         ] {
             assert!(text.contains(expected), "{text}");
         }
         let alone = electorate("a (b)").status();
-        assert!(
-            alone.starts_with(
-                "Votes: 1 of 2 are heard, 2 are needed: NOBODY here decides\n  * a: heard\n  * b: MISSING"
-            )
-        );
+        assert!(alone.starts_with(
+            "Votes: 1 of 2 are present, 2 are needed: this partition has NO quorum\n  * a: heard\n  * b: MISSING"
+        ));
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn remedy(
     let volume = effective::granted_volumes(configuration).remove(service);
     let is_up = |fate: &&Fate| !fate.after.nodes.is_empty() && (volume.is_none() || fate.after.role == Role::Promoted);
     if !status.has_quorum && (volume.is_some() || !fates.iter().any(is_up)) {
-        return Some("shimai quorum explain    (it says who is missing, and how to go on without)".into());
+        return Some("shimai quorum explain    (lists the missing members, and how to continue without them)".into());
     }
     if Goal::Runs.is_met(configuration, plan, service) {
         let fenced = plan.actions.iter().find(|action| action.task == Task::Fence);
@@ -54,13 +54,16 @@ pub(super) fn remedy(
             return Some(advice);
         }
     }
-    let cleanup = || format!("shimai resource cleanup {service}    (after what made it fail is gone)");
+    let cleanup = || format!("shimai resource cleanup {service}    (after you have fixed the cause of the failure)");
     let mut records = status.nodes.values().filter_map(|node| node.history.get(service)).flatten();
     let has_failed = records.any(|record| matches!(record.code, code::NOT_INSTALLED | code::BAD_ARGUMENTS))
         || status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service);
     let otherwise = || match has_failed {
         true => cleanup(),
-        false => format!("shimai constraint ref {service}    (what a move has left: shimai resource clear {service})"),
+        false => format!(
+            "shimai constraint ref {service}    (to remove the constraints of a move: shimai resource clear \
+             {service})"
+        ),
     };
     let blocked = fates.iter().filter_map(|fate| fate.reason.as_ref()).find(|reason| **reason == Reason::Blocked);
     Some(match blocked.or_else(|| fates.iter().find_map(|fate| fate.reason.as_ref())) {
@@ -98,7 +101,8 @@ fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Op
     let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
     let ways: Vec<String> = fit.map(|(name, state)| node_back(name, state)).collect::<Option<_>>()?;
     let way = ways.into_iter().next();
-    let way = way.unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` says counts)"));
+    let way =
+        way.unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` lists as up to date)"));
     Some(with_last_resort(&way, volume))
 }
 
@@ -118,5 +122,5 @@ fn node_back(name: &str, state: &str) -> Option<String> {
 }
 
 fn confirm(node: &str) -> String {
-    format!("shimai stonith confirm {node}    (only if it is off for certain)")
+    format!("shimai stonith confirm {node}    (only if you are certain that the node is off)")
 }

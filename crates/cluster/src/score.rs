@@ -111,7 +111,7 @@ impl fmt::Display for Score {
 
 /// Not a number and not `INFINITY`.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
-#[error("{0:?} is no score (an integer, INFINITY or -INFINITY)")]
+#[error("invalid score {0:?}: expected an integer, INFINITY or -INFINITY")]
 pub struct ScoreError(String);
 
 impl FromStr for Score {

@@ -185,22 +185,22 @@ pub enum Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The log has begun.
-    #[error("this cluster is {0:?} already")]
+    #[error("this cluster is already named {0:?}")]
     Founded(String),
     /// Nobody has that name.
     #[error("there is no member {0:?}")]
     Unknown(String),
     /// Nobody would be left.
-    #[error("{0} is the last member that stays: end the cluster instead")]
+    #[error("{0} is the last remaining member; use `shimai cluster destroy` instead")]
     Last(String),
     /// It may still have a vote.
     #[error("{0} has not been asked to leave")]
     Staying(String),
     /// The number was another member's.
-    #[error("the number {0} was given before")]
+    #[error("the member number {0} has already been used")]
     Number(u64),
     /// A later start is known.
-    #[error("{node} has started again: {latest} is its latest start, not {found}")]
+    #[error("{node} has restarted: its incarnation is {latest} instead of {found}")]
     OldStart {
         /// Which node.
         node: String,
@@ -210,7 +210,10 @@ pub enum Refusal {
         found: Incarnation,
     },
     /// Somebody else has changed the configuration meanwhile.
-    #[error("the configuration was changed meanwhile: this was made from revision {from}, and {latest} is the latest")]
+    #[error(
+        "the configuration changed in the meantime: this change is based on revision {from}, but the latest is \
+         {latest}"
+    )]
     Revision {
         /// What the change was made from.
         from: u64,
@@ -218,7 +221,7 @@ pub enum Refusal {
         latest: u64,
     },
     /// The voter set was rewritten meanwhile.
-    #[error("the voter set has charter {latest}, so {found} does not follow")]
+    #[error("the membership epoch is {latest}, so {found} is not the next one")]
     Charter {
         /// The number that holds.
         latest: u64,
@@ -226,10 +229,10 @@ pub enum Refusal {
         found: u64,
     },
     /// A result from a node that was fenced or has left: what it ran does not run any more.
-    #[error("{0} does not take part")]
+    #[error("{0} is not an active member")]
     Absent(String),
     /// The same result was reported before: it may have been proposed to two leaders.
-    #[error("this is known")]
+    #[error("the entry was already applied")]
     Known,
     /// Who may write is another matter.
     #[error(transparent)]

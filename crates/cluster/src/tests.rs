@@ -65,8 +65,8 @@ fn who_waits_for_somebody_that_cannot_start_is_told_so() {
                  <rsc_location id='m' rsc='db' node='b' score='-INFINITY'/>";
     let known = record("web", "monitor", 7) + &record("db", "monitor", 7);
     let text = plan(&format!("{WEB}{DATABASE}"), order, &(up(1, &known) + &up(2, &known)));
-    assert!(text.contains("web: Stopped (db has to come first, and cannot)"), "{text}");
-    assert!(text.contains("db: Stopped (no node may run it)") && text.ends_with("none\n"), "{text}");
+    assert!(text.contains("web: Stopped (it is ordered after db, which cannot start)"), "{text}");
+    assert!(text.contains("db: Stopped (no node is allowed to run it)") && text.ends_with("none\n"), "{text}");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_service_is_started_anew_when_it_was_told_something_else() {
 #[test]
 fn what_has_left_the_configuration_is_stopped_and_forgotten() {
     let text = plan(DATABASE, "", &(up(1, &record("web", "start", 0)) + &up(2, &record("db", "start", 0))));
-    assert!(text.contains("web: Started on a -> Stopped (it has left the configuration)"), "{text}");
+    assert!(text.contains("web: Started on a -> Stopped (it was deleted from the configuration)"), "{text}");
     assert!(text.contains("stop web on a\n") && text.ends_with("forget web on a\n"), "{text}");
 }
 

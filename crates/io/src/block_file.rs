@@ -382,7 +382,7 @@ impl BlockFile {
         // SAFETY: no pointers.
         match unsafe { libc::posix_fadvise(self.descriptor.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
             0 => Ok(()),
-            errno => Err(self.fail("leave the page cache", io::Error::from_raw_os_error(errno))),
+            errno => Err(self.fail("bypass the page cache", io::Error::from_raw_os_error(errno))),
         }
     }
 

@@ -100,7 +100,7 @@ fn question(kind: u16, flags: u16, about: &Connection) -> Vec<u8> {
 
 /// Takes the messages of a packet; whether the last one was among them.
 fn read(packet: &[u8], found: &mut Vec<Connection>) -> io::Result<bool> {
-    let broken = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's answer about sockets is cut short");
+    let broken = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's socket list is truncated");
     let mut rest = packet;
     while !rest.is_empty() {
         let header = rest.first_chunk::<HEADER>().ok_or_else(broken)?;

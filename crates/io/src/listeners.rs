@@ -64,7 +64,9 @@ pub fn passed() -> io::Result<Vec<(String, Descriptor)>> {
         checked(unsafe { libc::fcntl(number, libc::F_SETFD, libc::FD_CLOEXEC) })?;
         let listener = owned(number)?;
         if !getsockopt(&listener, sockopt::AcceptConn)? {
-            return Err(io::Error::other(format!("descriptor {number} does not listen; Accept=no is needed")));
+            return Err(io::Error::other(format!(
+                "descriptor {number} is not a listening socket; set Accept=no in the socket unit"
+            )));
         }
         // Whoever can connect to a unix socket is asked for nothing more.
         if let Some(address) =
@@ -72,7 +74,7 @@ pub fn passed() -> io::Result<Vec<(String, Descriptor)>> {
             && address.path().map(std::fs::metadata).transpose()?.is_none_or(|file| file.mode() & 0o002 != 0)
         {
             return Err(io::Error::other(format!(
-                "everybody may connect to {address}; a path and SocketMode=0660 are needed"
+                "any user can connect to {address}; use a socket path with SocketMode=0660"
             )));
         }
         Ok((name.to_owned(), listener.into()))

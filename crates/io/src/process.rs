@@ -142,7 +142,7 @@ pub enum ProcessError {
         source: io::Error,
     },
     /// It could not be watched.
-    #[error("{program}: cannot be watched: {source}")]
+    #[error("cannot wait for {program}: {source}")]
     Watch {
         /// Which.
         program: String,

@@ -73,10 +73,10 @@ pub struct StreamOptions {
 /// The address is in use or not ours.
 pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |source: nix::Error| on_address(address, action, source.into());
-    let socket = stream_socket(address).map_err(fail("make a socket for"))?;
+    let socket = stream_socket(address).map_err(fail("create a socket for"))?;
     setsockopt(&socket, sockopt::ReuseAddr, &true).map_err(fail("reuse"))?;
     if address.is_ipv6() {
-        setsockopt(&socket, sockopt::Ipv6V6Only, &true).map_err(fail("keep apart"))?;
+        setsockopt(&socket, sockopt::Ipv6V6Only, &true).map_err(fail("set IPV6_V6ONLY for"))?;
     }
     // Buffer sizes decide the window scale, so connections inherit them from the listener.
     set_buffers(&socket, options)?;
@@ -121,7 +121,7 @@ pub fn shut_down(socket: &impl AsFd) -> Result<(), SocketError> {
 /// `source` is not ours, or of another family than `peer`.
 pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
     let fail = |action| move |error: nix::Error| on_address(peer, action, error.into());
-    let socket = stream_socket(peer).map_err(fail("make a socket for"))?;
+    let socket = stream_socket(peer).map_err(fail("create a socket for"))?;
     if let Some(source) = source {
         let mut address = SocketAddr::new(source, 0);
         if let (SocketAddr::V6(own), SocketAddr::V6(peer)) = (&mut address, peer) {
@@ -162,9 +162,9 @@ pub fn configure(socket: &impl AsFd, options: &StreamOptions) -> Result<(), Sock
 /// # Errors
 /// The socket is not connected.
 pub fn peer_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
-    let storage: SockaddrStorage = getpeername(socket.as_fd().as_raw_fd()).map_err(system("ask for the peer"))?;
+    let storage: SockaddrStorage = getpeername(socket.as_fd().as_raw_fd()).map_err(system("get the peer address"))?;
     internet(&storage)
-        .ok_or(SocketError::System { action: "ask for the peer", source: io::ErrorKind::Unsupported.into() })
+        .ok_or(SocketError::System { action: "get the peer address", source: io::ErrorKind::Unsupported.into() })
 }
 
 /// The address of this end.
@@ -172,9 +172,9 @@ pub fn peer_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
 /// # Errors
 /// The socket has none.
 pub fn local_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
-    let storage: SockaddrStorage = getsockname(socket.as_fd().as_raw_fd()).map_err(system("ask for the address"))?;
+    let storage: SockaddrStorage = getsockname(socket.as_fd().as_raw_fd()).map_err(system("get the local address"))?;
     internet(&storage)
-        .ok_or(SocketError::System { action: "ask for the address", source: io::ErrorKind::Unsupported.into() })
+        .ok_or(SocketError::System { action: "get the local address", source: io::ErrorKind::Unsupported.into() })
 }
 
 /// Changes between blocking mode (for a ring) and non-blocking mode (for tokio).
@@ -206,14 +206,14 @@ pub fn set_buffers(socket: &impl AsFd, options: &StreamOptions) -> Result<(), So
         && setsockopt(socket, sockopt::SndBufForce, &bytes).is_err()
     {
         setsockopt(socket, sockopt::SndBuf, &bytes).map_err(system("set the send buffer"))?;
-        let got = getsockopt(socket, sockopt::SndBuf).map_err(system("ask for the send buffer"))?;
+        let got = getsockopt(socket, sockopt::SndBuf).map_err(system("get the send buffer size"))?;
         warn_of_limit(&SEND_WARNING, "net.core.wmem_max", bytes, got);
     }
     if let Some(bytes) = options.receive_buffer
         && setsockopt(socket, sockopt::RcvBufForce, &bytes).is_err()
     {
         setsockopt(socket, sockopt::RcvBuf, &bytes).map_err(system("set the receive buffer"))?;
-        let got = getsockopt(socket, sockopt::RcvBuf).map_err(system("ask for the receive buffer"))?;
+        let got = getsockopt(socket, sockopt::RcvBuf).map_err(system("get the receive buffer size"))?;
         warn_of_limit(&RECEIVE_WARNING, "net.core.rmem_max", bytes, got);
     }
     Ok(())

@@ -115,7 +115,7 @@ pub enum WatchdogError {
         path: PathBuf,
     },
     /// The time-out makes no sense.
-    #[error("{path}: a time-out of {asked:?} is not possible: whole seconds from 1 to 65535", path = path.display())]
+    #[error("{path}: invalid timeout {asked:?}: expected whole seconds from 1 to 65535", path = path.display())]
     Timeout {
         /// Which device.
         path: PathBuf,
@@ -174,7 +174,7 @@ impl Watchdog {
         let mut info = Info::default();
         // SAFETY: the kernel writes one `Info`, which lives until the call returns.
         unsafe { calls::support(self.file.as_raw_fd(), &raw mut info) }
-            .map_err(|errno| fail("ask the watchdog", errno))?;
+            .map_err(|errno| fail("query the watchdog", errno))?;
         let end = info.identity.iter().position(|byte| *byte == 0).unwrap_or(info.identity.len());
         self.name = String::from_utf8_lossy(&info.identity[..end]).into_owned();
         let driver = Driver::read(device, &self.name, info.options);
@@ -186,7 +186,7 @@ impl Watchdog {
         let mut found = libc::c_int::from(seconds);
         // SAFETY: the kernel reads and writes one integer, which lives until the call returns.
         unsafe { calls::set_timeout(self.file.as_raw_fd(), &raw mut found) }
-            .map_err(|errno| fail("set the time-out", errno))?;
+            .map_err(|errno| fail("set the timeout", errno))?;
         // A driver takes the nearest time that it can do.
         self.timeout = Duration::from_secs(u64::try_from(found).unwrap_or_default()).max(self.timeout);
         Ok(())
@@ -287,7 +287,7 @@ mod tests {
         assert!(matches!(Watchdog::open(file.path(), TIMEOUT), Err(WatchdogError::WrongKind { .. })));
         // A character device, and no watchdog.
         let error = Watchdog::open(Path::new("/dev/null"), TIMEOUT).unwrap_err();
-        assert!(error.to_string().contains("cannot ask the watchdog"), "{error}");
+        assert!(error.to_string().contains("cannot query the watchdog"), "{error}");
         let error = Watchdog::open(Path::new("/dev/null"), Duration::from_millis(1500)).unwrap_err();
         assert!(matches!(error, WatchdogError::Timeout { .. }));
     }

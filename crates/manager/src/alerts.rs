@@ -38,10 +38,7 @@ impl Alerts {
     pub(super) fn run(&self, call: Call) {
         if let Err(error) = self.calls.try_send(call) {
             let Call { alert, path, .. } = error.into_inner();
-            tracing::warn!(
-                alert,
-                "{path} is not told of something: {WAITING_MAX} programs wait for their turn already"
-            );
+            tracing::warn!(alert, "dropped an event for {path}: {WAITING_MAX} alert programs are already queued");
         }
     }
 }
@@ -74,7 +71,7 @@ async fn run(call: Call) {
         Ending::Exited(0) if said.is_empty() => tracing::debug!(alert, recipient, "{path} was told"),
         Ending::Exited(0) => tracing::info!(alert, recipient, "{path}: {said}"),
         Ending::Exited(code) => tracing::warn!(alert, recipient, "{path} has returned {code}: {said}"),
-        Ending::Signalled(signal) => tracing::warn!(alert, recipient, "signal {signal} has ended {path}: {said}"),
+        Ending::Signalled(signal) => tracing::warn!(alert, recipient, "{path} was killed by signal {signal}: {said}"),
         Ending::TimedOut => tracing::warn!(alert, recipient, "{path} was killed after {timeout:?}: {said}"),
     }
 }

@@ -78,10 +78,10 @@ pub enum DeskError {
     #[error("{0}")]
     Unfit(String),
     /// Nobody could rely on what is done here.
-    #[error("this part of the cluster has no majority, so nobody could rely on what is done here")]
+    #[error("this partition has no quorum, so it cannot make changes")]
     NoMajority,
     /// Others change the configuration all the time.
-    #[error("the configuration was changed {TRIES} times meanwhile; try again")]
+    #[error("the configuration was changed concurrently {TRIES} times; try again")]
     Busy,
 }
 
@@ -223,9 +223,11 @@ impl Manager {
             Wish::Forecast { lost, cuts, bad_disks } => {
                 said(self.forecast(&lost, &cuts, &bad_disks).map_err(DeskError::Unfit)?)
             }
-            Wish::Membership(_) => {
-                Err(DeskError::Unfit("members come and go by what is typed on them, not by a configuration".into()))
-            }
+            Wish::Membership(_) => Err(DeskError::Unfit(
+                "members cannot be added or removed by a configuration; use `shimai cluster join` and `shimai \
+                     cluster leave`"
+                    .into(),
+            )),
             Wish::Restart { service, node } => {
                 // Goes on if whoever has asked is gone: it must not stay stopped.
                 let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(tell));
@@ -259,7 +261,7 @@ impl Manager {
                     let node = node.clone();
                     self.commit(Entry::Report(Report::Cleanup { service, node })).await?;
                 }
-                said("failures are forgotten, and the services looked at anew".into())
+                said("the failures were cleared, and the services will be probed again".into())
             }
             Wish::Failures { services, node } => said(picture::failures(&state.status, &services, node.as_deref())),
             // In which words, is decided where somebody reads them.
@@ -268,7 +270,7 @@ impl Manager {
                 said(serde_json::to_string(&happenings).expect("happenings have text for keys"))
             }
             Wish::Save { file, .. } | Wish::Load { file, text: None, .. } => {
-                Err(DeskError::Unfit(format!("the daemon does not open {file}: `shimai` does")))
+                Err(DeskError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")))
             }
             Wish::Load { file, text: Some(text), replaces, is_forced } => {
                 let change = words::import(&written, &text, replaces);
@@ -298,7 +300,7 @@ impl Manager {
             Wish::Return { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);
                 let revision = revision.ok_or(DeskError::Revision(to))?;
-                let sentence = format!("revision {to} holds again");
+                let sentence = format!("revision {to} was restored");
                 let configuration = revision.configuration.clone();
                 Ok(Outcome::Change(Box::new(Change { configuration, sentence, ..Change::default() })))
             }
@@ -322,10 +324,10 @@ impl Manager {
     /// Calls an agent here, whatever the plan says, and shows what it answers.
     async fn call_by_hand(&self, all: &Configuration, service: &str, operation: &str) -> Result<String, DeskError> {
         let call = effective::call_by_hand(all, service, operation, self.consensus.node());
-        let call = call.ok_or_else(|| DeskError::Unfit(format!("{service} is not one that an agent looks after")))?;
+        let call = call.ok_or_else(|| DeskError::Unfit(format!("{service} is not a primitive resource")))?;
         let answer = self.host.run(&call).await;
-        let code = answer.code.map_or("no code".to_owned(), |code| format!("{code} ({})", answer::words(code)));
-        Ok(format!("{operation} of {service} has returned {code}\n{}", answer.reason).trim_end().to_owned())
+        let code = answer.code.map_or("no exit code".to_owned(), |code| format!("{code} ({})", answer::words(code)));
+        Ok(format!("{operation} of {service} returned {code}\n{}", answer.reason).trim_end().to_owned())
     }
 
     /// A token for one more node.
@@ -341,10 +343,13 @@ impl Manager {
         let mut electorate = self.electorate(&self.consensus.latest());
         electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
         if !electorate.has_majority() {
-            return Err(DeskError::Unfit(format!("bring back who is missing first; else:\n{}", electorate.status())));
+            return Err(DeskError::Unfit(format!(
+                "bring back the missing members first, or the cluster would lose quorum:\n{}",
+                electorate.status()
+            )));
         }
         self.commit(Entry::Votes { node, votes }).await?;
-        Ok(format!("In a moment:\n{}", electorate.explain()))
+        Ok(format!("After the change:\n{}", electorate.explain()))
     }
 
     /// Lets a member go for good.
@@ -355,12 +360,14 @@ impl Manager {
         let members = self.consensus.members();
         let Some(member) = members.get(node) else {
             let known: Vec<&str> = members.keys().map(String::as_str).collect();
-            return Err(DeskError::Unfit(format!("there is no member {node:?}; there is {}", known.join(", "))));
+            return Err(DeskError::Unfit(format!("there is no member {node:?}; the members are {}", known.join(", "))));
         };
         let running = self.running_on(node);
         if !is_forced && !running.is_empty() && is_heard(clock::now(), member) {
-            let why =
-                format!("{} runs on {node}; `shimai node standby {node}` moves it away first", running.join(", "));
+            let why = format!(
+                "{} is running on {node}; move it away first with `shimai node standby {node}`",
+                running.join(", ")
+            );
             return Err(DeskError::Unfit(why));
         }
         self.consensus.dismiss(node).await??;
@@ -370,11 +377,11 @@ impl Manager {
         }
         let state = states.borrow();
         let is = match state.members.contains_key(node) {
-            true => "leaves as soon as the others can do without its vote",
+            true => "will leave as soon as the other members have quorum without it",
             false => "has left",
         };
         Ok(format!(
-            "{node} {is}; typed there, `shimai cluster destroy --force --confirm {}` ends what is left of it",
+            "{node} {is}; to remove its cluster state, run `shimai cluster destroy --force --confirm {}` there",
             state.name
         ))
     }

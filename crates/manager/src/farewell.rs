@@ -38,18 +38,16 @@ impl Manager {
             tokio::select! {
                 () = self.leave_in_order() => Rest::Empty,
                 rest = self.come_to_rest() => {
-                    tracing::warn!("nobody could take over what ran here");
+                    tracing::warn!("no other node can take over this node's services");
                     rest
                 }
             }
         };
         if tokio::time::timeout(PATIENCE, is_over).await == Ok(Rest::Empty) {
-            tracing::info!("nothing runs here any more");
+            tracing::info!("all services on this node have stopped");
             self.stand_down().await;
         } else {
-            tracing::error!(
-                "something has not left this node: it goes on without the cluster, and a watchdog is not stopped"
-            );
+            tracing::error!("some services did not stop; they keep running unmanaged, and any watchdog stays armed");
         }
     }
 

@@ -189,11 +189,11 @@ impl Manager {
         }
         let why = match holder(&self.consensus.latest()) {
             Some(Grantee { node, .. }) => {
-                format!("{node} holds it, and nothing is forced before `shimai node standby {node}`")
+                format!("{node} holds the grant; run `shimai node standby {node}` before you force it")
             }
-            None => "the leader was lost meanwhile; try again".into(),
+            None => "the leader was lost in the meantime; try again".into(),
         };
-        Err(DeskError::Unfit(format!("{resource} was not granted here: {why}")))
+        Err(DeskError::Unfit(format!("{resource} was not granted to this node: {why}")))
     }
 
     async fn ask_to_force(&self, resource: &str) -> Result<(), DeskError> {
@@ -201,7 +201,7 @@ impl Manager {
         loop {
             let (answer, outcome) = oneshot::channel();
             let _ = self.asks.send(Ask::Force { resource: resource.to_owned(), answer });
-            match outcome.await.unwrap_or_else(|_| Err("the manager has ended".into())) {
+            match outcome.await.unwrap_or_else(|_| Err("the manager has stopped".into())) {
                 // The disk has only just been declared good, and a leader may be about to be elected.
                 Err(_) if tries < FORCE_TRIES => tokio::time::sleep(FORCE_PAUSE).await,
                 outcome => return outcome.map_err(DeskError::Unfit),

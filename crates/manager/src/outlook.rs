@@ -119,11 +119,11 @@ impl Manager {
         let leader = leader.filter(|_| self.isolation().is_none());
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
         let Some(leader) = leader else {
-            return idle("nobody leads; `shimai quorum status` says who is missing".into());
+            return idle("there is no leader; `shimai quorum status` lists the missing members".into());
         };
         let answer = self.consensus().call(&leader, message::WORK, Vec::new(), message::PROMPT).await;
         let work = answer.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
-        work.unwrap_or_else(|why| idle(format!("{leader} leads, and does not say what it does: {why}")))
+        work.unwrap_or_else(|why| idle(format!("the leader {leader} did not report its activity: {why}")))
     }
 
     pub(super) fn electorate(&self, state: &ClusterState) -> Electorate {

@@ -42,12 +42,11 @@ impl Manager {
     ) -> Result<String, DeskError> {
         self.need_majority()?;
         if node == self.consensus().node() {
-            return Err(DeskError::Unfit(format!("this is {node}: type it on another node")));
+            return Err(DeskError::Unfit(format!("this node is {node}; run the command on another node")));
         }
         if self.fencing.look(|fencing, _| fencing.devices().is_empty()).await {
-            let why = "there is no device that could do it: `shimai stonith create` makes one";
-            let by_hand =
-                format!("if you have made sure yourself that {node} is off, `shimai stonith confirm {node}` says so");
+            let why = "no fencing device is configured for it; create one with `shimai stonith create`";
+            let by_hand = format!("if you have verified that {node} is off, run `shimai stonith confirm {node}`");
             return Err(DeskError::Unfit(format!("{why}; {by_hand}")));
         }
         let state = self.consensus().state().borrow().clone();
@@ -81,7 +80,7 @@ impl Manager {
                 (Some(end @ End::Confirmed(_)), ..) => return Ok(format!("{node} is {end}")),
                 (Some(end), ..) => {
                     return Err(DeskError::Unfit(format!(
-                        "{node} could not be fenced: {end}; `shimai stonith history` has all tries"
+                        "{node} could not be fenced: {end}; `shimai stonith history` lists all attempts"
                     )));
                 }
                 (None, _, words) => tell(words),
@@ -94,7 +93,8 @@ impl Manager {
     pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, DeskError> {
         let members = self.consensus().members();
         if members.get(&node).is_some_and(|member| outlook::is_heard(clock::now(), member)) {
-            let why = format!("{node} is alive: it was heard just now. `shimai stonith fence {node}` cuts it off");
+            let why =
+                format!("{node} is alive: it sent a heartbeat just now. Fence it with `shimai stonith fence {node}`");
             return Err(DeskError::Unfit(why));
         }
         match self.need_majority() {
@@ -108,7 +108,7 @@ impl Manager {
             typed: node.clone(),
             by: by.to_owned(),
         });
-        Ok(format!("{node} counts as dead; what ran there is started elsewhere"))
+        Ok(format!("{node} is confirmed dead; its services will start on other nodes"))
     }
 
     /// The other half is dead, as an operator says: this node is the only voter from now on.
@@ -128,7 +128,7 @@ impl Manager {
         let mut lines = Vec::new();
         for (name, member) in self.consensus().members() {
             if !outlook::is_heard(clock::now(), &member) {
-                lines.push(format!("{name} cannot be asked now"));
+                lines.push(format!("cannot query {name} now"));
                 continue;
             }
             let answer = self.consensus().call(&name, message::FENCED, Vec::new(), message::PROMPT).await;
@@ -142,7 +142,7 @@ impl Manager {
                 lines.extend(is_meant.then_some(line));
             }
         }
-        if lines.is_empty() { "nobody was fenced since the daemons have started".to_owned() } else { lines.join("\n") }
+        if lines.is_empty() { "no node has been fenced since the daemons started".to_owned() } else { lines.join("\n") }
     }
 
     /// Whether fencing would work.
@@ -153,15 +153,15 @@ impl Manager {
         let (devices, errors) = Device::all_of(&written, self.consensus().node());
         errors.iter().for_each(|error| problem(error.to_string()));
         if devices.is_empty() {
-            problem("there is no device: `shimai stonith create` makes one".into());
+            problem("no fencing device is configured; create one with `shimai stonith create`".into());
         }
         if !written.options.fences {
-            problem("no lost node is fenced until `shimai property set stonith-enabled=true`".into());
+            problem("lost nodes are not fenced until `shimai property set stonith-enabled=true`".into());
         }
         let text = findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         match findings.iter().all(|finding| finding.is_good) {
             true => Ok(text),
-            false => Err(DeskError::Unfit(format!("fencing is not as it should be\n{text}"))),
+            false => Err(DeskError::Unfit(format!("the fencing check found problems\n{text}"))),
         }
     }
 
@@ -185,7 +185,7 @@ impl Manager {
     pub(super) async fn fencing_agents(&self) -> String {
         let lines = self.fencing.agent_lines().await;
         if lines.is_empty() {
-            "there is none on this node (Debian's package is fence-agents)".to_owned()
+            "no fence agents are installed on this node; install the package fence-agents".to_owned()
         } else {
             lines.join("\n")
         }
@@ -201,5 +201,5 @@ impl Manager {
 pub(super) fn prepare(disk: &str, nodes: &[String], is_forced: bool) -> Result<String, DeskError> {
     let prepared = pill::prepare(Path::new(disk), nodes, is_forced);
     let directory = prepared.map_err(|error| DeskError::Unfit(error.to_string()))?;
-    Ok(format!("{disk} has places for {}", directory.names.join(", ")))
+    Ok(format!("{disk} has slots for {}", directory.names.join(", ")))
 }

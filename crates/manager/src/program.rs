@@ -77,9 +77,9 @@ pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec
     let how = match run(program, limit).await.map(|answer| (answer.ending, answer.output)) {
         Ok((Ending::Exited(0), output)) => return Ok(output),
         Ok((Ending::Exited(127), _)) => "is not installed".to_owned(),
-        Ok((Ending::Exited(code), _)) => format!("has ended with {code}"),
-        Ok((Ending::Signalled(signal), _)) => format!("was ended by signal {signal}"),
-        Ok((Ending::TimedOut, _)) => format!("has not ended within {limit:?}"),
+        Ok((Ending::Exited(code), _)) => format!("exited with {code}"),
+        Ok((Ending::Signalled(signal), _)) => format!("was killed by signal {signal}"),
+        Ok((Ending::TimedOut, _)) => format!("did not exit within {limit:?}"),
         Err(error) => format!("cannot be run: {error}"),
     };
     Err(format!("`{line}` {how}"))

@@ -41,12 +41,12 @@ impl Manager {
             return Err(DeskError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
         }
         let restart = Restart::new(&written, &self.plan().2, &service, node.as_deref())?;
-        self.amend(|it| restart.stop(it), &format!("resource restart {service}: it stops"), &by).await?;
+        self.amend(|it| restart.stop(it), &format!("resource restart {service}: stopping"), &by).await?;
         let stopped = self.wait(&service, node.as_deref(), Goal::Stopped, &tell).await;
-        self.amend(|it| restart.start(it), &format!("resource restart {service}: it starts"), &by).await?;
+        self.amend(|it| restart.start(it), &format!("resource restart {service}: starting"), &by).await?;
         stopped?;
         self.wait(&service, node.as_deref(), Goal::Started, &tell).await?;
-        Ok(format!("{service} was stopped and runs again"))
+        Ok(format!("{service} was restarted"))
     }
 
     async fn wait(&self, service: &str, node: Option<&str>, goal: Goal, tell: &Tell) -> Result<(), DeskError> {
@@ -57,7 +57,7 @@ impl Manager {
             let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
             let Some(awaited) = awaited(&fates, node, goal)? else { return Ok(()) };
             if clock::now().since(begun) >= PATIENCE {
-                return Err(DeskError::Unfit(format!("after {} s still: {awaited}", PATIENCE.as_secs())));
+                return Err(DeskError::Unfit(format!("still waiting after {} s for {awaited}", PATIENCE.as_secs())));
             }
             tell(awaited);
             let _ = tokio::time::timeout(LOOK, states.changed()).await;
@@ -76,9 +76,9 @@ fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<Str
             Goal::Started if before != after => return Ok(Some(format!("{service} to be {after}: it is {before}"))),
             // A clone may have more instances than nodes to run on.
             Goal::Started if !fates.iter().any(|other| other.service == *service && is_there(&other.after.nodes)) => {
-                let why = reason.as_ref().map_or("no node is left for it".to_owned(), ToString::to_string);
+                let why = reason.as_ref().map_or("no node is allowed to run it".to_owned(), ToString::to_string);
                 return Err(DeskError::Unfit(format!(
-                    "{service} has stopped, and is not started{}: {why}",
+                    "{service} stopped, but did not start again{}: {why}",
                     node.map_or("", |_| " there")
                 )));
             }
@@ -120,7 +120,7 @@ mod tests {
         let hopeless = fate(&[], &[], Some(Reason::FailedTooOften));
         assert_eq!(
             case(&hopeless, None, Goal::Started),
-            "error: web has stopped, and is not started: it has failed too often"
+            "error: web stopped, but did not start again: it has failed too often"
         );
     }
 }

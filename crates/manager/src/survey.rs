@@ -93,7 +93,7 @@ impl Manager {
     /// `resource describe`.
     pub(super) async fn describe(&self, agent: &str) -> Result<String, DeskError> {
         match self.description(agent).await {
-            None => Err(DeskError::Unfit("no node can be asked now".into())),
+            None => Err(DeskError::Unfit("no node is reachable".into())),
             Some(Description::Unusable(why)) => Err(DeskError::Unfit(why)),
             Some(found) => Ok(found.text(agent)),
         }
@@ -123,7 +123,7 @@ impl Manager {
                 match self.survey::<Vec<String>>(&node, &Question::Leftovers(Box::new(look))).await {
                     Ok(found) => lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}"))),
                     Err(why) => {
-                        lines.push(format!("{why}; anything may be left there"));
+                        lines.push(format!("{why}; the service may still be running there"));
                         break;
                     }
                 }
@@ -145,10 +145,10 @@ impl Manager {
 
     async fn survey<T: DeserializeOwned>(&self, node: &str, question: &Question) -> Result<T, String> {
         if !self.consensus.members().get(node).is_some_and(|member| is_heard(clock::now(), member)) {
-            return Err(format!("{node} is not heard"));
+            return Err(format!("{node} is unreachable"));
         }
         let answer = self.consensus.call(node, message::SURVEY, message::encode(question), PATIENCE).await;
-        message::decode(&answer.map_err(|error| format!("{node} does not answer: {error}"))?)
+        message::decode(&answer.map_err(|error| format!("{node} did not reply: {error}"))?)
     }
 }
 

@@ -91,7 +91,7 @@ fn a_target_is_written_as_it_is_read() {
 fn a_target_that_cannot_be_is_refused_in_words() {
     for (text, complaint) in [
         ("", "the name of a resource is missing"),
-        ("data/x", "\"x\" is no volume number (0 to 65535)"),
+        ("data/x", "invalid volume number \"x\": expected 0 to 65535"),
         ("all/0", "`all` has no volumes; name a resource"),
     ] {
         assert_eq!(text.parse::<Target>(), Err(complaint.to_owned()));

@@ -166,7 +166,7 @@ impl Shelf {
             let path = self.folder(number).join(file_name(volume));
             let reader = File::open(&path).and_then(Reader::new).with_context(|| path.display().to_string())?;
             let is_next = chain.last().is_none_or(|(_, child)| child.label.parent == Some(reader.label.checkpoint));
-            ensure!(is_next, "{} is not the backup that the next one has followed", path.display());
+            ensure!(is_next, "{} is not the backup that the next one is based on", path.display());
             let is_full = reader.label.parent.is_none();
             chain.push((path, reader));
             if is_full {

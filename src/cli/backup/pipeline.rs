@@ -47,7 +47,7 @@ impl Pipeline {
                 return Ok(answer);
             }
             let events = self.connection.exchange(PATIENCE)?;
-            ensure!(!events.is_empty(), "no answer within {} s", PATIENCE.as_secs());
+            ensure!(!events.is_empty(), "no reply within {} s", PATIENCE.as_secs());
             for event in events {
                 if let ClientEvent::Reply { cookie, result } = event {
                     self.answers.insert(cookie, result.map_err(|(errno, words)| anyhow!("{words} (error {errno})"))?);

@@ -185,7 +185,7 @@ impl<F: Read + Seek> Reader<F> {
         let header = read_at(&mut file, 0, BACKING_NAME_OFFSET)?;
         let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
         if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
-            return damaged("it is not as `shimai backup` has written it; `qemu-img convert` may still read it");
+            return damaged("the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it");
         }
         let label = Label {
             bytes,
@@ -237,7 +237,7 @@ impl<F: Read + Seek> Reader<F> {
 fn read_at(file: &mut (impl Read + Seek), offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     let mut read = Vec::with_capacity(bytes.min(CLUSTER_BYTES) as usize);
     file.seek(SeekFrom::Start(offset))?;
-    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes { Ok(read) } else { damaged("it is cut short") }
+    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes { Ok(read) } else { damaged("it is truncated") }
 }
 
 fn read_table(file: &mut (impl Read + Seek), offset: u64, entries: u64) -> io::Result<Vec<u64>> {

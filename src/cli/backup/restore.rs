@@ -25,20 +25,20 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         0 => (Shelf(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
         last => (Shelf(path.clone()), Some(last)),
     };
-    let number =
-        number.with_context(|| format!("{} is neither FOLDER/RESOURCE nor FOLDER/RESOURCE/NUMBER", path.display()))?;
+    let number = number
+        .with_context(|| format!("{} is neither DIRECTORY/RESOURCE nor DIRECTORY/RESOURCE/NUMBER", path.display()))?;
     let mut chains = shelf.chains(number)?;
     let checkpoint = chains[0].1[0].1.label.checkpoint;
     let (name, backup) =
         (&options.resource, format!("{} of {}", shelf.folder(number).display(), date(CheckpointId(checkpoint).made())));
     ensure!(
         chains.iter().all(|(_, chain)| chain[0].1.label.checkpoint == checkpoint),
-        "{backup} has a volume of another backup"
+        "{backup} contains a volume of another backup"
     );
     if !options.dry_run {
         exports(common, name, &chains)?;
         let losses = Vec::from_iter(
-            (!options.yes).then(|| format!("all that is on {name} is replaced, on both nodes, by {backup}")),
+            (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
         );
         if let Err(exit) = consent::agreed(&losses, "Restore it?", "restore --yes") {
             return Ok(exit);
@@ -48,7 +48,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         reader.verify().with_context(|| format!("nothing was restored: {}", path.display()))?;
     }
     if options.dry_run {
-        tell!("{backup} is whole");
+        tell!("{backup} is intact");
         return Ok(0);
     }
     // Asked again: that may have taken hours.
@@ -58,10 +58,10 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         if let Err(error) = &written {
             report_to_timeline(common, name, "failed", &format!("volume {volume}: {error:#}"));
         }
-        written.with_context(|| format!("{name} is restored in part, and must be again: volume {volume}"))?;
+        written.with_context(|| format!("{name} is only partly restored, so repeat the restore: volume {volume}"))?;
     }
     report_to_timeline(common, name, "done", &backup);
-    tell!("{name} is restored from {backup}");
+    tell!("{name} was restored from {backup}");
     Ok(0)
 }
 
@@ -73,14 +73,17 @@ fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) 
 /// Where each volume is written, if all of them can be.
 fn exports(common: &Common, name: &str, chains: &[(u16, Chain)]) -> Result<Vec<String>> {
     let status = status(common, name)?;
-    ensure!(status.role == Role::Primary, "{name} is {} here; restore it where it is Primary", status.role);
+    ensure!(status.role == Role::Primary, "{name} is {} on this node; restore it on the Primary", status.role);
     let (ours, theirs): (Vec<_>, Vec<_>) =
         (status.volumes.iter().map(|it| it.number).collect(), chains.iter().map(|it| it.0).collect());
-    ensure!(ours == theirs, "{name} has the volumes {ours:?}, and the backup {theirs:?}");
+    ensure!(ours == theirs, "{name} has the volumes {ours:?}, but the backup has {theirs:?}");
     let exports = status.volumes.into_iter().zip(chains).map(|(volume, (number, chain))| {
         let (has, needs) = (volume.size_sectors * 512, chain[0].1.label.bytes);
-        ensure!(!volume.open, "{name}/{number} is in use; unmount it, and end its clients");
-        ensure!(has >= needs, "{name}/{number} has {has} bytes, and the backup {needs}; `shimai resize` it first");
+        ensure!(!volume.open, "{name}/{number} is in use; unmount it and disconnect its clients");
+        ensure!(
+            has >= needs,
+            "{name}/{number} has {has} bytes, but the backup needs {needs}; grow it with `shimai resize` first"
+        );
         volume.nbd.into_iter().next().context("it is not exported")
     });
     exports.collect()

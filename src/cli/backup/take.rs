@@ -29,7 +29,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let status = status(common, &options.resource)?;
     match better_place(&status) {
         Some(why) if options.if_preferred => {
-            tell!("{}: no backup here: {why}", status.name);
+            tell!("{}: skipping the backup on this node: {why}", status.name);
             return Ok(0);
         }
         Some(why) => remark!("{}: {why}", status.name),
@@ -39,8 +39,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let _lock = lock(&shelf).with_context(|| shelf.0.display().to_string())?;
     let (number, resource) = (shelf.last_number()? + 1, || status.name.clone());
     let last = (number > 1).then(|| last_checkpoint(common, &status, &shelf, number - 1)).transpose();
-    let last =
-        last.inspect_err(|why| remark!("{}: this backup has to be a full one: {why:#}", status.name)).unwrap_or(None);
+    let last = last.inspect_err(|why| remark!("{}: taking a full backup: {why:#}", status.name)).unwrap_or(None);
     let parent = last.filter(|_| !options.full);
     let (named, begun) = (|name: String| Named { resource: resource(), name }, shelf.0.join("last-begun"));
     if let Some(killed) =
@@ -50,7 +49,7 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
         let _ = ask(common, Checkpoint::Forget(named(killed)).request());
     }
     let create = Checkpoint::Create { resource: resource(), since: parent.map(|id| id.to_string()), json: true };
-    let made = checkpoints(common, &create)?.pop().context("the checkpoint is gone already")?;
+    let made = checkpoints(common, &create)?.pop().context("the checkpoint no longer exists")?;
     let noted = fs::write(&begun, &made.name).with_context(|| begun.display().to_string());
     let written = noted.and_then(|()| write(&status, &made, parent, &shelf, number));
     let written = written.map_err(|error| match why_images_ended(&status, &made) {
@@ -88,13 +87,13 @@ fn better_place(status: &ResourceStatus) -> Option<String> {
         return Some(format!("{} is not connected, and may have newer data", peer.name));
     }
     (is_good_there && (comes_first || !is_good_here))
-        .then(|| format!("{} is {} and UpToDate, and the better place", peer.name, peer.role))
+        .then(|| format!("{} is {} and UpToDate, so it takes the backup", peer.name, peer.role))
 }
 
 fn lock(shelf: &Shelf) -> Result<Flock<File>> {
     DirBuilder::new().recursive(true).mode(0o700).create(&shelf.0)?;
     let lock = Flock::lock(File::create(shelf.0.join("lock"))?, FlockArg::LockExclusiveNonblock);
-    lock.map_err(|(_, errno)| anyhow!("another backup is being written there ({errno})"))
+    lock.map_err(|(_, errno)| anyhow!("another backup is being written to this directory ({errno})"))
 }
 
 fn checkpoints(common: &Common, wish: &Checkpoint) -> Result<Vec<CheckpointStatus>> {
@@ -107,7 +106,7 @@ fn last_checkpoint(common: &Common, status: &ResourceStatus, shelf: &Shelf, numb
     let chains = shelf.chains(number)?;
     ensure!(
         chains.iter().map(|(volume, _)| *volume).eq(status.volumes.iter().map(|it| it.number)),
-        "the last one has other volumes"
+        "the previous backup has different volumes"
     );
     let id = CheckpointId(chains[0].1[0].1.label.checkpoint);
     let known = checkpoints(common, &Checkpoint::List { resource: status.name.clone(), json: true })?;
@@ -126,8 +125,11 @@ fn write(
     shelf: &Shelf,
     number: u32,
 ) -> Result<u64> {
-    ensure!(made.images.len() == status.volumes.len(), "the images have ended already; shimaid's log says why");
-    let checkpoint = CheckpointId::parse(&made.name).context("the checkpoint has a strange name")?.0;
+    ensure!(
+        made.images.len() == status.volumes.len(),
+        "the checkpoint's exports have already closed; see shimaid's log"
+    );
+    let checkpoint = CheckpointId::parse(&made.name).context("the checkpoint has an invalid name")?.0;
     let context = parent.map_or("base:allocation".into(), |id| format!("qemu:dirty-bitmap:{id}"));
     let partial = shelf.0.join("partial");
     // Left by one that was killed.
@@ -175,7 +177,7 @@ fn copy(pipeline: &mut Pipeline, writer: &mut Writer<File>, is_wanted: impl Fn(u
                 );
             }
         }
-        ensure!(at > asked, "the server tells nothing of byte {at}");
+        ensure!(at > asked, "the server returned no block status for byte {at}");
         let mut unasked = reads.iter();
         for (turn, read) in reads.iter().enumerate() {
             for next in unasked.by_ref().take(if turn == 0 { READS } else { 1 }) {

@@ -80,14 +80,14 @@ impl Running {
     /// The server has been killed: what it has not answered by now stays unanswered.
     pub(super) fn abandon(self) -> anyhow::Result<Load> {
         self.order.store(ABANDON, Ordering::Relaxed);
-        let (load, _) = self.thread.join().map_err(|_| anyhow::anyhow!("the load's thread panicked"))?;
+        let (load, _) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
         Ok(load)
     }
 
     /// Ends the load in order.
     pub(super) fn stop(self) -> anyhow::Result<Load> {
         self.order.store(STOP, Ordering::Relaxed);
-        let (load, result) = self.thread.join().map_err(|_| anyhow::anyhow!("the load's thread panicked"))?;
+        let (load, result) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
         result.context("the load was interrupted")?;
         Ok(load)
     }
@@ -104,7 +104,7 @@ pub(super) struct Verdict {
 
 impl Load {
     pub(super) fn new() -> anyhow::Result<Self> {
-        let seed = random_u64().context("no random numbers")?;
+        let seed = random_u64().context("cannot get random bytes")?;
         Ok(Self::with_seed(seed))
     }
 
@@ -172,13 +172,13 @@ impl Load {
             }
             match stopped {
                 Some(_) if in_flight.is_empty() && flush.is_none() => return Ok(()),
-                Some(since) if since.elapsed() > LAST_ANSWERS => bail!("{} writes are not answered", in_flight.len()),
+                Some(since) if since.elapsed() > LAST_ANSWERS => bail!("{} writes got no reply", in_flight.len()),
                 _ => {}
             }
             for event in connection.exchange(PATIENCE)? {
                 let ClientEvent::Reply { cookie, result } = event else { continue };
                 if let Err((code, words)) = result {
-                    bail!("the server answered with error {code}: {words}");
+                    bail!("the server replied with error {code}: {words}");
                 }
                 match in_flight.remove(&cookie) {
                     Some(version) => self.acknowledge(cookie, version),

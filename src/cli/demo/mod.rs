@@ -43,9 +43,9 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
         return cluster::demo(&options.manner, options.flaw);
     }
     if !options.manner.is_ordinary() {
-        bail!("--only, --patience and --report are about the drill of --cluster");
+        bail!("--only, --patience and --report need --cluster");
     }
-    let mut timeline = Timeline::begin("shimai demo: two nodes, one disk");
+    let mut timeline = Timeline::begin("shimai demo: two nodes, one replicated volume");
     let mut pair = Pair::new(options.keep)?;
     let seconds = Duration::from_secs(options.seconds);
     match play(&mut pair, &mut timeline, seconds) {
@@ -65,7 +65,7 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
 fn ended_early(pair: &mut Pair, error: anyhow::Error) -> anyhow::Error {
     pair.preserve();
     let folder = pair.folder().display();
-    error.context(format!("the demonstration ended early; its files and logs are in {folder}"))
+    error.context(format!("the demo ended early; its files and logs are in {folder}"))
 }
 
 /// What is left to be judged.
@@ -79,7 +79,7 @@ fn play(pair: &mut Pair, timeline: &mut Timeline, seconds: Duration) -> anyhow::
     set_up(pair, timeline)?;
     let mut load = Load::new()?;
     let running = load.start(Connection::open(&pair.nbd(ALICE))?);
-    timeline.say("load", "writes of 4 KiB, 16 in flight, each block stamped, a flush now and then");
+    timeline.say("load", "4 KiB writes, 16 in flight, each with a sequence number, and occasional flushes");
     let running = work(running, seconds)?;
     let killed = Instant::now();
     pair.kill(ALICE)?;
@@ -103,7 +103,7 @@ fn play(pair: &mut Pair, timeline: &mut Timeline, seconds: Duration) -> anyhow::
     pair.bury(ALICE)?;
     pair.start(ALICE)?;
     pair.ask(ALICE, Verb::Up)?;
-    timeline.say("alice", "started again; its activity log tells which blocks may differ");
+    timeline.say("alice", "restarted; its activity log lists the blocks that may differ");
     let resync = resynchronise(pair, timeline)?;
     load = running.stop()?;
     timeline.say("load", &format!("{} writes acknowledged by bob, {resync}", thousands(load.acknowledged() - before)));
@@ -116,7 +116,7 @@ fn work(running: load::Running, seconds: Duration) -> anyhow::Result<load::Runni
     pause(seconds);
     if running.is_finished() {
         running.stop()?;
-        bail!("the load stopped by itself");
+        bail!("the load generator stopped unexpectedly");
     }
     Ok(running)
 }
@@ -159,7 +159,7 @@ fn take_over(pair: &Pair, load: Load, timeline: &mut Timeline) -> anyhow::Result
     loop {
         match pair.ask(BOB, Verb::Primary) {
             Ok(()) => break,
-            Err(error) if begun.elapsed() > TAKEOVER_PATIENCE => return Err(error.context("bob is not promoted")),
+            Err(error) if begun.elapsed() > TAKEOVER_PATIENCE => return Err(error.context("bob was not promoted")),
             Err(_) => pause(Duration::from_millis(5)),
         }
     }
@@ -176,8 +176,8 @@ fn resynchronise(pair: &Pair, timeline: &mut Timeline) -> anyhow::Result<String>
     pair.ask(ALICE, Verb::WaitSync)?;
     let received = pair.received_kib(ALICE)?;
     let seconds = begun.elapsed().as_secs_f64();
-    timeline.good("alice", &format!("in sync again after {seconds:.1} s; bob did not stop writing for that"));
-    Ok(format!("{} MiB went to alice meanwhile", received / 1024))
+    timeline.good("alice", &format!("in sync again after {seconds:.1} s; bob kept writing during the resync"));
+    Ok(format!("{} MiB were resynced to alice", received / 1024))
 }
 
 /// Reads everything back from bob, then, after changing places, from alice.
@@ -187,7 +187,7 @@ fn check_both(pair: &Pair, load: &mut Load, timeline: &mut Timeline) -> anyhow::
         if node == ALICE {
             pair.demote(BOB)?;
             pair.ask(ALICE, Verb::Primary)?;
-            timeline.say("roles", "changed: bob is Secondary, alice Primary");
+            timeline.say("roles", "roles switched: bob is Secondary, alice Primary");
         }
         let verdict = load.verify(Connection::open(&pair.nbd(node))?)?;
         let text = format!(
@@ -204,7 +204,7 @@ fn check_both(pair: &Pair, load: &mut Load, timeline: &mut Timeline) -> anyhow::
         verdicts.push((node, verdict));
     }
     if verdicts.iter().any(|(_, verdict)| verdict.blocks == 0) {
-        bail!("nothing was written, so nothing was shown");
+        bail!("nothing was written, so the demo proved nothing");
     }
     Ok(verdicts)
 }

@@ -45,7 +45,7 @@ impl Node<'_> {
 
     /// Makes its folder.
     pub(super) fn make_folder(&self) -> anyhow::Result<()> {
-        std::fs::create_dir_all(self.run_dir()).context("cannot make a folder for the demonstration")
+        std::fs::create_dir_all(self.run_dir()).context("cannot create a directory for the demo")
     }
 
     /// Makes its disk, which takes no room before something is written.

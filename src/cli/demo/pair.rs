@@ -47,7 +47,7 @@ impl Pair {
 
     /// Makes the folder, the disks and the configuration.
     pub(super) fn new(is_kept: bool) -> anyhow::Result<Self> {
-        let name = format!("shimai-demo-{:08x}", random_u64().context("no random numbers")? as u32);
+        let name = format!("shimai-demo-{:08x}", random_u64().context("cannot get random bytes")? as u32);
         let folder = std::env::temp_dir().join(name);
         let [link_alice, link_bob, nbd_alice, nbd_bob] = free_ports()?;
         check_room(&std::env::temp_dir())?;
@@ -109,7 +109,7 @@ impl Pair {
     /// take a while, and is not waited for.
     pub(super) fn kill(&mut self, node: NodeName) -> anyhow::Result<()> {
         let mut things = self.remains.lock();
-        let process = things.processes[index(node)].as_mut().context("the daemon does not run")?;
+        let process = things.processes[index(node)].as_mut().context("the daemon is not running")?;
         process.kill().context("cannot kill the daemon")
     }
 
@@ -155,7 +155,7 @@ impl Pair {
             Response::Status(mut statuses) => statuses.pop(),
             _ => None,
         });
-        found.context("the daemon has no status")
+        found.context("the daemon returned no status")
     }
 
     /// The lines of an answer; a refusal is an error.
@@ -180,7 +180,7 @@ impl Pair {
                 Ok(_) => {}
                 // It may end faster than it answers.
                 Err(error) if matches!(error.downcast_ref(), Some(ClientError::Broken { .. })) => {}
-                Err(error) => return Err(error.context(format!("{}'s daemon does not end", node.0))),
+                Err(error) => return Err(error.context(format!("{}'s daemon does not exit", node.0))),
             }
             self.wait_for_end(node)?;
         }
@@ -195,14 +195,14 @@ impl Pair {
             if let Some(status) = process.try_wait()? {
                 things.processes[index(node)] = None;
                 if !status.success() {
-                    bail!("{}'s daemon ended with {status}", node.0);
+                    bail!("{}'s daemon exited with {status}", node.0);
                 }
                 return Ok(());
             }
             drop(things);
             pause(Duration::from_millis(5));
         }
-        bail!("{}'s daemon did not end within {} s", node.0, END_PATIENCE.as_secs())
+        bail!("{}'s daemon did not exit within {} s", node.0, END_PATIENCE.as_secs())
     }
 
     /// Files and logs stay where they are; the daemons end.
@@ -225,11 +225,11 @@ impl Pair {
                 self.place(node).run_dir().display()
             )
         };
-        tell!("Both nodes go on running; alice is Primary and serves {}", self.uri(ALICE));
+        tell!("Both nodes keep running; alice is Primary and serves {}", self.uri(ALICE));
         tell!("  {}", command(ALICE, "status --verbose"));
         tell!("  {}", command(BOB, "why data"));
         tell!("  qemu-io -f raw {} -c 'read 0 4k'      # or nbdfuse, nbd-client, qemu-system …", self.uri(ALICE));
-        tell!("To end it:");
+        tell!("To stop them:");
         tell!("  {}", command(ALICE, "shutdown"));
         tell!("  {}", command(BOB, "shutdown"));
         tell!("  rm -r {}", self.folder.display());
@@ -248,7 +248,7 @@ fn index(node: NodeName) -> usize {
 
 /// Refuses to begin what would end in the middle, for want of room.
 pub(super) fn check_room(folder: &Path) -> anyhow::Result<()> {
-    let found = statvfs(folder).with_context(|| format!("cannot look at {}", folder.display()))?;
+    let found = statvfs(folder).with_context(|| format!("cannot check the free space in {}", folder.display()))?;
     let free = found.blocks_available().saturating_mul(found.fragment_size());
     enough_room(folder, free)
 }
@@ -256,7 +256,7 @@ pub(super) fn check_room(folder: &Path) -> anyhow::Result<()> {
 fn enough_room(folder: &Path, free: u64) -> anyhow::Result<()> {
     if free < ROOM_BYTES {
         bail!(
-            "the demonstration needs {} MiB in {}, and {} MiB are free there; name another folder by TMPDIR",
+            "the demo needs {} MiB in {}, but only {} MiB are free; set TMPDIR to another directory",
             ROOM_BYTES >> 20,
             folder.display(),
             free >> 20
@@ -286,7 +286,7 @@ mod tests {
         let error = enough_room(Path::new("/small"), 12 << 20).unwrap_err().to_string();
         assert_eq!(
             error,
-            "the demonstration needs 144 MiB in /small, and 12 MiB are free there; name another folder by TMPDIR"
+            "the demo needs 144 MiB in /small, but only 12 MiB are free; set TMPDIR to another directory"
         );
         assert!(enough_room(Path::new("/large"), 1 << 40).is_ok());
     }

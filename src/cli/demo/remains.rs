@@ -73,12 +73,12 @@ impl Things {
         self.kill();
         self.run_dirs.drain(..).for_each(|run_dir| Cgroup::clear_all_of(&run_dir));
         match self.folder.take() {
-            None => "nothing of it was to be cleared up".into(),
+            None => "there was nothing to clean up".into(),
             Some(folder) => match std::fs::remove_dir_all(&folder) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    format!("the daemons have ended; {} cannot be removed: {error}", folder.display())
+                    format!("the daemons have stopped; cannot remove {}: {error}", folder.display())
                 }
-                _ => format!("the daemons have ended and {} is removed", folder.display()),
+                _ => format!("the daemons have stopped and {} was removed", folder.display()),
             },
         }
     }

@@ -58,7 +58,7 @@ impl Timeline {
         tell!("  writes acknowledged     {:>12}", thousands(acknowledged));
         emit!(
             "{}",
-            self.in_colour(colour, &translated(&format!("  of these lost           {}", format_args!("{wrong:>12}"))))
+            self.in_colour(colour, &translated(&format!("  of which lost           {}", format_args!("{wrong:>12}"))))
         );
         tell!("  gap without a Primary   {:>12}", format!("{} ms", gap.as_millis()));
         emit!();

@@ -55,12 +55,12 @@ impl FromStr for Client {
 
 fn place(text: &str) -> anyhow::Result<Place> {
     let Some(rest) = text.strip_prefix("http://") else {
-        return text.parse().map(Place::Volume).context("nbd://HOST[:PORT]/EXPORT or http://HOST[:PORT]/… is expected");
+        return text.parse().map(Place::Volume).context("expected nbd://HOST[:PORT]/EXPORT or http://HOST[:PORT]/…");
     };
     let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (host, port) = match server.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => {
-            (host, port.parse().with_context(|| format!("{port:?} is no port"))?)
+            (host, port.parse().with_context(|| format!("invalid port {port:?}"))?)
         }
         _ => (server, 80),
     };
@@ -195,7 +195,7 @@ impl Shared {
                 match look_up(address, ledger) {
                     Ok(lost) => return Ok(lost),
                     Err(error) if begun.elapsed() > LOOK_UP => {
-                        return Err(error.context("what was written cannot be read"));
+                        return Err(error.context("cannot read back the written data"));
                     }
                     Err(_) => pause(REST),
                 }
@@ -235,7 +235,7 @@ fn reply(connection: &mut Connection, cookie: u64, patience: Duration) -> anyhow
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            bail!("no answer within {patience:?}");
+            bail!("no reply within {patience:?}");
         }
         for event in connection.exchange(left)? {
             if let ClientEvent::Reply { cookie: answered, result } = event
@@ -243,7 +243,7 @@ fn reply(connection: &mut Connection, cookie: u64, patience: Duration) -> anyhow
             {
                 return match result {
                     Ok(bytes) => Ok(bytes.to_vec()),
-                    Err((code, words)) => bail!("the server answered with error {code}: {words}"),
+                    Err((code, words)) => bail!("the server replied with error {code}: {words}"),
                 };
             }
         }
@@ -279,7 +279,7 @@ impl Clients {
         let mut all = Vec::new();
         for client in clients {
             let writes = may_overwrite && client.places.iter().any(|place| matches!(place, Place::Volume(_)));
-            let seed = random_u64().context("no random numbers")?;
+            let seed = random_u64().context("cannot get random bytes")?;
             let ledger = Ledger { seed, acknowledged: vec![0; BLOCKS as usize], ..Ledger::default() };
             let shared = Arc::new(Shared {
                 client: client.clone(),

@@ -33,17 +33,17 @@ impl Desk {
         for member in self.others(victim) {
             match seen_by(member) {
                 Ok(seen) if seen.has_quorum => return Ok(seen),
-                Ok(_) => last = Some(anyhow::anyhow!("{} hears no majority", member.name)),
+                Ok(_) => last = Some(anyhow::anyhow!("{} has no quorum", member.name)),
                 Err(error) => last = Some(error),
             }
         }
-        Err(last.unwrap_or_else(|| anyhow::anyhow!("there is nobody who could be asked")))
+        Err(last.unwrap_or_else(|| anyhow::anyhow!("no daemon is reachable")))
     }
 
     /// What has happened after the happening with this number.
     pub(super) fn happenings(&self, after: u64) -> anyhow::Result<Vec<Happening>> {
         serde_json::from_str(&self.order(None, &["timeline", "--after", &after.to_string()])?)
-            .context("the timeline is not understood")
+            .context("cannot decode the timeline")
     }
 
     /// The configuration that holds.
@@ -63,7 +63,7 @@ impl Desk {
                 answer => return answer,
             }
         }
-        last.map_or_else(|| bail!("there is nobody who could be told"), Err)
+        last.map_or_else(|| bail!("no daemon is reachable to record the result"), Err)
     }
 
     /// Whether anybody is left if `victim` cannot be asked.
@@ -78,7 +78,7 @@ impl Desk {
 
 fn seen_by(member: &Member) -> anyhow::Result<Overview> {
     let text = told(member, &["cluster", "status", "--json"], QUESTION)?;
-    serde_json::from_str(&text).with_context(|| format!("{}'s status is not understood", member.name))
+    serde_json::from_str(&text).with_context(|| format!("cannot decode the status of {}", member.name))
 }
 
 /// Has a member's daemon follow words of the cluster's language.

@@ -36,11 +36,11 @@ pub(super) struct NoHands;
 
 impl Hands for NoHands {
     fn lacks(&self, _: Fault) -> Option<String> {
-        Some("no command does it: see --hands".into())
+        Some("no shimai command causes this fault; see --hands".into())
     }
 
     fn cause(&mut self, fault: Fault, _: &str, _: &str) -> anyhow::Result<()> {
-        bail!("nobody can {}", fault.word())
+        bail!("the fault injector cannot {}", fault.word())
     }
 
     fn mend(&mut self) -> anyhow::Result<()> {
@@ -59,7 +59,8 @@ impl Program {
     pub(super) fn new(path: &Path) -> anyhow::Result<Self> {
         let text = called(path, &["offers"])?;
         let fault = |line: &str| {
-            Fault::named(line.trim()).with_context(|| format!("{} offers {line:?}, which is no fault", path.display()))
+            Fault::named(line.trim())
+                .with_context(|| format!("{} offers {line:?}, which is not a known fault", path.display()))
         };
         let offers = text.lines().filter(|line| !line.trim().is_empty()).map(fault).collect::<anyhow::Result<_>>()?;
         Ok(Self { path: path.to_owned(), offers })
@@ -123,6 +124,6 @@ mod tests {
     fn a_program_that_offers_nonsense_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = script(folder.path(), "#!/bin/sh\necho explode\n");
-        assert!(Program::new(&path).err().unwrap().to_string().contains("\"explode\", which is no fault"));
+        assert!(Program::new(&path).err().unwrap().to_string().contains("\"explode\", which is not a known fault"));
     }
 }

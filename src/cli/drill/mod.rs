@@ -86,7 +86,7 @@ pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
             Request::new(Verb::DrillPassed, None),
             common.deadline(false).unwrap_or_default(),
         );
-        noted.err().inspect(|error| remark!("monitoring has not heard of this drill: {error}"));
+        noted.err().inspect(|error| remark!("cannot record this drill for monitoring: {error}"));
     }
     Ok(if report.is_good() { 0 } else { EXIT_FAILED })
 }
@@ -122,16 +122,18 @@ pub(super) fn check(desk: &Desk, scene: &Scene) -> anyhow::Result<()> {
 
 fn need_rows(rows: &[Row], manner: &Manner) -> anyhow::Result<()> {
     if rows.is_empty() {
-        bail!("no row has {:?} in its line", manner.only.join(","));
+        bail!("no scenario matches {:?}", manner.only.join(","));
     }
     Ok(())
 }
 
 fn planned(scene: &Scene, rows: &[Row], options: &Drill) -> String {
-    let mut text =
-        format!("This would happen to cluster {}, and interrupt who uses {}:\n", scene.cluster, scene.resource);
+    let mut text = format!(
+        "The drill would run these scenarios on cluster {}, and interrupt the clients of {}:\n",
+        scene.cluster, scene.resource
+    );
     for row in rows {
-        let note = row.left_out.as_ref().map(|why| format!(" (left out: {why})")).unwrap_or_default();
+        let note = row.left_out.as_ref().map(|why| format!(" (skipped: {why})")).unwrap_or_default();
         text += &format!("  {:<46} {}{note}\n", row.title(), row.expected.sentence());
     }
     if options.overwrite {
@@ -170,7 +172,7 @@ pub(super) fn run(setting: Setting<'_>, hands: &mut dyn Hands, scene: Scene, row
             break;
         }
         if setting.is_interrupted.load(Ordering::Relaxed) {
-            report.broken_off = Some("interrupted; what was caused is taken back".into());
+            report.broken_off = Some("interrupted; the injected faults were reverted".into());
             break;
         }
     }
@@ -195,7 +197,8 @@ fn end_when_interrupted() -> Arc<AtomicBool> {
             let _ = signals.wait();
             flag.store(true, Ordering::Relaxed);
             remark!(
-                "interrupted: what was caused is taken back; another interrupt ends it at once and leaves it as it is"
+                "interrupted: reverting the injected faults; interrupt again to exit immediately without reverting \
+                 them"
             );
             let _ = signals.wait();
             std::process::exit(i32::from(EXIT_FAILED));

@@ -38,14 +38,14 @@ pub(in crate::cli) enum Fault {
 /// Each fault as hands are told, and as people read it behind the part.
 const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::Move, "move", "the volume is moved away"),
-    (Fault::Standby, "standby", "taken out of service"),
+    (Fault::Standby, "standby", "put in standby"),
     (Fault::KillDaemon, "kill-daemon", "its daemon is killed"),
-    (Fault::HaltDaemon, "halt-daemon", "its daemon stands still"),
+    (Fault::HaltDaemon, "halt-daemon", "its daemon is paused"),
     (Fault::LoseNode, "lose-node", "loses its power"),
-    (Fault::Unplug, "unplug", "its cable is pulled"),
-    (Fault::Deafen, "deafen", "hears no other member"),
-    (Fault::Mute, "mute", "no other member hears it"),
-    (Fault::Part, "part", "do not hear each other"),
+    (Fault::Unplug, "unplug", "its network is disconnected"),
+    (Fault::Deafen, "deafen", "receives from no other member"),
+    (Fault::Mute, "mute", "cannot send to any other member"),
+    (Fault::Part, "part", "cannot reach each other"),
     (Fault::LoseDisk, "lose-disk", "loses its disk"),
     (Fault::KillService, "kill-service", "killed"),
     (Fault::StopService, "stop-service", "stopped"),
@@ -103,7 +103,7 @@ impl Part {
     pub(super) fn name(&self) -> String {
         match self {
             Self::Serving => "serving node".into(),
-            Self::Standing => "standing node".into(),
+            Self::Standing => "standby node".into(),
             Self::Arbiter => "arbiter".into(),
             Self::Nodes => "both nodes".into(),
             Self::Service(name) => format!("service {name}"),
@@ -130,9 +130,9 @@ impl Expected {
     pub(super) fn sentence(self) -> &'static str {
         match self {
             Self::TakenOver => "another node takes over",
-            Self::Unmoved => "the same node serves on",
+            Self::Unmoved => "the same node keeps serving",
             Self::Served => "clients are served",
-            Self::Recovered => "it is noticed, and runs again",
+            Self::Recovered => "the failure is detected and the service restarts",
             Self::Gone => "it is off, and clients are served",
         }
     }
@@ -211,8 +211,7 @@ mod tests {
         let titles = |scene: &Scene| plan(scene, &|_| None).iter().map(Row::title).collect::<Vec<_>>();
         let all = titles(&scene());
         assert_eq!(all.len(), 16);
-        for title in
-            ["service web: killed", "service web: stopped", "standing node: fenced", "arbiter: loses its power"]
+        for title in ["service web: killed", "service web: stopped", "standby node: fenced", "arbiter: loses its power"]
         {
             assert!(all.contains(&title.to_owned()), "{title} is not in {all:?}");
         }

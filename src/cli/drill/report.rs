@@ -23,7 +23,7 @@ impl Verdict {
         match self {
             Self::Passed => "pass",
             Self::Failed => "FAIL",
-            Self::LeftOut => "left out",
+            Self::LeftOut => "skipped",
         }
     }
 }
@@ -72,7 +72,7 @@ impl Finding {
 
 /// The head of the lines.
 pub(super) fn head() -> String {
-    format!("{:>3}  {:<8}  {:<52}  {:>7}  what was seen", "", "result", "what has happened", "gap")
+    format!("{:>3}  {:<8}  {:<52}  {:>7}  observation", "", "result", "scenario", "gap")
 }
 
 fn seconds(milliseconds: u64) -> String {
@@ -105,7 +105,7 @@ impl Report {
     pub(super) fn summary(&self) -> String {
         let [passed, failed, left_out] =
             [Verdict::Passed, Verdict::Failed, Verdict::LeftOut].map(|verdict| self.count(verdict));
-        let mut text = format!("{passed} passed, {failed} failed, {left_out} left out");
+        let mut text = format!("{passed} passed, {failed} failed, {left_out} skipped");
         if self.acknowledged > 0 {
             let lost: u64 = self.findings.iter().map(|finding| finding.lost).sum();
             let _ = write!(text, "; {} writes acknowledged, {lost} lost", self.acknowledged);
@@ -114,7 +114,7 @@ impl Report {
             let _ = write!(text, "; longest gap {}", seconds(gap));
         }
         if let Some(why) = &self.broken_off {
-            let _ = write!(text, "\nThe drill was broken off: {why}");
+            let _ = write!(text, "\nThe drill was aborted: {why}");
         }
         text
     }
@@ -217,12 +217,12 @@ mod tests {
         let expected = "\
 drill of cluster lab, volume data
 
-     result    what has happened                                         gap  what was seen
+     result    scenario                                                  gap  observation
   1  pass      serving node (alpha): loses its power                  2.34 s  bravo serves
   2  FAIL      serving node (alpha): loses its power                 60.00 s  no answer for <60 s>
   3  left out  serving node: loses its power                               -  no hands
 
-1 passed, 1 failed, 1 left out; 1200 writes acknowledged, 0 lost; longest gap 60.00 s
+1 passed, 1 failed, 1 skipped; 1200 writes acknowledged, 0 lost; longest gap 60.00 s
 ";
         assert_eq!(text, expected);
     }

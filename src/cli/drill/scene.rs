@@ -41,9 +41,11 @@ impl Scene {
             (Some(volume), None) => volume,
             (Some(_), Some(_)) => bail!("there are several volumes; name one of {}", known()),
             (None, _) if volumes.is_empty() => {
-                bail!("no replicated volume is a service of this cluster: `shimai resource create` makes it one")
+                bail!("this cluster manages no replicated volume; add one with `shimai resource create`")
             }
-            (None, _) => bail!("{} is no volume of this cluster; there is {}", wanted.unwrap_or_default(), known()),
+            (None, _) => {
+                bail!("{} is not a volume of this cluster; the volumes are {}", wanted.unwrap_or_default(), known())
+            }
         };
         let outermost = configuration.services.iter().find(|service| holds(service, primitive));
         let mut primitives = Vec::new();
@@ -52,7 +54,7 @@ impl Scene {
         Ok(Self {
             cluster: overview.cluster.clone(),
             resource: resource.clone(),
-            service: outermost.context("a volume stands somewhere")?.id.clone(),
+            service: outermost.context("a volume is defined")?.id.clone(),
             arbiters: overview.members.iter().filter(|member| member.is_arbiter).map(|it| it.name.clone()).collect(),
             programs: programs.map(|(name, _)| (*name).to_owned()).collect(),
             has_devices: primitives.iter().any(|(_, primitive)| primitive.is_device()),
@@ -130,19 +132,19 @@ impl Normal {
     /// Takes what is there for normal, if nothing is missing.
     pub(super) fn found(overview: &Overview, resource: &str) -> anyhow::Result<Self> {
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);
-        let volume = volume.with_context(|| format!("nobody has said yet whose data counts in {resource}"))?;
+        let volume = volume.with_context(|| format!("{resource} has no initial Primary yet"))?;
         let running = overview.services.iter().filter(|service| !service.nodes.is_empty());
         let normal = Self {
             members: overview.members.iter().map(|member| member.name.clone()).collect(),
             copies: volume.current_on.iter().cloned().collect(),
-            home: volume.granted_to.clone().with_context(|| format!("nobody serves {resource}"))?,
+            home: volume.granted_to.clone().with_context(|| format!("no node serves {resource}"))?,
             running: running.map(|service| service.service.clone()).collect(),
         };
         if normal.copies.len() < 2 {
-            bail!("{resource} has one current copy, so nobody could take over: `shimai why {resource}` says why");
+            bail!("{resource} has only one in-sync copy, so no node could take over; see `shimai why {resource}`");
         }
         match normal.lacks(overview, resource) {
-            Some(what) => bail!("the cluster is not well, and a drill would make it worse: {what}"),
+            Some(what) => bail!("the cluster is degraded, so a drill is unsafe: {what}"),
             None => Ok(normal),
         }
     }
@@ -150,27 +152,29 @@ impl Normal {
     /// What is not as it was.
     pub(super) fn lacks(&self, overview: &Overview, resource: &str) -> Option<String> {
         if !overview.has_quorum {
-            return Some(format!("{} hears no majority", overview.seen_by));
+            return Some(format!("{} has no quorum", overview.seen_by));
         }
         if let Some(name) = self.members.iter().find(|name| !is_heard(overview, name)) {
-            return Some(format!("{name} is not heard"));
+            return Some(format!("{name} is unreachable"));
         }
         if let Some(node) = overview.nodes.iter().find(|node| node.state != "online") {
             return Some(format!("{} is {}", node.name, node.state));
         }
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);
         let Some(volume) = volume.filter(|volume| volume.granted_to.is_some()) else {
-            return Some(format!("nobody serves {resource}"));
+            return Some(format!("no node serves {resource}"));
         };
         if let Some(name) = self.copies.iter().find(|name| !volume.current_on.contains(name)) {
-            return Some(format!("the copy of {resource} on {name} is not current"));
+            return Some(format!("the copy of {resource} on {name} is not in sync"));
         }
         let runs = |name: &String| overview.services.iter().any(|it| it.service == *name && !it.nodes.is_empty());
         if let Some(name) = self.running.iter().find(|name| !runs(name)) {
-            return Some(format!("{name} does not run"));
+            return Some(format!("{name} is not running"));
         }
         let moving = overview.services.iter().find(|service| service.next_role.is_some());
-        moving.map(|service| format!("{} is to become {}", service.service, service.next_role.as_deref().unwrap_or("")))
+        moving.map(|service| {
+            format!("{} is about to become {}", service.service, service.next_role.as_deref().unwrap_or(""))
+        })
     }
 }
 
@@ -259,7 +263,7 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         assert_eq!((scene.arbiters, scene.programs), (vec!["c".to_owned()], vec!["web".to_owned(), "shop".to_owned()]));
         assert!(scene.has_devices && scene.has_third_vote);
         let unknown = Scene::read(&overview(), &configuration, Some("other")).unwrap_err().to_string();
-        assert_eq!(unknown, "other is no volume of this cluster; there is data");
+        assert_eq!(unknown, "other is not a volume of this cluster; the volumes are data");
     }
 
     #[test]
@@ -271,10 +275,10 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
             normal.lacks(&overview, "data").unwrap_or_default()
         };
         assert_eq!(lacks(|_| ()), "");
-        assert_eq!(lacks(|seen| seen.members[2].is_heard = false), "c is not heard");
+        assert_eq!(lacks(|seen| seen.members[2].is_heard = false), "c is unreachable");
         assert_eq!(lacks(|seen| seen.nodes[1].state = "standby".into()), "b is standby");
-        assert_eq!(lacks(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not current");
-        assert_eq!(lacks(|seen| seen.volumes[0].granted_to = None), "nobody serves data");
+        assert_eq!(lacks(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not in sync");
+        assert_eq!(lacks(|seen| seen.volumes[0].granted_to = None), "no node serves data");
         assert_eq!(lacks(|seen| seen.services[1].nodes.clear()), "web does not run");
     }
 
@@ -282,10 +286,10 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
     fn a_cluster_that_is_not_well_is_not_drilled() {
         let mut lame = overview();
         lame.members[1].is_heard = false;
-        assert!(Normal::found(&lame, "data").unwrap_err().to_string().ends_with("b is not heard"));
+        assert!(Normal::found(&lame, "data").unwrap_err().to_string().ends_with("b is unreachable"));
         let mut alone = overview();
         alone.volumes[0].current_on.pop();
-        assert!(Normal::found(&alone, "data").unwrap_err().to_string().contains("one current copy"));
+        assert!(Normal::found(&alone, "data").unwrap_err().to_string().contains("one in-sync copy"));
     }
 
     #[test]

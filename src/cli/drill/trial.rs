@@ -67,7 +67,8 @@ impl Trial<'_> {
         let (serving, victim) = match self.victim(&row.part) {
             Ok(both) if row.fault.spares_the_manager() || self.desk.sees_without(&both.1) => both,
             Ok((_, victim)) => {
-                finding.seen = format!("{victim} is where this is watched: start the drill on the arbiter");
+                finding.seen =
+                    format!("the drill is running on {victim}, the target of this fault; start it on the arbiter");
                 return (finding, Ok(()));
             }
             Err(error) => {
@@ -88,9 +89,9 @@ impl Trial<'_> {
         finding.lost = *lost.as_ref().unwrap_or(&0);
         let too_long = gaps.iter().find(|(_, gap)| self.gap_max.is_some_and(|max| *gap > max));
         let judged = match (seen, lost, too_long) {
-            (_, Ok(lost @ 1..), _) => Err(anyhow::anyhow!("{lost} blocks lack a write that was acknowledged")),
+            (_, Ok(lost @ 1..), _) => Err(anyhow::anyhow!("{lost} blocks lack an acknowledged write")),
             (Err(error), ..) | (_, Err(error), _) => Err(error),
-            (_, _, Some((client, _))) => Err(anyhow::anyhow!("{client} had no answer for too long")),
+            (_, _, Some((client, _))) => Err(anyhow::anyhow!("{client} waited too long for a reply")),
             (Ok(seen), ..) => Ok(seen),
         };
         (finding.verdict, finding.seen) = match judged {
@@ -104,14 +105,14 @@ impl Trial<'_> {
     /// Who serves the volume, and to whom it will happen.
     fn victim(&self, part: &Part) -> anyhow::Result<(String, String)> {
         let seen = self.desk.overview(None)?;
-        let serving = serving(&seen, &self.scene.resource).context("nobody serves the volume")?.to_owned();
+        let serving = serving(&seen, &self.scene.resource).context("no node serves the volume")?.to_owned();
         let victim = match part {
             Part::Serving | Part::Nodes => serving.clone(),
             Part::Standing => self.other(&serving)?,
             Part::Arbiter => self.scene.arbiters.first().cloned().context("there is no arbiter")?,
             Part::Service(name) => {
                 let line = seen.services.iter().find(|line| line.service == *name);
-                line.and_then(|line| line.nodes.first().cloned()).with_context(|| format!("{name} does not run"))?
+                line.and_then(|line| line.nodes.first().cloned()).with_context(|| format!("{name} is not running"))?
             }
         };
         Ok((serving, victim))
@@ -142,7 +143,7 @@ impl Trial<'_> {
                 self.hands.cause(fault, victim, part)
             }
         };
-        caused.context("it could not be caused")
+        caused.context("the fault could not be injected")
     }
 
     /// Waits until the cluster has done what is expected; what was seen of it.
@@ -156,16 +157,16 @@ impl Trial<'_> {
         let mut known = (before.to_owned(), Instant::now());
         until(self.patience, Some(self.is_interrupted), || {
             let seen = self.desk.overview(blind)?;
-            let holder = serving(&seen, &self.scene.resource).context("nobody serves the volume")?;
+            let holder = serving(&seen, &self.scene.resource).context("no node serves the volume")?;
             let lives_on = !has_ended(&outset.overview, &seen, victim);
             match row.expected {
                 Expected::TakenOver if holder == victim => bail!("{victim} still serves the volume"),
-                Expected::Unmoved if holder != before => bail!("{holder} serves the volume, and not {before}"),
+                Expected::Unmoved if holder != before => bail!("{holder} serves the volume instead of {before}"),
                 Expected::Gone if lives_on => {
-                    bail!("{victim} counts as fenced and is alive: its device does not do what it says")
+                    bail!("{victim} is reported as fenced but is alive, so its fencing device does not work")
                 }
                 _ if lives_on && matches!(row.fault, Fault::KillDaemon | Fault::LoseNode) => {
-                    bail!("the daemon of {victim} runs as before: nothing has happened to it")
+                    bail!("the daemon of {victim} is unaffected, so the fault had no effect")
                 }
                 _ => {}
             }
@@ -173,8 +174,8 @@ impl Trial<'_> {
                 known = (holder.to_owned(), Instant::now());
             }
             match self.clients.unanswered_since(known.1) {
-                Some(client) => bail!("{client} is not answered, although {holder} serves the volume"),
-                None if holder == before => Ok(format!("{holder} serves on")),
+                Some(client) => bail!("{client} gets no replies, although {holder} serves the volume"),
+                None if holder == before => Ok(format!("{holder} keeps serving")),
                 None => Ok(format!("{holder} serves")),
             }
         })
@@ -194,7 +195,7 @@ impl Trial<'_> {
 
     /// Takes everything back, and waits until all is as before.
     fn restore(&mut self, row: &Row, victim: &str, is_caused: bool, is_good: bool) -> anyhow::Result<()> {
-        self.hands.mend().context("what was caused could not be taken back")?;
+        self.hands.mend().context("the injected fault could not be reverted")?;
         match row.fault {
             Fault::Move if is_caused => self.stay()?,
             Fault::Standby => self.surely(&["node", "unstandby", victim])?,
@@ -202,7 +203,7 @@ impl Trial<'_> {
         }
         // What does not work elsewhere has worked where it began.
         let restored = if is_good { self.wait_normal() } else { self.go_home() };
-        restored.context("the normal state does not come back")
+        restored.context("the cluster did not return to its normal state")
     }
 
     /// Has the volume served where it was in the beginning.
@@ -212,7 +213,7 @@ impl Trial<'_> {
             self.move_to(home)?;
             let arrived = until(self.patience, None, || match serving(&self.desk.overview(None)?, resource) {
                 Some(node) if node == home => Ok(()),
-                _ => bail!("{resource} does not return to {home}"),
+                _ => bail!("{resource} did not return to {home}"),
             });
             self.stay()?;
             arrived?;
@@ -244,14 +245,14 @@ impl Trial<'_> {
             if !seen.failures.is_empty() && cleaned.is_none_or(|cleaned| cleaned.elapsed() > HOLD) {
                 self.desk.order(None, &["resource", "cleanup"])?;
                 cleaned = Some(Instant::now());
-                bail!("failures are remembered");
+                bail!("failures are still recorded");
             }
             if let Some(what) = self.normal.lacks(&seen, &self.scene.resource) {
                 well_since = None;
                 bail!(what);
             }
             match self.clients.unanswered_since(*well_since.get_or_insert_with(Instant::now)) {
-                Some(client) => bail!("{client} is not answered"),
+                Some(client) => bail!("{client} gets no replies"),
                 None => Ok(()),
             }
         })
@@ -261,11 +262,11 @@ impl Trial<'_> {
 /// Whether the cluster has seen a service fail, and has started it since. A check behind it may be the first to see that.
 fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
     let Some(failure) = happenings.iter().position(|it| it.kind == Kind::Failed) else {
-        bail!("no failure of {service} was noticed: nothing has happened to it, or no monitor sees it")
+        bail!("no failure of {service} was detected: the fault had no effect, or no monitor detects it")
     };
     let is_start = |it: &Happening| it.kind == Kind::Started && it.services == [service];
     if !happenings[failure..].iter().any(is_start) {
-        bail!("{service} is not started again");
+        bail!("{service} was not restarted");
     }
     Ok(())
 }

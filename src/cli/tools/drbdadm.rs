@@ -65,19 +65,19 @@ const WITHOUT_TARGET: [&str; 3] = ["status", "dump", "dump-xml"];
 const REFUSED: [(&[&str], &str); 5] = [
     (
         &["new-resource", "new-minor", "new-peer", "new-path"],
-        "is a step of setting up the kernel's module, which is not there: `up` brings a resource up, `adjust` takes changes of \
-         the configuration over",
+        "is a step of configuring the kernel module, which shimai does not use: use `up` to start a resource and \
+         `adjust` to apply configuration changes",
     ),
     (
         &["del-minor", "del-peer", "del-path"],
-        "is a step of taking down the kernel's module, which is not there: `down` takes a resource down, `adjust` takes changes \
-         of the configuration over",
+        "is a step of unconfiguring the kernel module, which shimai does not use: use `down` to stop a resource \
+         and `adjust` to apply configuration changes",
     ),
-    (&["proxy-up", "proxy-down"], "is about DRBD's proxy, which is not served: the nodes talk to each other directly"),
+    (&["proxy-up", "proxy-down"], "is for DRBD Proxy, which is not supported: the nodes connect directly"),
     (
         &["forget-peer"],
-        "is not served, since a resource has one peer: `drbdmeta … forget-peer` does it on the metadata of a resource that is \
-         down",
+        "is not supported, because a resource has one peer: run `drbdmeta … forget-peer` on the metadata while the \
+         resource is down",
     ),
     (
         &[
@@ -96,7 +96,7 @@ const REFUSED: [(&[&str], &str); 5] = [
             "split-brain",
             "unfence-peer",
         ],
-        "is a handler, by which the kernel calls for help: shimaid runs those of the configuration itself",
+        "is a handler that the kernel calls: shimaid runs the configured handlers itself",
     ),
 ];
 
@@ -211,7 +211,7 @@ impl Words {
     }
 
     fn asked(mut self) -> Result<Asked, Complaint> {
-        let Some(verb) = self.verb.take() else { return Err(usage("which command?".into())) };
+        let Some(verb) = self.verb.take() else { return Err(usage("a command is missing".into())) };
         if verb == "help" {
             return Ok(Asked::Text(help()));
         }
@@ -267,7 +267,7 @@ impl Words {
                 return Err(usage("set-gi needs identifiers: drbdadm -- IDENTIFIERS set-gi RESOURCE/VOLUME".into()));
             }
             (Some(word), other) if other != "set-gi" => {
-                return Err(usage(format!("{word:?} stands before {other}, which comes first")));
+                return Err(usage(format!("{word:?} must come after {other}")));
             }
             _ => {}
         }
@@ -308,19 +308,15 @@ fn usage(sentence: String) -> Complaint {
 }
 
 fn stacked() -> Complaint {
-    usage("stacked resources are not served, so there is nothing to do in stacked mode".into())
+    usage("stacked resources are not supported, so there is nothing to do in stacked mode".into())
 }
 
 fn foreign(word: &str) -> Complaint {
-    usage(format!(
-        "option {word} is not served: this is shimai, which calls no other tool and reads one configuration (-c)"
-    ))
+    usage(format!("option {word} is not supported: shimai calls no other tool and reads one configuration (-c)"))
 }
 
 fn dry_run(verb: &str) -> Complaint {
-    usage(format!(
-        "{verb} has no dry run: no commands of the kernel's tools stand behind it; `adjust --dry-run` has one"
-    ))
+    usage(format!("{verb} has no dry run, because it runs no other commands; `adjust --dry-run` has one"))
 }
 
 impl Words {
@@ -420,7 +416,7 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_in_words() {
         for (line, complaint) in [
-            ("", "which command?"),
+            ("", "a command is missing"),
             ("nosuch data", "Unknown command 'nosuch'"),
             ("bench data", "Unknown command 'bench'"),
             ("events2", "Unknown command 'events2'"),
@@ -429,18 +425,15 @@ mod tests {
             ("sh-dev", "No resource names specified"),
             ("-x", "invalid option -- 'x'"),
             ("up all -c", "option -c needs a value"),
-            ("-S up all", "stacked resources are not served, so there is nothing to do in stacked mode"),
-            (
-                "-d up all",
-                "up has no dry run: no commands of the kernel's tools stand behind it; `adjust --dry-run` has one",
-            ),
+            ("-S up all", "stacked resources are not supported, so there is nothing to do in stacked mode"),
+            ("-d up all", "up has no dry run, because it runs no other commands; `adjust --dry-run` has one"),
             ("sh-dev --force data", "sh-dev has no option --force"),
-            ("1:2 role data", "\"1:2\" stands before role, which comes first"),
+            ("1:2 role data", "\"1:2\" must come after role"),
             ("wait-sync --force data", "wait-sync has no option --force; it has --wfc-timeout"),
         ] {
             assert_eq!(asked(line), Err(Complaint { sentence: complaint.into(), exit: 1 }), "{line}");
         }
-        assert!(asked("secondary --force=yes data").unwrap_err().sentence.contains("end these first"));
+        assert!(asked("secondary --force=yes data").unwrap_err().sentence.contains("stop them first"));
         for (verbs, why) in REFUSED {
             assert!(verbs.iter().all(|verb| asked(verb) == Err(usage(format!("{verb} {why}")))), "{verbs:?}");
         }

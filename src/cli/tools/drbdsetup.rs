@@ -66,9 +66,10 @@ const COMMANDS: [(&str, &str, Form); 36] = [
 const REFUSED: [(&str, &str); 2] = [
     (
         "show",
-        "is not served: `drbdadm dump` prints the configuration, `drbdadm -d adjust` where what runs differs from it",
+        "is not supported: `drbdadm dump` prints the configuration, and `drbdadm -d adjust` shows how the running \
+         state differs",
     ),
-    ("events", "is not served: it is 8.4's, and `events2` tells the same in other words"),
+    ("events", "is not supported: it is a DRBD 8.4 command, so use `events2` instead"),
 ];
 
 impl Form {
@@ -101,7 +102,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
             None => positional.push(word.as_str()),
         }
     }
-    let Some((&command, about)) = positional.split_first() else { return Err(usage("which command?".into())) };
+    let Some((&command, about)) = positional.split_first() else { return Err(usage("a command is missing".into())) };
     if command == "help" {
         return Ok(Asked::Text(help()));
     }
@@ -110,8 +111,7 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
     }
     let Some(&(_, verb, form)) = COMMANDS.iter().find(|(name, ..)| *name == command) else {
         return Err(usage(format!(
-            "{command:?} is no command that shimai has under this name: see `drbdsetup help`; resources are brought up with \
-             `drbdadm up`"
+            "unknown command {command:?}: see `drbdsetup help`; bring resources up with `drbdadm up`"
         )));
     };
     if verb == "events2" {
@@ -134,8 +134,8 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
         let words = common.into_iter().chain([verb.to_owned()]).chain(options.iter().cloned());
         Asked::Commands(vec![words.chain([target]).collect()])
     };
-    let wrong = || usage(format!("{command} is about {}", form.text()));
-    let number = |word: &str| word.parse().map_err(|_| usage(format!("{word:?} is no node id (0 to 31)")));
+    let wrong = || usage(format!("{command} needs {}", form.text()));
+    let number = |word: &str| word.parse().map_err(|_| usage(format!("invalid node id {word:?}: expected 0 to 31")));
     match (form, about) {
         (Form::Any, []) => Ok(named("all".into())),
         (Form::Any, [resource]) => Ok(named((*resource).into())),
@@ -173,7 +173,7 @@ fn color(value: Option<&str>) -> Result<Option<String>, Complaint> {
         None | Some("always" | "yes") => Ok(Some("--color=always".into())),
         Some("never" | "no") => Ok(Some("--color=never".into())),
         Some("auto") => Ok(Some("--color=auto".into())),
-        Some(other) => Err(usage(format!("{other:?} is no way to use colours: always, auto or never"))),
+        Some(other) => Err(usage(format!("invalid colour mode {other:?}: expected always, auto or never"))),
     }
 }
 
@@ -267,19 +267,19 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_in_words() {
         for (line, complaint) in [
-            ("", "which command?"),
+            ("", "a command is missing"),
             ("cstate data", "cstate is about RESOURCE PEER_NODE_ID, or a minor number"),
             ("dstate data", "dstate is about a minor number"),
             ("role", "role is about RESOURCE, or a minor number"),
             ("status data logs", "status is about [RESOURCE|all]"),
-            ("cstate data bravo", "\"bravo\" is no node id (0 to 31)"),
+            ("cstate data bravo", "invalid node id \"bravo\": expected 0 to 31"),
             ("status -x", "invalid option -x"),
-            ("status --color=blue", "\"blue\" is no way to use colours: always, auto or never"),
+            ("status --color=blue", "invalid colour mode \"blue\": expected always, auto or never"),
         ] {
             assert_eq!(asked(line), Err(Complaint { sentence: complaint.into(), exit: 20 }), "{line}");
         }
         for line in ["attach 0 /dev/a /dev/a internal", "new-resource data 0", "lint"] {
-            assert!(asked(line).unwrap_err().sentence.contains("is no command"), "{line}");
+            assert!(asked(line).unwrap_err().sentence.contains("unknown command"), "{line}");
         }
         for (name, why) in REFUSED {
             assert_eq!(asked(name), Err(usage(format!("{name} {why}"))));

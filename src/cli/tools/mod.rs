@@ -160,16 +160,16 @@ fn option(word: &str) -> Option<(&str, Option<&str>)> {
 
 /// Options of DRBD's tools that are not served: command, option, why.
 const UNSERVED: [(&str, &str, &str); 4] = [
-    ("secondary", "--force", "it would take the volume from under applications that have it open: end these first"),
-    ("connect", "--tentative", "`why` says what a connection would decide"),
-    ("adjust", "--skip-net", "`attach` is for the disks alone"),
-    ("adjust", "--skip-disk", "`connect` is for the connection alone"),
+    ("secondary", "--force", "it would remove the volume while applications have it open; stop them first"),
+    ("connect", "--tentative", "`why` shows what a connection would decide"),
+    ("adjust", "--skip-net", "use `attach` for the disks only"),
+    ("adjust", "--skip-disk", "use `connect` for the connection only"),
 ];
 
 /// Refuses an option that DRBD's command has and ours has not, with what does it instead.
 fn refuse_unserved(command: &str, options: &[String]) -> Result<(), String> {
     let found = UNSERVED.iter().find(|(of, option, _)| *of == command && options.iter().any(|typed| typed == option));
-    found.map_or(Ok(()), |(_, option, why)| Err(format!("{command} {option} is not served: {why}")))
+    found.map_or(Ok(()), |(_, option, why)| Err(format!("{command} {option} is not supported: {why}")))
 }
 
 /// `--timeout` of `net-options` is that of the connection, not how long the command may take.

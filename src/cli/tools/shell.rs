@@ -100,7 +100,7 @@ impl Query {
         Ok(match self {
             Self::Nothing | Self::Resources | Self::ModuleParameters | Self::Resource => vec![name.clone()],
             Self::LowerResource => {
-                return Err(usage("sh-lr-of is about stacked resources, which are not served".into()));
+                return Err(usage("sh-lr-of is for stacked resources, which are not supported".into()));
             }
             Self::Device => vec![format!("/dev/{device}")],
             Self::Minor => vec![volume.minor.to_string()],
@@ -199,7 +199,7 @@ fn tell(query: Query, resource: &Resource, number: Option<u16>) -> Result<(), Co
         (Some(number), _) if volumes.is_empty() => Err(usage(format!("Resource '{name}' has no volume {number}"))),
         (_, Query::Resource) => print(std::slice::from_ref(name)),
         (None, Query::Udev) if volumes.len() != 1 => {
-            Err(usage(format!("sh-udev is about one volume: try sh-udev minor-<minor_number> or sh-udev {name}/<vnr>")))
+            Err(usage(format!("sh-udev needs one volume: try sh-udev minor-<minor_number> or sh-udev {name}/<vnr>")))
         }
         // What is known of the first volumes is told before the complaint about a later one.
         _ => volumes.into_iter().try_for_each(|volume| print(&query.of_volume(resource, volume)?)),

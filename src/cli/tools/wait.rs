@@ -40,7 +40,7 @@ impl Typed {
 }
 
 fn seconds(value: &str) -> Result<u64, String> {
-    value.parse().map_err(|_| format!("{value:?} is no number of seconds (0 is for ever)"))
+    value.parse().map_err(|_| format!("invalid number of seconds {value:?} (0 waits forever)"))
 }
 
 /// How long to wait for a peer, by how we have parted; `None` is for ever.
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn what_is_no_limit_is_refused_in_words() {
         let complaint = |word: &str| Typed::of("wait-sync", &[word.to_owned()]).unwrap_err();
-        assert_eq!(complaint("--wfc-timeout=soon"), "\"soon\" is no number of seconds (0 is for ever)");
+        assert_eq!(complaint("--wfc-timeout=soon"), "invalid number of seconds \"soon\" (0 waits forever)");
         assert_eq!(
             complaint("--wait-after-sb=maybe"),
             "wait-sync has no option --wait-after-sb=maybe; it has --wfc-timeout"

@@ -55,7 +55,7 @@ const RULES: &[Rule] = &[
     Rule {
         code: "UNSAFE-2NODE",
         is_broken: |text, at| text.lines[at].has(&["no-quorum-policy=ignore"]) && text.has(&["stonith-enabled=false"]),
-        sentence: "with stonith-enabled=false every node starts everything when the link breaks; take an arbiter, or fencing",
+        sentence: "with stonith-enabled=false every node starts every service if the link fails; add an arbiter or fencing",
     },
     Rule {
         code: "BLIND-INVALIDATE",
@@ -65,27 +65,28 @@ const RULES: &[Rule] = &[
     Rule {
         code: "VRRP-PASSWORD",
         is_broken: |text, at| text.lines[at].after("auth_pass").is_some_and(|word| word.len() > VRRP_PASSWORD_MAX),
-        sentence: "only 8 characters of auth_pass count, and they go over the network as they are; a `vip` needs no password",
+        sentence: "keepalived uses only 8 characters of auth_pass and sends them in clear text; a `vip` needs no password",
     },
     Rule {
         code: "VRRP-ONE-SIDED",
         is_broken: is_silent_backup,
-        sentence: "this backup has no notify_master: it takes the address and starts nothing; give both sides the same scripts",
+        sentence: "this backup node has no notify_master, so it takes the address but starts no service; give both nodes \
+             the same scripts",
     },
     Rule {
         code: "SECRET",
         is_broken: |text, at| has_password(&text.lines[at]),
-        sentence: "a password on a command line is in the shell's history and the list of processes; have it read from a file",
+        sentence: "a password on a command line is visible in the shell history and the process list; read it from a file",
     },
     Rule {
         code: "HOST-ADDRESS",
         is_broken: is_other_address,
-        sentence: "this name has another address than its host in the resources; correct the one that is wrong",
+        sentence: "this host name has a different address in the resources; correct the wrong one",
     },
     Rule {
         code: "NO-AUTH",
         is_broken: |text, at| [["secauth:", "off"], ["crypto_hash:", "none"]].iter().any(|it| text.lines[at].has(it)),
-        sentence: "whoever reaches Corosync's port is a member; write secauth: on",
+        sentence: "any host that reaches Corosync's port can join the cluster; set secauth: on",
     },
     Rule {
         code: "NOT-AT-BOOT",
@@ -94,33 +95,36 @@ const RULES: &[Rule] = &[
                 && !text.has(&["cluster", "enable"])
                 && !text.has(&["--enable"])
         },
-        sentence: "the cluster is started, and does not start again after a reboot; add `pcs cluster enable --all`",
+        sentence: "the cluster is started but not enabled, so it stays down after a reboot; add `pcs cluster enable --all`",
     },
     Rule {
         code: "PROC-DRBD",
         is_broken: |text, at| text.lines[at].words.iter().any(|word| word.contains("/proc/drbd")),
-        sentence: "DRBD 9 has no states in /proc/drbd, and shimai no such file; `shimai proc` prints them as 8.4 did",
+        sentence: "DRBD 9 has no states in /proc/drbd, and shimai has no such file; `shimai proc` prints them in the 8.4 \
+             format",
     },
     Rule {
         code: "VIP-OF-REPLICAS",
         is_broken: |text, at| text.lines[at].words.iter().any(|word| word.starts_with("master_ip=")),
-        sentence: "replicas follow this address, which comes only after a promotion; order it after promote with symmetrical=false",
+        sentence: "the standbys connect to this address, which starts only after a promotion; order it after promote \
+             with symmetrical=false",
     },
     Rule {
         code: "WRONG-RULE",
         is_broken: |text, at| has_wrong_rule(&text.lines[at]),
-        sentence: "a majority is more than half; and disable is allowed always, while a service that has failed allows nothing else",
+        sentence: "a majority is more than half of the votes; disable is always allowed, and is the only operation \
+             allowed on a failed service",
     },
     Rule {
         code: "OLD-WORDS",
         is_broken: |text, at| has_old_words(&text.lines[at]),
-        sentence: "newer versions of pcs say promotable, Promoted and Unpromoted; these words are on their way out",
+        sentence: "these terms are deprecated; newer versions of pcs use promotable, Promoted and Unpromoted",
     },
 ];
 
 /// The same is said of a handler that does it.
 pub(super) const BLIND_INVALIDATE: &str =
-    "invalidate-remote throws the peer's data away, whichever is newer; `shimai why` says what helps";
+    "invalidate-remote discards the peer's data even if it is newer; run `shimai why` for a safe command";
 
 fn is_silent_backup(text: &Text<'_>, at: usize) -> bool {
     if !text.lines[at].has(&["state", "BACKUP"]) {

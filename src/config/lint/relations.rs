@@ -72,21 +72,21 @@ const RULES: &[Rule] = &[
         fault: |scope| {
             let policy = fencing(scope).filter(|policy| *policy != "dont-care")?;
             let is_wrong = scope.handlers.written("fence-peer").is_none();
-            is_wrong.then(|| format!("fencing {policy} asks the handler fence-peer, and there is none"))
+            is_wrong.then(|| format!("fencing {policy} needs a fence-peer handler, and none is configured"))
         },
     },
     Rule {
         about: &[(Handlers, "fence-peer")],
         fault: |scope| {
             let is_wrong = fencing(scope).is_none_or(|policy| policy == "dont-care");
-            is_wrong.then(|| "the handler fence-peer is asked only with fencing other than dont-care".to_owned())
+            is_wrong.then(|| "the fence-peer handler is never called while fencing is dont-care".to_owned())
         },
     },
     Rule {
         about: &[(Net, "cram-hmac-alg"), (Net, "shared-secret")],
         fault: |scope| match (scope.net.written("cram-hmac-alg"), scope.net.written("shared-secret")) {
             (Some(_), None) => Some("cram-hmac-alg without shared-secret: the peers need both".to_owned()),
-            (None, Some(_)) => Some("shared-secret without cram-hmac-alg: nobody is asked for it".to_owned()),
+            (None, Some(_)) => Some("shared-secret without cram-hmac-alg: the peer is not authenticated".to_owned()),
             _ => None,
         },
     },
@@ -94,7 +94,7 @@ const RULES: &[Rule] = &[
         about: &[(Net, "csums-after-crash-only")],
         fault: |scope| {
             let is_wrong = scope.net.yes("csums-after-crash-only") && scope.net.written("csums-alg").is_none();
-            is_wrong.then(|| "csums-after-crash-only means nothing without csums-alg".to_owned())
+            is_wrong.then(|| "csums-after-crash-only has no effect without csums-alg".to_owned())
         },
     },
     Rule { about: &[(Disk, "c-min-rate"), (Disk, "c-max-rate")], fault: |scope| rates(scope, "c-min-rate") },
@@ -109,7 +109,7 @@ const RULES: &[Rule] = &[
         fault: |scope| {
             let is_unused = scope.disk.number("c-fill-target") != 0;
             unplanned(scope, "c-delay-target")
-                .or_else(|| is_unused.then(|| "c-delay-target counts only while c-fill-target is 0".to_owned()))
+                .or_else(|| is_unused.then(|| "c-delay-target applies only while c-fill-target is 0".to_owned()))
         },
     },
     Rule {
@@ -117,7 +117,7 @@ const RULES: &[Rule] = &[
         fault: |scope| {
             let (granularity, block) = (scope.disk.number("discard-granularity"), scope.disk.number("block-size"));
             let is_wrong = block > 0 && !granularity.is_multiple_of(block);
-            is_wrong.then(|| format!("discard-granularity {granularity} is no multiple of block-size {block}"))
+            is_wrong.then(|| format!("discard-granularity {granularity} is not a multiple of block-size {block}"))
         },
     },
     Rule {
@@ -164,10 +164,10 @@ const RULES: &[Rule] = &[
 fn discards(scope: &Scope, name: &str) -> Option<String> {
     let loses = |policy: &&str| policy.starts_with("discard-") && *policy != "discard-zero-changes";
     let policy = scope.net.text(name).filter(loses)?;
-    let cure = "set fencing, let the cluster manager promote, or write disconnect";
-    fencing(scope)
-        .is_none_or(|fencing| fencing == "dont-care")
-        .then(|| format!("SB-DISCARD: {name} {policy} without fencing drops one side's writes unasked; {cure}"))
+    let cure = "configure fencing, use the cluster manager, or set it to disconnect";
+    fencing(scope).is_none_or(|fencing| fencing == "dont-care").then(|| {
+        format!("SB-DISCARD: {name} {policy} without fencing discards one node's writes without confirmation; {cure}")
+    })
 }
 
 /// A time that must be shorter than another one.
@@ -187,7 +187,7 @@ fn rates(scope: &Scope, name: &str) -> Option<String> {
 /// An option of the resync's controller where there is none.
 fn unplanned(scope: &Scope, name: &str) -> Option<String> {
     let is_fixed = scope.disk.written(name).is_some() && scope.disk.number("c-plan-ahead") == 0;
-    is_fixed.then(|| format!("{name} counts only with c-plan-ahead; while that is 0, resync-rate is the rate"))
+    is_fixed.then(|| format!("{name} applies only with c-plan-ahead; while that is 0, resync-rate sets the rate"))
 }
 
 /// The tools cut what is longer; 0 is for ever.
@@ -197,10 +197,8 @@ fn patience(scope: &Scope, name: &str, limit: &str) -> Option<String> {
     let limit_seconds = of(limit)?;
     let is_wrong = of(name).is_none_or(|own| own > limit_seconds);
     is_wrong.then(|| {
-        let endless = if written == "0" { " (for ever)" } else { "" };
-        format!(
-            "{name} {written}{endless} is longer than {limit} {limit_seconds}, and counts no longer than wfc-timeout"
-        )
+        let endless = if written == "0" { " (forever)" } else { "" };
+        format!("{name} {written}{endless} is longer than {limit} {limit_seconds}, and is limited to wfc-timeout")
     })
 }
 
@@ -218,7 +216,7 @@ fn countable(scope: &Scope, name: &str) -> Option<String> {
 fn redundancy(scope: &Scope) -> Option<String> {
     let name = "quorum-minimum-redundancy";
     if scope.options.quorum("quorum") == Quorum::Off && scope.options.quorum(name) != Quorum::Off {
-        return Some(format!("{name} means nothing without quorum"));
+        return Some(format!("{name} has no effect without quorum"));
     }
     let is_unreliable = matches!(scope.options.quorum(name), Quorum::Majority | Quorum::All);
     is_unreliable.then(|| format!("{name} is unreliable while a peer has never been seen; write a number"))
@@ -295,13 +293,13 @@ fn names(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
         let name = line.value.split('/').next().unwrap_or_default();
         let is_minor = name == "-1" || name.bytes().all(|byte| byte.is_ascii_digit());
         if !is_minor && !is_resource(name) {
-            lints.say(&line.place, format!("resync-after names {name:?}, which is no resource"));
+            lints.say(&line.place, format!("resync-after names {name:?}, which is not a resource"));
         }
     }
     if let Some(line) = resource.sections.startup.line("become-primary-on").filter(|line| line.value != "both") {
         let is_host = |name: &str| resource.hosts.iter().any(|host| host.is_named(name));
         for name in line.value.split(' ').filter(|name| !is_host(name)) {
-            lints.say(&line.place, format!("become-primary-on names {name:?}, which is no host of the resource"));
+            lints.say(&line.place, format!("become-primary-on names {name:?}, which is not a host of the resource"));
         }
     }
 }

@@ -16,11 +16,11 @@ const PASSWORD_CHARACTERS_MIN: usize = 16;
 pub(super) enum UsersError {
     #[error(transparent)]
     File(#[from] std::io::Error),
-    #[error("it has passwords, and is open to everybody: chmod o= it")]
+    #[error("it contains passwords and is readable by all users; run chmod o= on it")]
     Open,
-    #[error("line {0}: `viewer NAME:PASSWORD` or `operator NAME:PASSWORD` is expected")]
+    #[error("line {0}: expected `viewer NAME:PASSWORD` or `operator NAME:PASSWORD`")]
     Line(usize),
-    #[error("line {0}: a password has at least {PASSWORD_CHARACTERS_MIN} characters")]
+    #[error("line {0}: a password must have at least {PASSWORD_CHARACTERS_MIN} characters")]
     Short(usize),
 }
 

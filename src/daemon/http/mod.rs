@@ -76,7 +76,7 @@ impl Gate {
         let secrets = watch::Sender::new(Secrets::read(node.arguments())?);
         let gate = Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
         let bind = async |address: SocketAddr, option: &str| {
-            TcpListener::bind(address).await.with_context(|| format!("{option} {address} cannot be listened on"))
+            TcpListener::bind(address).await.with_context(|| format!("cannot listen on {option} {address}"))
         };
         if let Some(address) = node.arguments().http_listen {
             let (gate, listener) = (Arc::clone(&gate), bind(address, "--http-listen").await?);
@@ -92,7 +92,9 @@ impl Gate {
     pub(super) fn read_again(&self) {
         match Secrets::read(self.node.arguments()) {
             Ok(secrets) => drop(self.secrets.send_replace(secrets)),
-            Err(error) => tracing::error!("users and certificate of HTTP stay as they were: {error:#}"),
+            Err(error) => {
+                tracing::error!("cannot reload the HTTP users and certificate, so the old ones stay in use: {error:#}")
+            }
         }
     }
 

@@ -68,13 +68,13 @@ async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
     if field(head, "content-length").is_some_and(|length| length != "0")
         || head.headers.contains_key("transfer-encoding")
     {
-        return Err((Code::PAYLOAD_TOO_LARGE, "no request has a body here".into()));
+        return Err((Code::PAYLOAD_TOO_LARGE, "requests must not have a body".into()));
     }
     if let (Some(action), &Method::POST) = (path.strip_prefix("/actions/"), &head.method) {
         return act(gate, head, action).await;
     }
     if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
-        return Err((Code::METHOD_NOT_ALLOWED, "this can only be looked at".into()));
+        return Err((Code::METHOD_NOT_ALLOWED, "this route is read-only".into()));
     }
     if let Some(check) = path.strip_prefix('/').and_then(Check::named) {
         return probe(gate, head, check).await;
@@ -95,7 +95,7 @@ async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
         "/events" => events(gate),
         _ => Err((
             Code::NOT_FOUND,
-            "there are /, /health, /primary, /replica, /metrics, /report and /events, among others".into(),
+            "unknown route; the routes include /, /health, /primary, /replica, /metrics, /report and /events".into(),
         )),
     }
 }
@@ -106,12 +106,12 @@ fn admit(gate: &Gate, head: &Parts) -> Result<Option<User>, Refusal> {
     if !field(head, "host").is_some_and(|host| is_own_host(host, names)) {
         return Err((
             Code::MISDIRECTED_REQUEST,
-            "call this node by its address, or give shimaid --http-host NAME".into(),
+            "unknown Host header; use this node's address, or start shimaid with --http-host NAME".into(),
         ));
     }
     let Some(users) = &gate.secrets.borrow().users else { return Ok(None) };
     let user = field(head, "authorization").and_then(|shown| users.find(shown));
-    user.map(Some).ok_or((Code::UNAUTHORIZED, "this needs a name and a password of --http-users".into()))
+    user.map(Some).ok_or((Code::UNAUTHORIZED, "this route needs a user name and password from --http-users".into()))
 }
 
 async fn probe(gate: &Gate, head: &Parts, check: Check) -> Result<Response, Refusal> {
@@ -126,7 +126,9 @@ async fn probe(gate: &Gate, head: &Parts, check: Check) -> Result<Response, Refu
 
 fn events(gate: &Gate) -> Result<Response, Refusal> {
     let place = Arc::clone(&gate.streams).try_acquire_owned();
-    let place = place.map_err(|_| (Code::SERVICE_UNAVAILABLE, "too many follow the events; try again later".into()))?;
+    let place = place.map_err(|_| {
+        (Code::SERVICE_UNAVAILABLE, "too many clients are following the events; try again later".into())
+    })?;
     let (node, (sender, lines)) = (Arc::clone(&gate.node), mpsc::channel(1));
     tokio::spawn(async move {
         let (mut request, out) = (Request::new(Verb::Events, None), Out::new(sender.clone(), "events"));
@@ -142,15 +144,15 @@ fn events(gate: &Gate) -> Result<Response, Refusal> {
 
 async fn act(gate: &Gate, head: &Parts, action: &str) -> Result<Response, Refusal> {
     let user = admit(gate, head)?.filter(|user| user.is_operator);
-    let user = user.ok_or((Code::FORBIDDEN, "only an operator of --http-users may act".into()))?;
+    let user = user.ok_or((Code::FORBIDDEN, "only an operator in --http-users may run actions".into()))?;
     let known = ACTIONS.iter().find(|(name, ..)| *name == action);
-    let (_, verb, words) = known.ok_or((Code::NOT_FOUND, "/actions lists what can be done".into()))?;
+    let (_, verb, words) = known.ok_or((Code::NOT_FOUND, "unknown action; /actions lists the actions".into()))?;
     let [target] = parameters(head, ["target"])?;
     // The manager would take such a word for an option.
     let target = target.filter(|it| !it.is_empty() && !it.starts_with('-') && !it.contains('='));
-    let target = target.ok_or((Code::BAD_REQUEST, "target= names a resource, a service or a node".into()))?;
+    let target = target.ok_or((Code::BAD_REQUEST, "target= must name a resource, a service or a node".into()))?;
     if field(head, CONFIRM) != Some(&target) {
-        return Err((Code::PRECONDITION_REQUIRED, format!("the header {CONFIRM} has to repeat the target")));
+        return Err((Code::PRECONDITION_REQUIRED, format!("the header {CONFIRM} must repeat the target")));
     }
     tracing::info!(user = user.name, "over HTTP: {action} {target}");
     let mut request = Request::new(*verb, words.is_empty().then_some(&target));
@@ -171,8 +173,8 @@ fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<
     let mut values = [const { None }; N];
     for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
         let place = names.iter().position(|known| *known == name);
-        let place =
-            place.ok_or_else(|| (Code::BAD_REQUEST, format!("the parameters here are: {}", names.join(", "))))?;
+        let place = place
+            .ok_or_else(|| (Code::BAD_REQUEST, format!("this route accepts these parameters: {}", names.join(", "))))?;
         values[place] = Some(value.into_owned());
     }
     Ok(values)

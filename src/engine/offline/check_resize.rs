@@ -21,7 +21,7 @@ use crate::replica::event::RememberedSizes;
 pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget: bool) -> Result<Said, OfflineError> {
     let kept = &remembered::file(state_dir, minor);
     if place.placement != Placement::Internal {
-        return Ok("The metadata is on a device of its own: there is nothing to move.\n".to_owned().into());
+        return Ok("The metadata is on a separate device, so there is nothing to move.\n".to_owned().into());
     }
     super::on_device(place, false, async |device| {
         let size = device.size();

@@ -71,7 +71,7 @@ impl ResourceLoop {
         // The oldest would make room, and is needed.
         if all.len() >= CHECKPOINTS_MAX && all.range(..id.min(since.unwrap_or(id))).next().is_none() {
             let next = format!("checkpoint forget {name} NAME");
-            return answer(Err(refusal(format!("there are {CHECKPOINTS_MAX} checkpoints already")).next(next)));
+            return answer(Err(refusal(format!("there are already {CHECKPOINTS_MAX} checkpoints")).next(next)));
         }
         self.end_images("another checkpoint was made");
         let (sender, made) = std::sync::mpsc::channel();
@@ -113,7 +113,7 @@ impl ResourceLoop {
         Image::begin(source, self.disks.unfinished(volume), move |done| {
             post.deliver(Control::Image { id, volume, done })
         })
-        .map_err(|error| refusal(format!("no thread for an image: {error}")))
+        .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))
     }
 
     fn has_checkpoint(&self, id: CheckpointId) -> bool {
@@ -148,18 +148,18 @@ impl ResourceLoop {
             self.resource.checkpoints(volume).get(&images.id).is_some_and(|since| since.known_bytes() == image.bytes)
         };
         if !images.volumes.iter().enumerate().all(is_whole) {
-            self.end_images("the checkpoint was forgotten, or a disk has gone or shrunk");
+            self.end_images("the checkpoint was deleted, or a disk was detached or shrunk");
         } else if images.unused_until <= self.now {
-            self.end_images("nobody has read it for a minute");
+            self.end_images("no client has read it for a minute");
         } else if images.deadline() <= self.now {
-            self.end_images("a write has waited too long for its copy");
+            self.end_images("a write waited too long for its block to be copied");
         }
     }
 
     /// Writes go on, and readers are told why they do not.
     pub(super) fn end_images(&mut self, reason: &str) {
         let Some(Images { id, volumes, .. }) = self.images.take() else { return };
-        let reason = format!("the image of checkpoint {id} has ended: {reason}");
+        let reason = format!("the image of checkpoint {id} was closed: {reason}");
         tracing::info!("{reason}");
         let mut asked: Vec<_> = self.nbd.image_commands.drain(..).map(|(_, id, _)| id).collect();
         for (volume, image) in volumes.into_iter().enumerate() {
@@ -206,7 +206,7 @@ impl ResourceLoop {
         if let Some((kept, file)) = self.resource.kept_checkpoints(volume).zip(self.checkpoints_file(volume))
             && let Err(error) = fs::write(&file, kept)
         {
-            tracing::warn!(%error, "{} cannot be written: checkpoints will have to come from the peer", file.display());
+            tracing::warn!(%error, "cannot write {}, so checkpoints must be fetched from the peer", file.display());
         }
     }
 }

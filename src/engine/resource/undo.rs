@@ -47,7 +47,7 @@ impl ResourceLoop {
             if self.resource.snapshot(volume).is_some_and(|snapshot| snapshot.is_whole) {
                 self.undo_shown.insert(volume);
             } else {
-                self.nbd.close_undo(volume, "what was kept of the split brain is over");
+                self.nbd.close_undo(volume, "the undo snapshot was deleted");
             }
         }
     }
@@ -61,7 +61,7 @@ impl ResourceLoop {
         }
         if self.resource.snapshot(volume).is_none_or(|snapshot| !snapshot.is_whole) {
             let number = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
-            let sentence = format!("nothing is kept of volume {number}");
+            let sentence = format!("volume {number} has no undo snapshot");
             let code = Code::Configuration(ConfigurationRefusal::InvalidRequest);
             return answer(Err(Refusal { code, sentence, next: None }));
         }

@@ -72,7 +72,7 @@ impl StoreFile {
             return Ok(None);
         }
         let (header, durable) = decode_header(&bytes)
-            .ok_or_else(|| format!("{}: its header is damaged, or of another version", path.display()))?;
+            .ok_or_else(|| format!("{}: its header is damaged or has an unsupported version", path.display()))?;
         let (index, marks) = (BTreeMap::new(), Vec::new());
         let (path, end) = (path.to_owned(), HEADER_BYTES);
         let mut store = Self { path, file, header, end, durable, index, marks, is_sealed: false };
@@ -252,7 +252,7 @@ impl StoreFile {
         if let Err(error) = std::fs::remove_file(&self.path) {
             // Found again it would be taken for whole.
             let _ = self.file.set_len(0).and_then(|()| self.file.sync_data());
-            tracing::warn!(%error, path = %self.path.display(), "a snapshot that is over could not be removed");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove an expired snapshot");
         }
     }
 }

@@ -73,7 +73,7 @@ pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
         let directory = directory.display();
         tracing::error!(
             resource,
-            "{directory}: {error}. A snapshot that is there has to be deleted: the next start may take it for whole"
+            "{directory}: {error}. Delete any snapshot there, or the next start may treat it as complete"
         );
         Vec::new()
     });
@@ -91,12 +91,12 @@ pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
                 found.stores.insert(*key, store);
             }
             Verdict::Over(store) => {
-                tracing::info!(resource, path = %path.display(), "a snapshot is over");
+                tracing::info!(resource, path = %path.display(), "a snapshot has expired");
                 younger.insert(key.0, Younger::Whole);
                 store.remove();
             }
             Verdict::Unfinished => {
-                tracing::info!(resource, path = %path.display(), "a snapshot that was never finished is removed");
+                tracing::info!(resource, path = %path.display(), "removed an incomplete snapshot");
                 let _ = std::fs::remove_file(path);
             }
             Verdict::Unusable(reason) => {
@@ -108,14 +108,14 @@ pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
     if !files.is_empty()
         && let Err(error) = sync_names(&directory)
     {
-        tracing::warn!(resource, %error, "snapshots that are over may be found again after a power failure");
+        tracing::warn!(resource, %error, "expired snapshots may reappear after a power failure");
     }
     found
 }
 
 fn judge(path: &Path, retention: Duration, younger: Option<Younger>) -> Verdict {
     if younger == Some(Younger::Unusable) {
-        return Verdict::Unusable(format!("{}: one that cannot be used may have taken its place", path.display()));
+        return Verdict::Unusable(format!("{}: an unusable snapshot may have replaced it", path.display()));
     }
     match StoreFile::open(path) {
         Ok(Some(store)) => {
@@ -163,12 +163,14 @@ pub(super) fn set_aside(resource: &str, path: &Path, reason: &str) {
     match std::fs::rename(path, &aside) {
         Ok(()) => tracing::error!(
             resource,
-            "a snapshot cannot be used, what this node lost in the split brain cannot be had back: {reason}. It is kept as {}",
+            "a snapshot is unusable, so the writes that this node lost in the split brain cannot be recovered: \
+             {reason}. It is kept as {}",
             aside.display()
         ),
         Err(error) => tracing::error!(
             resource,
-            "a snapshot cannot be used: {reason}. Delete it, the next start may take it for whole: it cannot be renamed: {error}"
+            "a snapshot is unusable: {reason}. Delete it, or the next start may treat it as complete; renaming it \
+             failed: {error}"
         ),
     }
 }

@@ -91,7 +91,7 @@ impl Drop for SnapshotStore {
             }
             clock::pause(LAST_WORK_STEP);
         }
-        tracing::warn!("the state directory does not answer: a snapshot's last work is left to itself");
+        tracing::warn!("the state directory is not responding; abandoning the pending snapshot work");
     }
 }
 
@@ -115,7 +115,7 @@ impl SnapshotStore {
         let (sender, thread) = match thread.spawn(move || worker.run(&receiver)) {
             Ok(thread) => (Some(sender), Some(thread)),
             Err(error) => {
-                let reason = format!("no thread for snapshots: {error}");
+                let reason = format!("cannot start a thread for snapshots: {error}");
                 tracing::error!(resource = settings.name, "{reason}");
                 for ((_, number), header) in std::mem::take(&mut headers) {
                     let path = directory(undo).join(file_name(&header.resource, header.volume, number));
@@ -228,7 +228,7 @@ fn sync_names(directory: &Path) -> io::Result<()> {
 
 fn no_room(directory: &Path, reserve_bytes: u64) -> String {
     let (directory, mebibytes) = (directory.display(), reserve_bytes >> 20);
-    format!("{directory} would have less than {mebibytes} MiB left, which stay free (split-brain-undo-reserve)")
+    format!("{directory} would have less than the reserved {mebibytes} MiB free (split-brain-undo-reserve)")
 }
 
 /// The thread.
@@ -285,7 +285,7 @@ impl Worker {
                 if let Some(store) = self.stores.remove(&key) {
                     store.remove();
                     if let Err(error) = sync_names(&self.directory) {
-                        tracing::warn!(%error, "a snapshot that is over may be found again after a power failure");
+                        tracing::warn!(%error, "an expired snapshot may reappear after a power failure");
                     }
                 }
                 return Ok(nothing);

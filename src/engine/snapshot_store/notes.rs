@@ -44,7 +44,7 @@ impl Notes {
     /// Writes them down.
     pub(super) fn store(&self) {
         if let Err(error) = self.write() {
-            tracing::warn!(%error, path = %self.path.display(), "it cannot be noted when this node went on alone");
+            tracing::warn!(%error, path = %self.path.display(), "cannot record when this node started to run alone");
         }
     }
 

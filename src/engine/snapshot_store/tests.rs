@@ -334,7 +334,7 @@ fn a_store_leaves_others_their_room() {
     let save = || Work::Other(StoreOperation::Save { first: BlockIndex(5), payload: vec![1; BLOCK].into() });
     perform(0, Work::Begin(Box::new(header()))).unwrap();
     perform(0, save()).unwrap();
-    let words = "would have less than 17592186044415 MiB left, which stay free (split-brain-undo-reserve)";
+    let words = "would have less than the reserved 17592186044415 MiB free (split-brain-undo-reserve)";
     for work in [save(), Work::Begin(Box::new(header()))] {
         let refused = perform(u64::MAX, work).unwrap_err();
         assert!(refused.contains(words), "{refused}");

@@ -124,18 +124,18 @@ fn a_disk_that_is_still_being_opened_says_so_and_can_be_let_go() {
     };
     let sentence = || node.attach().unwrap_err().sentence;
     let (_, first) = attach();
-    assert!(sentence().ends_with("is being opened for an attach that waits for it"), "{}", sentence());
+    assert!(sentence().ends_with("is being opened for a pending attach"), "{}", sentence());
     assert!(node.status().volumes[0].reason.as_deref().unwrap().contains("being opened"));
     node.command(Command::Detach { volume: 0, force: false }).unwrap();
     assert_eq!(first.recv().unwrap().unwrap_err().sentence, "detached while it was being opened");
-    assert!(sentence().ends_with("is still being opened for an attach that was given up"), "{}", sentence());
+    assert!(sentence().ends_with("is still being opened for an attach that was cancelled"), "{}", sentence());
     drop(disk);
     node.wait("the helper is back", |status| {
         !status.volumes[0].reason.as_deref().unwrap().contains("has not answered")
     });
     assert_eq!(node.status().volumes[0].reason.as_deref(), Some("detached while it was being opened"));
     node.attach().unwrap();
-    assert!(node.attach().unwrap_err().sentence.ends_with("attached already"));
+    assert!(node.attach().unwrap_err().sentence.ends_with("already attached"));
 }
 
 #[test]
@@ -381,7 +381,7 @@ fn a_coarse_bitmap_is_not_attached() {
     let before = std::fs::read(node.disk()).unwrap();
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::NoMetadata));
-    let expected = "one bit of the bitmap stands for 65536 bytes; only bitmaps with 4096 bytes a bit are served here";
+    let expected = "the bitmap has 65536 bytes per bit; only 4096 bytes per bit are supported";
     assert_eq!((refusal.sentence, refusal.next), (format!("{expected}: {}", node.disk().display()), None));
     assert!(std::fs::read(node.disk()).unwrap() == before, "nothing was changed");
 }

@@ -77,7 +77,7 @@ fn columns(format: Format) -> &'static [Column] {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GenerationLineError {
     /// An identifier is not up to 16 hexadecimal digits.
-    #[error("'{found}' is no generation identifier (up to 16 hexadecimal digits)")]
+    #[error("'{found}' is not a generation identifier (up to 16 hexadecimal digits)")]
     Identifier {
         /// What stands there.
         found: String,

@@ -59,7 +59,7 @@ pub enum DumpProblem {
         found: String,
     },
     /// A peer stands in the text twice.
-    #[error("peer {node} stands here for the second time")]
+    #[error("peer {node} appears twice")]
     PeerTwice {
         /// Which one.
         node: usize,

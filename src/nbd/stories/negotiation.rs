@@ -23,7 +23,7 @@ fn transcripts_of_negotiation() {
         (
             "a list with data is invalid",
             "'IHAVEOPT' 00000003 00000001 00",
-            "0003e889045565a9 00000003 80000003 00000016 'the option has no data'",
+            "0003e889045565a9 00000003 80000003 00000016 'the option takes no data'",
         ),
         (
             "structured replies are granted",
@@ -38,7 +38,7 @@ fn transcripts_of_negotiation() {
         (
             "an option of the future",
             "'IHAVEOPT' 00000063 00000002 0102",
-            "0003e889045565a9 00000063 80000001 00000024 'this server does not know the option'",
+            "0003e889045565a9 00000063 80000001 00000024 'this server does not support the option'",
         ),
         (
             "all facts, when all are asked for",
@@ -76,28 +76,31 @@ fn transcripts_of_negotiation() {
         (
             "a count of facts that lies is invalid, and the session goes on",
             "'IHAVEOPT' 00000007 0000000a 00000004 'data' 0007 'IHAVEOPT' 00000008 00000000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not add up to its own'
+            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's length'
           0003e889045565a9 00000008 00000001 00000000",
         ),
         (
             "and one that is too small",
             "'IHAVEOPT' 00000007 0000000c 00000004 'data' 0000 0003",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not add up to its own'",
+            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
+             length'",
         ),
         (
             "so is a name that is longer than its option",
             "'IHAVEOPT' 00000007 0000000a ffffffff 'data' 0000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not add up to its own'",
+            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
+             length'",
         ),
         (
             "and no data at all",
             "'IHAVEOPT' 00000007 00000000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not add up to its own'",
+            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
+             length'",
         ),
         (
             "a name with NUL",
             "'IHAVEOPT' 00000006 0000000a 00000004 'da' 00 'a' 0000",
-            "0003e889045565a9 00000006 80000003 00000017 'a name has no NUL in it'",
+            "0003e889045565a9 00000006 80000003 00000017 'a name must not contain NUL'",
         ),
         (
             "a name that is no text",
@@ -146,10 +149,10 @@ fn a_negotiation_that_cannot_go_on_is_closed_with_its_reason() {
         ("00000003", hex("'IHAVEOPS' 00000003 00000000"), "magic 0x49484156454f5053"),
         ("00000003", hex("'IHAVEOPT' 00000003 ffffffff"), "option LIST of 4294967295 bytes"),
         ("00000003", request(CommandNumber::READ, CommandFlags::NONE, 1, 0, 512), "magic 0x25609513"),
-        ("00000003", option(OptionKind::EXPORT_NAME, b"nope"), "export \"nope\", which is not here"),
+        ("00000003", option(OptionKind::EXPORT_NAME, b"nope"), "export \"nope\", which does not exist"),
         ("00000003", option(OptionKind::EXPORT_NAME, b"logs"), "refused: logs is Secondary here; alice is Primary"),
-        ("00000003", option(OptionKind::EXPORT_NAME, long_name.as_bytes()), "4096 bytes at most, not 5000"),
-        ("00000000", option(OptionKind::LIST, b""), "without offering to read replies"),
+        ("00000003", option(OptionKind::EXPORT_NAME, long_name.as_bytes()), "at most 4096 bytes, not 5000"),
+        ("00000000", option(OptionKind::LIST, b""), "without negotiating fixed newstyle"),
         ("00000003", many.into(), "more than 256 options"),
     ];
     for (flags, bytes, expected) in table {

@@ -47,7 +47,7 @@ fn a_lease_that_has_ended_is_no_success_and_a_starved_watchdog_is() {
     until("alpha is on", PATIENCE, || call(&lab, "status"));
     lab.network.unplug(0);
     lab.wait_served_by(1);
-    assert!(call(&lab, "reboot").unwrap_err().contains("there is no device"));
+    assert!(call(&lab, "reboot").unwrap_err().contains("no fencing device is configured"));
     assert!(call(&lab, "monitor").is_err(), "there is nothing to fence with");
     drop(lab);
 

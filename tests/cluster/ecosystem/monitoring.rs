@@ -98,14 +98,15 @@ fn a_collector_that_comes_late_gets_the_metrics_over_otlp() {
     let has = |file, words: &str| {
         soon(words, || Some(fs::read_to_string(file).unwrap()).filter(|it| !it.contains(words)).map_or(Ok(()), Err));
     };
-    has(&log, "gets no metrics: Connection refused");
+    has(&log, "cannot send metrics to the collector");
+    has(&log, "Connection refused");
     qemu_io(&cluster.a.nbd_uri(0), &["write 0 1M"]);
     let mut command = inside(&cluster.a.namespace, "env");
     command.arg("/usr/bin/python3").arg(own("tests/tools/otlp/collector.py")).env("PYTHONPATH", own("target/otlp"));
     let _collector = Server(spawn(&mut command, &points));
     has(&points, "alpha sum shimai_request_bytes_total data write 1048576.0\n");
     has(&points, "alpha gauge drbd_resource_role data Primary 1.0\n");
-    has(&log, "gets metrics again");
+    has(&log, "works again");
 }
 
 /// Debian has the standard modules only in non-free. These names are all that ours takes from them.

@@ -136,7 +136,7 @@ fn reload_serves_the_new_certificate_without_a_restart() {
     let before = process();
 
     let log = room.follow(OPERATIONS, "Rotate certificates");
-    assert_eq!(log.matches("the certificates were read again").count(), 2, "{log}");
+    assert_eq!(log.matches("reloaded the certificates").count(), 2, "{log}");
     room.sh(ALPHA, &connect("new"));
     assert_eq!(process(), before);
 }

@@ -190,9 +190,9 @@ fn two_members_are_told_how_to_do_without_an_arbiter() {
     room.wait(0, "shimai status | grep -F 'up to date on [ alpha bravo ]'");
     room.both("editor /etc/shimai/bmc");
     room.follow(&cluster, "Two nodes with power fencing");
-    room.wait(0, "shimai quorum explain | grep 'the other one cuts its power, and goes on alone'");
+    room.wait(0, "shimai quorum explain | grep 'the other node fences it and continues alone'");
     room.follow(&cluster, "Quorum disk");
-    room.wait(0, "shimai quorum explain | grep 'the other one claims the vote of the quorum disk'");
+    room.wait(0, "shimai quorum explain | grep 'the other node claims the vote of the quorum disk'");
     room.follow(&cluster, "Connectivity checks");
     room.wait(1, "shimai status | grep am-i-fit");
     room.put("/usr/local/bin/am-i-fit", "#!/bin/sh\n");

@@ -64,7 +64,7 @@ pub(crate) fn under_the_manager(lab: &mut Lab, _: Side) {
     };
     shows("* Unpromoted:");
     pair.assert_identical();
-    assert!(pair.kernel_state().roles == "Secondary/Secondary", "nobody is promoted by itself");
+    assert!(pair.kernel_state().roles == "Secondary/Secondary", "there is no automatic promotion");
     pair.promote(Side::Ours);
     shows("* Promoted:");
     pair.kernel().sh("! drbdadm primary data");

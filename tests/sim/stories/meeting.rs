@@ -165,7 +165,7 @@ fn a_dry_run_of_a_connection_changes_nothing() {
         // A refusal has other reasons than a split brain now.
         story.world.watch.disturbed = true;
         story.world.connect(1);
-        story.until("refused", |world| world.timeline.iter().any(|line| line.contains("nothing of this is done")));
+        story.until("refused", |world| world.timeline.iter().any(|line| line.contains("dry run: nothing was changed")));
         story.run_for(3 * SECOND);
         let is_same = format!("{before:?}") == format!("{:?}", look(&story));
         story.expect(is_same, "nothing has changed");

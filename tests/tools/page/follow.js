@@ -47,13 +47,13 @@ assert(!(await page.content()).includes('hunter2'));
 console.log('lose alpha');
 await shows('Resource data', 'bravo: Primary');
 await shows('Timeline', 'because: Node alpha is lost');
-await shows('Warnings', 'it is not heard');
+await shows('Warnings', 'it is unreachable');
 console.log('write');
 await shows('Resource data', /1\d\.\d MiB out of sync/);
 await shows('Resource data', /peak [\d.]+ MiB\/s/);
 await shows('Resource data', /peak [1-9][\d.]* (µs|ms)/);
 await page.getByRole('img', { name: /Out of sync in [1-9]/ }).waitFor();
-await press('alpha: it is not heard');
+await press('alpha: it is unreachable');
 await shows('Warnings', 'Why: its vote is missing');
 
 console.log('bring alpha back, with a slow resync');
@@ -63,7 +63,7 @@ assert.match(await page.getByText(/PausedSyncS: /).textContent(), / % at 0 B\/s$
 const dark = await inspect('dark');
 await press('Resume resync of data');
 await page.keyboard.type('dat');
-assert(await page.getByRole('button', { name: 'Do it' }).isDisabled());
+assert(await page.getByRole('button', { name: 'Confirm' }).isDisabled());
 await page.keyboard.type('a\n');
 await says('All is well');
 assert.notEqual(await inspect('light'), dark);

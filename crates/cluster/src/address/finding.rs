@@ -105,14 +105,14 @@ fn find(place: &Place, link: Link, is_claimed: bool, present: &[Present]) -> Opt
     let own = present.iter().find(|present| present.is_ours && present.address == *address);
     match own {
         Some(own) if own.interface != *interface => {
-            fault(false, format!("{address} is on {} and belongs on {interface}", own.interface))
+            fault(false, format!("{address} is on interface {} instead of {interface}", own.interface))
         }
         // With its link an IPv6 address goes, and it comes back with it: that is no clean stop.
         None if !is_claimed || link == Link::Up => match present.iter().find(|present| present.address == *address) {
             Some(other) => {
-                fault(true, format!("{address} is on {}, where another program has put it", other.interface))
+                fault(true, format!("{address} is on interface {}, where another program added it", other.interface))
             }
-            None => fault(true, format!("{address} is not here")),
+            None => fault(true, format!("{address} is not assigned on this node")),
         },
         _ => match link {
             Link::Up => None,
@@ -159,10 +159,10 @@ mod tests {
         check(Link::Up, false, &both, 0, "");
         check(Link::NoCarrier, true, &both, 1, "eth0 has no carrier");
         check(Link::Down, true, &[], 1, "eth0 is down");
-        check(Link::Down, false, &[], 7, "not here");
-        check(Link::Up, true, &[], 7, "not here");
-        check(Link::Up, true, &both[..1], 1, "192.0.2.2 is not here");
+        check(Link::Down, false, &[], 7, "not assigned");
+        check(Link::Up, true, &[], 7, "not assigned");
+        check(Link::Up, true, &both[..1], 1, "192.0.2.2 is not assigned");
         check(Link::Up, true, &[theirs("192.0.2.1")], 7, "another program");
-        check(Link::Up, true, &[ours("192.0.2.1", "eth1"), both[1].clone()], 1, "on eth1 and belongs on eth0");
+        check(Link::Up, true, &[ours("192.0.2.1", "eth1"), both[1].clone()], 1, "on interface eth1 instead of eth0");
     }
 }

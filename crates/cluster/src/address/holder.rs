@@ -269,7 +269,10 @@ impl Holder {
                     && held.defended.is_none_or(|at| now.since(at) >= DEFENCE_INTERVAL) =>
             {
                 self.state = State::Held(Held { defended: Some(now), ..held });
-                actions.push(Action::Warn(format!("{} is here, and {by} uses it too", self.address)));
+                actions.push(Action::Warn(format!(
+                    "address conflict: {} is assigned on this node and also used by {by}",
+                    self.address
+                )));
                 actions.push(Action::Announce);
             }
             _ => {}
@@ -293,7 +296,7 @@ impl Holder {
                 (held.put, held.is_refused) = (now, false);
                 if was_away {
                     actions.push(Action::Warn(format!(
-                        "{} was not prolonged for more than a second, and is back",
+                        "{} was not renewed for more than a second, and has been added again",
                         self.address
                     )));
                     self.announce_anew(now);
@@ -302,7 +305,7 @@ impl Holder {
             (State::Held(held), Err(why)) => {
                 let was_refused = std::mem::replace(&mut held.is_refused, true);
                 if !was_refused {
-                    actions.push(Action::Warn(format!("{} cannot be kept: {why}", self.address)));
+                    actions.push(Action::Warn(format!("cannot keep the address {}: {why}", self.address)));
                 }
             }
             _ => {}
@@ -344,10 +347,10 @@ impl Holder {
             actions.push(Action::Remove);
         }
         if self.is_starting {
-            return self.end("the lease has ended before it was here".into(), actions);
+            return self.end("the lease expired before the address was added".into(), actions);
         }
         if was_held {
-            actions.push(Action::Warn(format!("{} is given up: the lease has ended", self.address)));
+            actions.push(Action::Warn(format!("{} was removed because the lease expired", self.address)));
         }
         self.state = State::Lapsed;
     }
@@ -358,7 +361,7 @@ impl Holder {
     }
 
     fn answer(&mut self, result: Result<(), String>, actions: &mut Vec<Action>) {
-        let result = result.map_err(|why| format!("{} cannot be taken: {why}", self.address));
+        let result = result.map_err(|why| format!("cannot add the address {}: {why}", self.address));
         match (std::mem::replace(&mut self.is_starting, false), result) {
             (true, result) => actions.push(Action::Started(result)),
             (false, Err(why)) => actions.push(Action::Warn(why)),
@@ -368,5 +371,5 @@ impl Holder {
 }
 
 fn taken(by: Hardware, is_holder: bool) -> String {
-    if is_holder { format!("{by} has it") } else { format!("{by} is about to take it") }
+    if is_holder { format!("{by} already uses it") } else { format!("{by} is also probing for it") }
 }

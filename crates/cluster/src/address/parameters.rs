@@ -37,13 +37,13 @@ pub enum ParameterError {
     #[error("`address` is missing: the address or addresses to hold, such as 192.0.2.10/24")]
     Missing,
     /// A word that nobody knows.
-    #[error("`{name}` is not a parameter of vip; those are {}", known())]
+    #[error("vip has no parameter `{name}`; its parameters are {}", known())]
     Unknown {
         /// The word.
         name: String,
     },
     /// The same thing said in two words.
-    #[error("`{name}` and `{other}` are the same parameter: only one of them may be set")]
+    #[error("`{name}` and `{other}` are the same parameter; set only one of them")]
     Twice {
         /// One of them.
         name: String,
@@ -117,20 +117,20 @@ impl Parameters {
     /// The first thing that cannot be, with the parameter's name and what is allowed.
     pub fn parse(said: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
         let said = Said::sort(said)?;
-        let prefix = said.read("prefix", "the length of the network's prefix: 1 to 32, for IPv6 1 to 128", length)?;
+        let prefix = said.read("prefix", "expected a prefix length: 1 to 32, or 1 to 128 for IPv6", length)?;
         let (interface, label) = said.interface()?;
         let parameters = Self {
             addresses: said.addresses(prefix)?,
             interface,
             label,
             broadcast: said
-                .read("broadcast", "an IPv4 address, or + for the last one of the network", broadcast)?
+                .read("broadcast", "expected an IPv4 address, or + for the last address of the network", broadcast)?
                 .flatten(),
             checks_duplicates: said.flag("duplicate-check")?.unwrap_or(!said.flag("nodad")?.unwrap_or(false)),
             is_source: said.flag("source")?.unwrap_or(
                 said.read(
                     "preferred_lft",
-                    "`forever`, or 0 for an address that no connection of this host comes from",
+                    "expected `forever`, or 0 so that outgoing connections do not use the address",
                     is_preferred,
                 )?
                 .unwrap_or(true),
@@ -168,7 +168,7 @@ impl<'a> Said<'a> {
                 }
                 Use::Only("false") if !is_off => return Err(refused(name, value, "only `false` is supported")),
                 Use::Only("") if !value.is_empty() => {
-                    return Err(refused(name, value, "it is not supported, and must be empty"));
+                    return Err(refused(name, value, "this parameter is not supported and must be empty"));
                 }
                 Use::Idle | Use::Only(_) => {}
             }
@@ -192,12 +192,12 @@ impl<'a> Said<'a> {
     }
 
     fn flag(&self, ours: &'static str) -> Result<Option<bool>, ParameterError> {
-        self.read(ours, "it is `yes` or `no`", flag)
+        self.read(ours, "expected `yes` or `no`", flag)
     }
 
     fn addresses(&self, prefix: Option<u8>) -> Result<Vec<(IpAddr, Option<u8>)>, ParameterError> {
         const ALLOWED: &str =
-            "IPv4 or IPv6 addresses of single hosts, each with or without /PREFIX, separated by commas or spaces";
+            "expected IPv4 or IPv6 host addresses, each with an optional /PREFIX, separated by commas or spaces";
         let (_, text) = self.0.get("address").ok_or(ParameterError::Missing)?;
         let mut addresses: Vec<(IpAddr, Option<u8>)> = Vec::new();
         for word in text.split([',', ' ']).filter(|word| !word.is_empty()) {
@@ -210,7 +210,7 @@ impl<'a> Said<'a> {
                 return Err(fault("the prefix of an IPv4 address is 1 to 32 bits long"));
             }
             if addresses.iter().any(|(other, _)| *other == address) {
-                return Err(fault("it is named twice"));
+                return Err(fault("the address is listed twice"));
             }
             addresses.push((address, length));
         }
@@ -344,7 +344,7 @@ mod tests {
         check(&[address, ("address", "192.0.2.11")], &["`address`", "`ip`", "only one"]);
         check(&[("ip", "192.0.2")], &["`ip` cannot be `192.0.2`", "IPv4 or IPv6"]);
         for nobody in ["0.0.0.0", "255.255.255.255", "224.0.0.1", "::", "ff02::1", "::1", "::ffff:192.0.2.1"] {
-            check(&[("ip", nobody)], &[nobody, "single hosts"]);
+            check(&[("ip", nobody)], &[nobody, "host addresses"]);
         }
         check(&[("ip", "192.0.2.10/33")], &["192.0.2.10/33", "1 to 32"]);
         check(&[address, ("cidr_netmask", "0")], &["`cidr_netmask` cannot be `0`", "1 to 32"]);

@@ -54,7 +54,7 @@ pub struct Place {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PlaceError {
     /// The named interface does not exist.
-    #[error("there is no interface {name} here; there are {present}")]
+    #[error("this node has no interface {name}; its interfaces are {present}")]
     NoInterface {
         /// Its name.
         name: String,
@@ -62,15 +62,13 @@ pub enum PlaceError {
         present: String,
     },
     /// No interface was named, and none has a network for the address.
-    #[error("no interface here has a network with {address} in it: `interface` can name one")]
+    #[error("no interface of this node is on the network of {address}; name one with `interface`")]
     NoNetwork {
         /// The address.
         address: IpAddr,
     },
     /// The first and the last address of a network belong to no host.
-    #[error(
-        "`address` cannot be {address}/{prefix}: it is the first or the last of its network, which no host can have"
-    )]
+    #[error("`address` cannot be {address}/{prefix}: that is the network address or the broadcast address")]
     NoHost {
         /// The address.
         address: IpAddr,
@@ -211,11 +209,11 @@ mod tests {
             let error = place(said).unwrap_err();
             assert!(error.contains(words), "{said:?}: {error}");
         };
-        check(&[("ip", "172.16.0.1")], "172.16.0.1 in it: `interface`");
+        check(&[("ip", "172.16.0.1")], "172.16.0.1; name one with `interface`");
         // The address itself, left from an earlier run, is no sign of where its network is.
-        check(&[("ip", "192.0.2.10")], "no interface here");
-        check(&[("ip", "10.1.2.1"), ("nic", "eth7")], "no interface eth7 here; there are lo, eth0, eth1");
-        check(&[("ip", "10.1.2.0")], "10.1.2.0/24: it is the first or the last");
+        check(&[("ip", "192.0.2.10")], "no interface of this node");
+        check(&[("ip", "10.1.2.1"), ("nic", "eth7")], "no interface eth7; its interfaces are lo, eth0, eth1");
+        check(&[("ip", "10.1.2.0")], "10.1.2.0/24: that is the network address");
         check(&[("ip", "10.1.2.255")], "10.1.2.255/24");
         check(
             &[("ip", "10.9.9.9/24"), ("nic", "long-name0"), ("iflabel", "webserver")],

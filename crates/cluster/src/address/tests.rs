@@ -117,7 +117,7 @@ fn an_address_is_prolonged_while_the_lease_has_a_second_to_go_and_removed_with_i
         (750, "keep 1 s"),
         (1_000, "keep 1 s"),
         (2_000, "remove"),
-        (2_000, "192.0.2.10 is given up: the lease has ended"),
+        (2_000, "192.0.2.10 was removed because the lease expired"),
     ];
     assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
     // A lease that comes back in time brings it back, but not unasked.
@@ -133,7 +133,10 @@ fn a_lease_that_is_short_is_waited_for_and_one_that_ends_is_a_failure() {
     story.tell(500, Event::Extended(at(1_600)));
     assert_eq!(story.words(), "keep 1 s, started, announce");
     let mut story = Story::start(0, until(900), Link::Up, true);
-    assert_eq!(story.run(2_000)[0].1, "192.0.2.10 cannot be taken: the lease has ended before it was here");
+    assert_eq!(
+        story.run(2_000)[0].1,
+        "cannot add the address 192.0.2.10: the lease expired before the address was added"
+    );
 }
 
 #[test]
@@ -146,10 +149,11 @@ fn what_is_held_for_good_stays_so() {
 
 #[test]
 fn an_address_that_somebody_has_is_refused_by_the_name_of_his_card() {
-    for (is_holder, words) in [(true, "02:00:00:00:00:09 has it"), (false, "02:00:00:00:00:09 is about to take it")] {
+    for (is_holder, words) in [(true, "02:00:00:00:00:09 has it"), (false, "02:00:00:00:00:09 is also probing for it")]
+    {
         let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
         story.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));
-        assert_eq!(story.words(), format!("ask, 192.0.2.10 cannot be taken: {words}"));
+        assert_eq!(story.words(), format!("ask, cannot add the address 192.0.2.10: {words}"));
         assert_eq!(story.run(100_000), [], "that was all");
     }
 }
@@ -164,10 +168,15 @@ fn who_uses_a_held_address_too_is_spoken_against_but_not_all_the_time() {
         .tell(20, claim.clone())
         .tell(9_000, Event::Claimed(Claim { by: OTHER, is_holder: false }));
     let words = story.words();
-    assert!(words.starts_with("192.0.2.10 is here, and 02:00:00:00:00:09 uses it too, announce"), "{words}");
-    assert_eq!(words.matches("uses it too").count(), 1);
+    assert!(
+        words.starts_with(
+            "address conflict: 192.0.2.10 is assigned on this node and also used by 02:00:00:00:00:09, announce"
+        ),
+        "{words}"
+    );
+    assert_eq!(words.matches("also used by").count(), 1);
     story.tell(10_010, claim);
-    assert!(story.words().contains("uses it too"));
+    assert!(story.words().contains("also used by"));
 }
 
 #[test]
@@ -184,7 +193,7 @@ fn a_link_that_comes_back_and_a_network_that_heals_are_told_again() {
         assert_eq!(story.words(), "announce");
     }
     let mut story = Story::start(0, Lease::Permanent, Link::Down, false);
-    assert_eq!(story.words(), "192.0.2.10 cannot be taken: its interface is down");
+    assert_eq!(story.words(), "cannot add the address 192.0.2.10: its interface is down");
 }
 
 #[test]

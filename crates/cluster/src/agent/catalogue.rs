@@ -35,7 +35,7 @@ pub enum Description {
 
 /// Why a change is not made.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{service}: {} (--force takes it all the same)", faults.join("; "))]
+#[error("{service}: {} (use --force to accept it anyway)", faults.join("; "))]
 pub struct Objection {
     service: String,
     faults: Vec<String>,
@@ -83,7 +83,7 @@ pub fn judge(
             continue;
         }
         let Some(description) = catalogue.get(&new.agent) else {
-            change.hints.push(format!("{id} is not checked: no node could be asked about {}", new.agent));
+            change.hints.push(format!("{id} was not validated: no node could describe {}", new.agent));
             continue;
         };
         let mut accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
@@ -98,7 +98,7 @@ pub fn judge(
         if !faults.is_empty() && !is_taken {
             return Err(Objection { service: id.to_owned(), faults });
         }
-        change.hints.extend(faults.iter().map(|fault| format!("{id} is forced: {fault}")));
+        change.hints.extend(faults.iter().map(|fault| format!("{id} was accepted with --force: {fault}")));
     }
     Ok(())
 }
@@ -160,11 +160,12 @@ impl Description {
             }
             Self::Silent => match agent.parse::<Name>().map(|name| name.class) {
                 Ok(Class::Native(Native::Vip)) => {
-                    format!("vip - addresses that move\n\nParameters: {}", crate::address::parameters::known())
+                    format!("vip - virtual IP addresses\n\nParameters: {}", crate::address::parameters::known())
                 }
                 Ok(Class::Native(Native::Volume)) => {
-                    let resource = line(VOLUME_PARAMETERS[0], &[], Some("its own name"), "the replicated resource");
-                    let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer is DRBD's module");
+                    let resource =
+                        line(VOLUME_PARAMETERS[0], &[], Some("the resource's own name"), "the replicated resource");
+                    let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer runs kernel DRBD");
                     format!("volume - a replicated volume\n\nParameters:{resource}{kind}")
                 }
                 Ok(Class::Nagios) => format!("{agent} takes its long options as parameters"),
@@ -238,7 +239,7 @@ mod tests {
             ("resource create x gat", true, "did you mean ocf:heartbeat:gate?"),
             ("resource create x gate", true, "needs the parameter"),
             ("resource create x gate port=1; resource update x prot=2", true, "no parameter \"prot\""),
-            ("resource create x gate port=1 odd=1 --force", false, "x is forced"),
+            ("resource create x gate port=1 odd=1 --force", false, "x was accepted with --force"),
             ("resource create x gate port=1 odd=1 --force; resource update x port=2", false, "port=2"),
             ("resource create x vip adress=192.0.2.1", true, "`adress`"),
             ("resource template create t gat", true, "did you mean ocf:heartbeat:gate?"),
@@ -253,10 +254,10 @@ mod tests {
             (
                 "resource template create t gate port=1; resource create x @t; resource template update t odd=1 --force",
                 false,
-                "x is forced",
+                "x was accepted with --force",
             ),
             ("stonith create x fence_x", false, "provides=unfencing"),
-            ("resource create x shimai:mount", false, "no node could be asked about mount"),
+            ("resource create x shimai:mount", false, "no node could describe mount"),
             ("resource create x exec:/opt/shop", false, "stop=/opt/shop stop"),
         ] {
             let found = typed(lines).replace('\'', "");

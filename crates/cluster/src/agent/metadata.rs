@@ -89,7 +89,7 @@ pub struct Advice {
 #[derive(Debug, Error)]
 pub enum MetadataError {
     /// It is no XML.
-    #[error("the agent's meta-data is no XML: {0}")]
+    #[error("the agent's meta-data is not valid XML: {0}")]
     Xml(#[from] Box<quick_xml::Error>),
     /// It is about something else.
     #[error("the agent's meta-data has no element `resource-agent`")]
@@ -120,7 +120,7 @@ pub enum Fault {
         known: String,
     },
     /// It cannot have this value.
-    #[error("{parameter}={value:?}: {expected} is expected")]
+    #[error("invalid {parameter}={value:?}: expected {expected}")]
     Value {
         /// Which.
         parameter: String,
@@ -328,7 +328,7 @@ impl Kind {
             Self::Text => "a text".into(),
             Self::Integer => "a whole number".into(),
             Self::Boolean => "true or false".into(),
-            Self::Time => "a time like 30s".into(),
+            Self::Time => "a duration such as 30s".into(),
             Self::Select(values) => format!("one of {}", values.join(", ")),
         }
     }
@@ -399,7 +399,7 @@ mod tests {
             judged(&[("port", "http"), ("side", "c"), ("loud", "2")]),
             [
                 "loud=\"2\": true or false is expected",
-                "port=\"http\": a whole number is expected",
+                "invalid port=\"http\": expected a whole number",
                 "side=\"c\": one of a, b is expected"
             ]
         );

@@ -89,13 +89,13 @@ impl Native {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NameError {
     /// Nothing was written.
-    #[error("nobody says which agent looks after it")]
+    #[error("the resource has no agent")]
     Missing,
     /// No such kind.
-    #[error("there is no built-in agent {0:?}; there are {known}, and others are named ocf:PROVIDER:TYPE, systemd:UNIT, lsb:SCRIPT", known = native_names())]
+    #[error("there is no built-in agent {0:?}; use one of {known}, or ocf:PROVIDER:TYPE, systemd:UNIT or lsb:SCRIPT", known = native_names())]
     Native(String),
     /// No such class.
-    #[error("{0:?} is no class of agents; there are ocf, systemd, service, lsb, nagios, stonith and shimai")]
+    #[error("unknown agent class {0:?}; the classes are ocf, systemd, service, lsb, nagios, stonith and shimai")]
     Class(String),
     /// Something is missing or too much.
     #[error("{found:?}: agents of this class are named {form}")]
@@ -106,7 +106,7 @@ pub enum NameError {
         form: &'static str,
     },
     /// A part that would lead out of the folder that agents are looked for in.
-    #[error("{0:?} has characters that no agent's name has; letters, digits and . _ - @ : \\ are allowed")]
+    #[error("invalid agent name {0:?}: only letters, digits and . _ - @ : \\ are allowed")]
     Characters(String),
 }
 
@@ -200,8 +200,8 @@ mod tests {
             ("ocf:..:sh", "characters"),
             ("lsb:../../bin/sh", "characters"),
             ("lsb:", "lsb:SCRIPT"),
-            ("upstart:x", "no class"),
-            ("", "nobody says"),
+            ("upstart:x", "unknown agent class"),
+            ("", "has no agent"),
         ];
         for (text, words) in cases {
             let error = text.parse::<Name>().unwrap_err().to_string();

@@ -61,7 +61,7 @@ fn nodes_and_fencing_are_told_of_as_pacemaker_does() {
         joined("a", 1),
         lost("a"),
         fencing(Stage::Begun),
-        fencing(Stage::Failed("no device can do it".into())),
+        fencing(Stage::Failed("no device can fence it".into())),
         fencing(Stage::Succeeded("ipmi".into())),
     ];
     let state = state(&all);
@@ -71,7 +71,10 @@ fn nodes_and_fencing_are_told_of_as_pacemaker_does() {
         Some("desc=member|kind=node|node=a|nodeid=3"),
         Some("desc=lost|kind=node|node=a|nodeid=3"),
         None,
-        Some("desc=Operation fencing of a: Error (no device can do it)|kind=fencing|node=a|rc=1|task=st_notify_fence"),
+        Some(
+            "desc=Operation fencing of a: Error (no device can fence \
+             it)|kind=fencing|node=a|rc=1|task=st_notify_fence",
+        ),
         Some("desc=Operation fencing of a: OK (ipmi)|kind=fencing|node=a|rc=0|task=st_notify_fence"),
     ];
     assert_eq!(news.len(), expected.len());

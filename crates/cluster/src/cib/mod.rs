@@ -65,7 +65,7 @@ pub struct Reading {
 #[derive(Debug, Error)]
 pub enum CibError {
     /// The text is no XML.
-    #[error("line {line}: this is no XML: {source}")]
+    #[error("line {line}: invalid XML: {source}")]
     Xml {
         /// Where.
         line: usize,
@@ -73,16 +73,16 @@ pub enum CibError {
         source: Box<quick_xml::Error>,
     },
     /// Too many elements within each other.
-    #[error("line {line}: the elements are too deep")]
+    #[error("line {line}: elements are nested too deeply")]
     Depth {
         /// Where.
         line: usize,
     },
     /// Nothing, or several documents.
-    #[error("there must be one element `cib`")]
+    #[error("expected exactly one root element `cib`")]
     NoRoot,
     /// Without it every node would count as lost.
-    #[error("there is no <status>; take the file from a cluster that runs: cibadmin --query")]
+    #[error("the CIB has no <status> section; get it from a running cluster with cibadmin --query")]
     NoStatus,
     /// An element that is not supported.
     #[error("line {line}: <{element}>{id} is not supported")]
@@ -129,7 +129,7 @@ pub enum CibError {
         attribute: String,
     },
     /// Fencing without anything that fences.
-    #[error("fencing is on (stonith-enabled), and no service has the class stonith: nothing may be started")]
+    #[error("stonith-enabled is true and no resource has the class stonith, so no resource can start")]
     NoDevice,
     /// A name that nothing has.
     #[error("line {line}: there is no {what} {name:?}")]
@@ -142,7 +142,7 @@ pub enum CibError {
         name: String,
     },
     /// Two things with one name.
-    #[error("line {line}: there are two {name:?}")]
+    #[error("line {line}: {name:?} is defined twice")]
     Twice {
         /// Where the second is.
         line: usize,

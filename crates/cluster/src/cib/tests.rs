@@ -17,11 +17,11 @@ fn what_is_not_supported_is_refused_by_name() {
             "<rsc_defaults><meta_attributes id-ref='m'/></rsc_defaults>",
             "line 3: there is no element of that kind with the id \"m\"",
         ),
-        ("<constraints><rule id='r'><rule id-ref='r'/></rule></constraints>", "line 3: the elements are too deep"),
+        ("<constraints><rule id='r'><rule id-ref='r'/></rule></constraints>", "line 3: elements are nested too deeply"),
         ("<resources><primitive id='p' template='t'/></resources>", "line 3: there is no template \"t\""),
         (
             "<resources><primitive id='p' class='ocf' type='x'/></resources>",
-            "fencing is on (stonith-enabled), and no service has the class stonith: nothing may be started",
+            "stonith-enabled is true and no resource has the class stonith, so no resource can start",
         ),
         (
             "<resources><primitive id='p' class='ocf' provider='pacemaker' type='remote'/></resources>",

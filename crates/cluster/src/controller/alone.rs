@@ -111,11 +111,11 @@ impl Controller {
         let since = *self.alone.since.get_or_insert(now);
         if self.alone.work.is_none() && now.since(since) >= self.timing.lease() * 2 {
             self.actions.push(Action::WithdrawFencing);
-            self.fail_promotions(None, "no majority is heard");
+            self.fail_promotions(None, "this node has no quorum");
             let options = self.state.configuration().map(|it| &it.options);
             // Who has never had a majority would start again and again.
             if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.takes_part() {
-                self.actions.push(Action::FenceSelf("no majority is heard, and no-quorum-policy is suicide"));
+                self.actions.push(Action::FenceSelf("this node has no quorum, and no-quorum-policy is suicide"));
             }
             let work = self.plan_alone();
             self.alone.work = Some(work);
@@ -188,7 +188,7 @@ impl Controller {
         });
         for action in &plan.actions {
             if self.alone.logged.insert(action.to_string()) {
-                self.log(Level::Warn, format!("no majority is heard: {action}"));
+                self.log(Level::Warn, format!("this node has no quorum: {action}"));
             }
         }
         let ending = |task, name| {

@@ -126,7 +126,7 @@ impl Controller {
             return;
         }
         self.tell_executor(node::Event::Leader(reign.id));
-        self.log(Level::Info, format!("this node leads the cluster, in term {}", reign.id.term));
+        self.log(Level::Info, format!("this node is the cluster leader in term {}", reign.id.term));
         let now = self.now;
         let nodes = self.state.status.nodes.iter().filter(|(_, node)| node.is_member).map(|(name, _)| name.clone());
         let seed = self.incarnation.random ^ reign.number ^ reign.id.term.rotate_left(32);
@@ -157,7 +157,7 @@ impl Controller {
 
     pub(super) fn end_lead(&mut self) {
         if self.lead.take().is_some() {
-            self.log(Level::Info, "this node does not lead any more");
+            self.log(Level::Info, "this node is no longer the leader");
             self.actions.push(Action::WithdrawFencing);
         }
     }
@@ -166,7 +166,7 @@ impl Controller {
     #[must_use]
     pub fn work(&self) -> Work {
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
-        let Some(lead) = &self.lead else { return idle(format!("{} does not lead", self.node)) };
+        let Some(lead) = &self.lead else { return idle(format!("{} is not the leader", self.node)) };
         let busy: Vec<&str> = lead.inquiry.status().map(|(node, _)| node).collect();
         let judged: Vec<&str> = lead.judging.iter().map(String::as_str).collect();
         match &lead.round {
@@ -179,12 +179,17 @@ impl Controller {
                 doing.extend(turns.map(|turn| format!("  {} is about to be granted to {}", turn.resource, turn.node)));
                 Work { doing, idle: None }
             }
-            None if !self.sight.has_quorum => idle("a majority does not confirm that this node leads".into()),
-            None if !busy.is_empty() => idle(format!("it is not known yet what {} has under way", busy.join(", "))),
-            None if !judged.is_empty() => idle(format!("{} comes or goes, and not all know it yet", judged.join(", "))),
+            None if !self.sight.has_quorum => idle("a majority has not confirmed this node as the leader".into()),
+            None if !busy.is_empty() => {
+                idle(format!("waiting for {} to report its running operations", busy.join(", ")))
+            }
+            None if !judged.is_empty() => {
+                idle(format!("{} is joining or leaving, and the change is not committed yet", judged.join(", ")))
+            }
             None if lead.is_planning_a_change() => idle("the scheduler is running".into()),
             None if lead.is_vetoed => idle(format!(
-                "a node is to be fenced, and {} must not: `shimai quorum status` there says why",
+                "a node must be fenced, but {} is not allowed to fence; run `shimai quorum status` there for the \
+                 reason",
                 self.node
             )),
             None => lead.policy.failure.clone().map_or_else(Work::default, idle),
@@ -301,7 +306,7 @@ impl Controller {
         }
         for report in reports {
             if let Report::Lost { node, .. } = &report {
-                self.log(Level::Warn, format!("{node} is taken for lost: it is silent, or has started anew"));
+                self.log(Level::Warn, format!("node {node} is lost: its heartbeat timed out or its daemon restarted"));
             }
             self.report(report);
         }
@@ -355,7 +360,8 @@ impl Controller {
             self.state.members.keys().map(|name| (name.clone(), lead.heard(self.sight.contacts.get(name)))).collect();
         let (state, date, timing) = (Arc::clone(&self.state), self.date, self.timing);
         let leader = self.node.clone();
-        let request = PlanRequest { state, leader, reign: lead.reign, round: lead.rounds + 1, heard, now, date, timing };
+        let request =
+            PlanRequest { state, leader, reign: lead.reign, round: lead.rounds + 1, heard, now, date, timing };
         if self.plans_in_background {
             lead.planning = Planning::Requested(request);
         } else {
@@ -408,7 +414,7 @@ impl Controller {
             return;
         }
         if self.consult(&status, &plan) {
-            return self.on_change("what policy-exec wants");
+            return self.on_change("the placement from policy-exec");
         }
         // A change that is based on an older revision would undo the newer one.
         if let Some(change) = settled.filter(|_| request.state.revision() == self.state.revision()) {
@@ -488,7 +494,7 @@ impl Controller {
 
     fn give_up_turn(&mut self, Turn { service, resource, node, demand, .. }: Turn) {
         let reason = format!("{resource} was not granted to {node}");
-        self.log(Level::Warn, format!("{reason}; another plan is made"));
+        self.log(Level::Warn, format!("{reason}; computing a new plan"));
         // Who was granted it for a plan that has ended early serves, and no plan would demote it. A probe tells them.
         let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
         let is_there = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
@@ -512,9 +518,7 @@ impl Controller {
                 LeaderAction::Refuse { resource } => {
                     self.log(
                         Level::Warn,
-                        format!(
-                            "{resource}: nothing is forced: the holder lives, and has to release the resource first"
-                        ),
+                        format!("{resource}: cannot force the grant: its holder is alive and must release it first"),
                     );
                 }
             }

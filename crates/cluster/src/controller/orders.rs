@@ -82,7 +82,7 @@ impl Controller {
             let is_late = self.now.since(caller.asked) >= caller.patience;
             if is_late {
                 self.ended
-                    .push_back((caller.number, Answer::none(format!("it took longer than {:?}", caller.patience))));
+                    .push_back((caller.number, Answer::none(format!("it timed out after {:?}", caller.patience))));
             }
             !is_late
         });

@@ -90,7 +90,7 @@ impl Controller {
         match answer.and_then(|answer| Wishes::read(&written, &answer).map_err(|error| error.to_string())) {
             Ok(wishes) => (lead.policy.wishes, lead.policy.failure) = (Some(wishes), None),
             Err(why) => {
-                let failure = format!("policy-exec is not followed: {why}");
+                let failure = format!("the result of policy-exec is ignored: {why}");
                 if lead.policy.failure.replace(failure.clone()).as_ref() != Some(&failure) {
                     self.log(Level::Warn, failure);
                 }

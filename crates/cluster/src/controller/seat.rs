@@ -116,7 +116,7 @@ impl Controller {
                 None
             }
             "promote" if seat.watched.is_some() && !seat.is_serving => {
-                Some(Answer::because(code::FAILED, "its peer is a kernel: only `shimai primary` promotes it"))
+                Some(Answer::because(code::FAILED, "its peer runs kernel DRBD, so only `shimai primary` promotes it"))
             }
             "promote" => {
                 seat.promoting.push(caller);
@@ -177,7 +177,7 @@ impl Controller {
     fn follow_holder(&mut self, action: HolderAction) {
         match action {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
-            HolderAction::Silence => self.log(Level::Warn, "no lease has been renewed for half its time"),
+            HolderAction::Silence => self.log(Level::Warn, "no lease was renewed for half of the lease period"),
             HolderAction::Propose { resource, entry: grants::Entry::Count { claim, replica } } => {
                 // A copy that was lost before the permit came to count it lacks what was answered meanwhile.
                 let order = Order::Vouch { node: replica.node.clone() };
@@ -210,7 +210,7 @@ impl Controller {
             HolderAction::Kill { resource } => {
                 self.log(
                     Level::Error,
-                    format!("{resource}: something that needs it has not stopped since the lease is over"),
+                    format!("{resource}: a dependent service has not stopped although the lease expired"),
                 );
             }
         }
@@ -245,7 +245,7 @@ impl Controller {
         let Some(seat) = self.seats.get_mut(resource) else { return };
         if let Some((.., step)) = seat.step.filter(|(current, ..)| *current == ticket) {
             seat.retry = Some(self.now + AGAIN);
-            self.log(Level::Warn, format!("{resource}: {step:?} has failed, and is tried again: {why}"));
+            self.log(Level::Warn, format!("{resource}: {step:?} failed and will be retried: {why}"));
         }
     }
 
@@ -292,7 +292,8 @@ impl Controller {
                 self.log(
                     Level::Error,
                     format!(
-                        "{resource}: the disk here is not the one that counts: {carried:x?}, not {:x?}",
+                        "{resource}: the local disk is not the in-sync copy: it has generations {carried:x?} \
+                         instead of {:x?}",
                         record.generations
                     ),
                 );
@@ -302,7 +303,7 @@ impl Controller {
     }
 
     fn release_for_want_of_disk(&mut self, resource: &str) {
-        self.fail_promotions(Some(resource), "it has no disk here");
+        self.fail_promotions(Some(resource), "it has no disk on this node");
         self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
     }
 
@@ -321,7 +322,7 @@ impl Controller {
         seat.ungranted =
             (is_primary && self.holder.epoch(resource).is_none()).then(|| seat.ungranted.unwrap_or(self.now));
         if seat.ungranted.take_if(|since| self.now.since(*since) >= FORCE_PATIENCE).is_some() {
-            self.log(Level::Warn, format!("{resource}: it is Primary here and was not granted: it steps down"));
+            self.log(Level::Warn, format!("{resource}: this node is Primary without a grant, and demotes itself"));
             self.abdicate(resource.to_owned());
         }
     }
@@ -342,7 +343,7 @@ impl Controller {
             }
             Word::Back { resource, node } => self.tell_holder(HolderEvent::Back { resource, node }),
             Word::Overtaken { resource, floor } => {
-                self.log(Level::Warn, format!("{resource}: somebody else has grant {floor}, as its other copy says"));
+                self.log(Level::Warn, format!("{resource}: the peer reports that another node holds grant {floor}"));
                 self.tell_holder(HolderEvent::Overtaken { resource, floor });
             }
             Word::Facts { resource, facts } => self.on_facts(resource, facts),
@@ -470,7 +471,9 @@ impl Controller {
         }
         let limit = if may_serve { Duration::MAX } else { GRANT_LAG_MAX };
         let late = seat.promoting.extract_if(.., |call| self.now.since(call.asked) >= call.patience.min(limit));
-        self.ended.extend(late.map(|call| (call.number, Answer::none("it was not granted, or does not serve yet"))));
+        self.ended.extend(
+            late.map(|call| (call.number, Answer::none("the volume is not granted to this node, or not served yet"))),
+        );
         // A replica that is not Primary may be about to be.
         if !is_held || !seat.is_serving && self.holder.epoch(resource).is_none() {
             self.ended.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));

@@ -63,7 +63,7 @@ pub enum Refusal {
     #[error("there is no service {0:?}")]
     Unknown(String),
     /// The state does not allow it.
-    #[error("{service} is {state}, and {operation} is not possible then")]
+    #[error("cannot {operation} {service} while it is {state}")]
     State {
         /// Which service.
         service: String,
@@ -74,7 +74,8 @@ pub enum Refusal {
     },
     /// Whoever has a frozen service may still run it.
     #[error(
-        "{service} was frozen while it ran on {node}, which is not here: it may still run there; --force if you know better"
+        "{service} was frozen on {node}, which is offline and may still run it; use --force if you are sure that \
+         it does not"
     )]
     OwnerIsAway {
         /// Which service.
@@ -83,7 +84,7 @@ pub enum Refusal {
         node: String,
     },
     /// It runs elsewhere, or nowhere.
-    #[error("{service} does not run on {node}")]
+    #[error("{service} is not running on {node}")]
     NotThere {
         /// Which service.
         service: String,
@@ -91,7 +92,7 @@ pub enum Refusal {
         node: String,
     },
     /// It cannot leave what it is not on.
-    #[error("{0} runs nowhere")]
+    #[error("{0} is not running on any node")]
     RunsNowhere(String),
     /// The configuration does not allow it.
     #[error(transparent)]
@@ -131,9 +132,9 @@ pub fn operate(
         Operation::Freeze => {
             let owners = owners(configuration, status, now, service, false);
             with_policy(&mut change, id, |policy| policy.frozen_on = Some(owners));
-            change
-                .hints
-                .push(format!("{id} does not recover until `shimai service unfreeze {id}`, even if its node is lost"));
+            change.hints.push(format!(
+                "{id} will not be recovered until `shimai service unfreeze {id}`, even if its node is lost"
+            ));
         }
         Operation::Unfreeze => {
             let frozen_on =
@@ -269,7 +270,7 @@ pub fn settle(configuration: &Configuration, status: &Status, now: Moment, lates
     let next = plan(&change.configuration, status, now);
     for location in done {
         let service = find(&configuration.services, &location.service);
-        let hint = format!("{} goes on to where its rules like it more", location.service);
+        let hint = format!("{} will then move to the node that its constraints prefer", location.service);
         if service.is_some_and(|service| !is_at_rest(&next, service)) && !change.hints.contains(&hint) {
             change.hints.push(hint);
         }
@@ -316,7 +317,7 @@ pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
     for id in configuration.policies.iter().filter(|(_, policy)| policy.is_paused).map(|(id, _)| id) {
         with_policy(&mut change, id, |policy| policy.is_paused = false);
     }
-    change.sentence = "a node has come or gone: services that were stopped may start".into();
+    change.sentence = "a node joined or left, so stopped services may start".into();
     (change.configuration != *configuration).then_some(change)
 }
 
@@ -333,6 +334,6 @@ pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
         let inherited = configuration.meta_of(service).target_role.filter(|role| *role != Role::Unpromoted);
         service.meta.target_role = own.or(inherited.map(|_| if starts { Role::Started } else { Role::Stopped }));
     }
-    change.sentence = "there is quorum again: services start as their autostart says".into();
+    change.sentence = "quorum is restored, so services start according to their autostart setting".into();
     (change.configuration != *configuration).then_some(change)
 }

@@ -285,7 +285,7 @@ fn may(care: Care, call: &Call) -> bool {
 
 const fn declined(care: Care) -> &'static str {
     match care {
-        Care::Full => "it may be touched",
+        Care::Full => "it is managed",
         Care::Watched => "it is not managed",
         Care::None => "it is in maintenance",
     }

@@ -230,7 +230,7 @@ impl Round {
         }
         match report {
             Report::Forgiven { service, .. } => {
-                self.halt(Halt::Changed(format!("failures of {service} were forgotten")))
+                self.halt(Halt::Changed(format!("the failures of {service} were cleared")))
             }
             Report::Operation { node, service, ticket, record, .. } => {
                 let step = ticket.and_then(|ticket| self.running(ticket));
@@ -261,7 +261,7 @@ impl Round {
             Report::Lost { node, .. } | Report::Left { node, .. } if self.is_fenced_here(node) => {}
             Report::Lost { node, .. } | Report::Left { node, .. } | Report::Joined { node, .. } => self.on_gone(node),
             Report::Attribute { node, .. } => self.halt(Halt::Node(node.clone())),
-            Report::Cleanup { .. } => self.halt(Halt::Changed("failures were forgotten".into())),
+            Report::Cleanup { .. } => self.halt(Halt::Changed("failures were cleared".into())),
         }
     }
 

@@ -41,17 +41,20 @@ pub(super) fn metadata(agent: &str) -> Option<Metadata> {
     let offers = |names: &[&str]| names.iter().map(|name| Offer { name: (*name).into(), ..Offer::default() }).collect();
     let (words, parameters, actions) = match agent {
         POISON_PILL => (
-            "A node reads its slot on a shared disk, and ends itself if that says so",
-            vec![parameter("disk", "A disk or file that all nodes reach, for nothing else")],
+            "A node polls its slot on a shared disk, and resets itself when the slot orders it to",
+            vec![parameter("disk", "A dedicated disk or file that all nodes can access")],
             offers(&["off", "reboot", "status", "list", "monitor"]),
         ),
         WATCHDOG => (
             "A node that has lost its lease is reset by its own watchdog",
             vec![
-                parameter("timeout", "The time-out of the nodes' watchdogs"),
+                parameter("timeout", "The timeout of the nodes' watchdogs"),
                 Parameter {
                     is_required: false,
-                    ..parameter(WHOLE_NODE, "Others run things on the nodes too: reset also one where we run nothing")
+                    ..parameter(
+                        WHOLE_NODE,
+                        "Also reset a node on which shimai runs nothing, because other software depends on the reset",
+                    )
                 },
             ],
             offers(&["off", "reboot", "monitor"]),

@@ -94,7 +94,7 @@ impl fmt::Display for Answer {
                     None => Ok(()),
                 }
             }
-            Self::TimedOut => f.write_str("no answer in time"),
+            Self::TimedOut => f.write_str("timed out"),
             Self::Failed(why) => f.write_str(why),
         }
     }

@@ -144,9 +144,9 @@ impl Case {
     /// In words, for those who wait.
     pub(super) fn words(&self, now: Instant) -> String {
         let place = match &self.stage {
-            Stage::Asking { .. } => "devices are asked whether they know it".to_owned(),
-            Stage::Returning { .. } => "it is off, and is switched on again".to_owned(),
-            Stage::Resting { until } => format!("all is tried again in {} s", until.since(now).as_secs()),
+            Stage::Asking { .. } => "checking which devices can fence it".to_owned(),
+            Stage::Returning { .. } => "it is off and is being powered on again".to_owned(),
+            Stage::Resting { until } => format!("retrying in {} s", until.since(now).as_secs()),
             Stage::Level(progress) => {
                 let step = progress.steps.front().map(|step| format!("{} {}", step.device, step.task.verb()));
                 let wait = match progress.doing {
@@ -157,7 +157,7 @@ impl Case {
             }
         };
         let (verb, by) = (self.request.wish.verb(), self.by.join(", "));
-        format!("{verb} for {} s, asked for by {by}; round {}, {place}", now.since(self.begun).as_secs(), self.round)
+        format!("{verb} for {} s, requested by {by}; attempt {}, {place}", now.since(self.begun).as_secs(), self.round)
     }
 
     /// All tries that are remembered.

@@ -105,7 +105,7 @@ pub enum DeviceError {
         allowed: &'static str,
     },
     /// The manager says what is to be done, and to whom.
-    #[error("device {device}: {name} is said anew for each action; {instead} is what may be said")]
+    #[error("device {device}: {name} is set for each action and cannot be configured; set {instead} instead")]
     Reserved {
         /// Which device.
         device: String,
@@ -220,7 +220,7 @@ impl Device {
             let (device, name, value) = (self.name.clone(), spelled.to_owned(), shown(spelled, value).to_owned());
             DeviceError::Value { device, name, value, allowed }
         };
-        let time = || duration(value).ok_or_else(|| wrong("a time like 5, 5s or 2min"));
+        let time = || duration(value).ok_or_else(|| wrong("a duration such as 5, 5s or 2min"));
         match name {
             "pcmk_host_list" => self.hosts.list = super::hosts::names(value),
             "pcmk_host_map" => {
@@ -250,7 +250,8 @@ impl Device {
                     let pairs = super::hosts::pairs(value).unwrap_or_default();
                     let times = pairs.iter().map(|(node, time)| Some((node.clone(), duration(time)?)));
                     let times = times.collect::<Option<BTreeMap<_, _>>>().filter(|times| !times.is_empty());
-                    self.delays.base_for = times.ok_or_else(|| wrong("a time, or times like node1:5s;node2:0"))?;
+                    self.delays.base_for =
+                        times.ok_or_else(|| wrong("a duration, or one per node such as node1:5s;node2:0"))?;
                 }
             },
             "switches_power" => self.switches_power = Some(boolean(value).ok_or_else(|| wrong("yes or no"))?),
@@ -400,16 +401,18 @@ impl Device {
     pub fn advice(&self) -> Vec<String> {
         let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
         plain
-            .map(|(name, _)| format!("{name} stands in the configuration; {name}=@/FILE is read when it is needed"))
+            .map(|(name, _)| {
+                format!("{name} is stored in the configuration; use {name}=@/FILE to read it from a file instead")
+            })
             .collect()
     }
 
     /// What is missing or strange, judged by what the agent says about itself.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
-        let Some(metadata) = &self.metadata else { return vec![format!("the agent {} cannot be asked", self.agent)] };
+        let Some(metadata) = &self.metadata else { return vec![format!("cannot run the agent {}", self.agent)] };
         if self.lacks_unfencing() {
-            return vec![format!("{} needs every node to be let in first; say {PROVIDES}={UNFENCING}", self.agent)];
+            return vec![format!("{} requires unfencing; set {PROVIDES}={UNFENCING}", self.agent)];
         }
         let input = self.input(Verb::Off, Some("node"), None);
         let is_there = |name: &str| input.0.keys().any(|said| normal(said) == normal(name));
@@ -422,7 +425,7 @@ impl Device {
         let unknown = self.parameters.0.keys().filter(|name| metadata.parameter(&self.spelled(name)).is_none());
         faults.extend(unknown.map(|name| format!("{} has no parameter {name}", self.agent)));
         if !self.offers(Verb::Off) && !self.offers(Verb::Reboot) {
-            faults.push(format!("{} can neither reboot a node nor switch it off", self.agent));
+            faults.push(format!("{} supports neither reboot nor off", self.agent));
         }
         faults
     }
@@ -473,7 +476,7 @@ mod tests {
             ("pcmk_host_chck", "none", "there is no option pcmk_host_chck"),
             ("pcmk_off_tmeout", "1", "there is no option pcmk_off_tmeout"),
             ("pcmk_host_check", "maybe", "must be static-list, dynamic-list, status or none"),
-            ("pcmk_delay_base", "soon", "times like node1:5s;node2:0"),
+            ("pcmk_delay_base", "soon", "one per node such as node1:5s;node2:0"),
             ("pcmk_off_retries", "0", "must be 1 to 100"),
             ("pcmk_action_limit", "0", "1 or more"),
             ("action", "off", "pcmk_reboot_action"),

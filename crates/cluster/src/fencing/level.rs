@@ -101,7 +101,7 @@ impl Fencing {
         for name in names {
             let why = match self.device(name) {
                 None => "there is no such device",
-                Some(device) if device.metadata.is_none() => "its agent could not be asked what it can do",
+                Some(device) if device.metadata.is_none() => "its agent did not return its meta-data",
                 Some(device) if device.lacks_unfencing() => "it needs provides=unfencing",
                 Some(device) => {
                     devices.push(device);
@@ -154,7 +154,7 @@ impl Fencing {
         let step = progress.steps.front().expect("who waits has something to do");
         // The configuration may have changed while it waited.
         let Some(device) = self.setup.devices.iter().find(|device| device.name == step.device) else {
-            let outcome = Outcome::Unusable("there is no such device any more");
+            let outcome = Outcome::Unusable("the device was deleted");
             return self.fail_level(now, node, outcome, Duration::ZERO, actions);
         };
         let (verb, purpose) = (step.task.verb(), Purpose::Step(node.to_owned()));
@@ -236,7 +236,7 @@ impl Fencing {
     fn end_round(&mut self, now: Instant, node: &str, has_no_device: bool, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         if has_no_device {
-            let (device, outcome) = (String::new(), Outcome::Unusable("no device can do it"));
+            let (device, outcome) = (String::new(), Outcome::Unusable("no device can fence it"));
             case.note(Try { level: 0, device, verb: case.request.wish.verb(), outcome, took: Duration::ZERO });
         }
         let is_final = case.is_withdrawn || !case.request.is_persistent && case.round >= self.setup.rounds_max;

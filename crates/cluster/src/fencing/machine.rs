@@ -323,7 +323,7 @@ impl Fencing {
 
     fn on_timer(&mut self, now: Instant, actions: &mut Vec<Action>) {
         for ticket in self.calls.overdue(now) {
-            self.on_ended(now, ticket, Answer::Failed("nobody knows what became of it".into()), actions);
+            self.on_ended(now, ticket, Answer::Failed("the result is unknown".into()), actions);
         }
         let is_due = |case: &Case| case.deadline().is_some_and(|deadline| deadline <= now);
         let due: Vec<String> =

@@ -13,7 +13,7 @@ use super::parameters::normal;
 #[derive(Debug, Error)]
 pub enum MetadataError {
     /// The text is no XML.
-    #[error("byte {at}: this is no XML: {source}")]
+    #[error("byte {at}: invalid XML: {source}")]
     Xml {
         /// Where.
         at: u64,

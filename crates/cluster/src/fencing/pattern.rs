@@ -63,7 +63,7 @@ impl Pattern {
         }
         let choices = parser.choices()?;
         if parser.at < parser.text.len() {
-            return Err(parser.fail("this parenthesis was not opened"));
+            return Err(parser.fail("unmatched closing parenthesis"));
         }
         Ok(Self { text: text.to_owned(), choices })
     }
@@ -133,11 +133,11 @@ impl Parser {
     }
 
     fn piece(&mut self) -> Result<Piece, PatternError> {
-        let unit = match self.next("there is nothing")? {
+        let unit = match self.next("the expression is empty")? {
             '.' => Unit::Any,
             '^' => Unit::Begin,
             '$' => Unit::End,
-            '\\' => Unit::Character(self.next("there is nothing after the backslash")?),
+            '\\' => Unit::Character(self.next("the expression ends with a backslash")?),
             '[' => self.class()?,
             '(' => self.group()?,
             '*' | '+' | '?' => {
@@ -163,7 +163,7 @@ impl Parser {
     fn group(&mut self) -> Result<Unit, PatternError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(self.fail("the groups are too deep"));
+            return Err(self.fail("groups are nested too deeply"));
         }
         let choices = self.choices()?;
         self.next("the parenthesis is not closed")?;
@@ -182,7 +182,7 @@ impl Parser {
                 return Ok(Unit::Class { ranges, is_negated });
             }
             if first == '[' && self.peek() == Some(':') {
-                return Err(self.fail("classes with names are not supported"));
+                return Err(self.fail("named character classes are not supported"));
             }
             let is_range = self.peek() == Some('-') && self.text.get(self.at + 1).is_some_and(|c| *c != ']');
             self.at += usize::from(is_range);
@@ -284,12 +284,12 @@ mod tests {
         for (pattern, words) in [
             ("[a", "character 3: the bracket is not closed"),
             ("(a", "character 3: the parenthesis is not closed"),
-            ("a)", "character 2: this parenthesis was not opened"),
+            ("a)", "character 2: unmatched closing parenthesis"),
             ("*a", "character 1: there is nothing to repeat"),
             ("a{2}", "character 2: repetitions in braces are not supported"),
-            ("[[:digit:]]", "character 3: classes with names are not supported"),
+            ("[[:digit:]]", "character 3: named character classes are not supported"),
             ("[b-a]", "character 5: this range is empty"),
-            ("a\\", "character 3: there is nothing after the backslash"),
+            ("a\\", "character 3: the expression ends with a backslash"),
         ] {
             assert_eq!(Pattern::parse(pattern).unwrap_err().to_string(), words);
         }

@@ -161,19 +161,16 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Confirmed(Confirmation { node, ends_the_run, proof, .. }) => {
-                write!(f, "{node} is fenced, as {proof} says")?;
+                write!(f, "{node} is fenced, confirmed by {proof}")?;
                 if *ends_the_run {
                     Ok(())
                 } else {
-                    f.write_str("; its run may not have ended, so this does not count for a pair")
+                    f.write_str("; the node may still be running, so this does not allow a two-node failover")
                 }
             }
             Self::Failed(failure) => failure.fmt(f),
             Self::Lied { device, node } => {
-                write!(
-                    f,
-                    "device {device} is not to be relied on: it says that it has switched {node} off, and {node} is on"
-                )
+                write!(f, "device {device} is unreliable: it reported that it powered off {node}, but {node} is on")
             }
             Self::Void { node, reason } => write!(f, "{node} is not fenced: {reason}"),
             Self::Refused { node, refusal } => write!(f, "{node}: {refusal}"),
@@ -184,8 +181,8 @@ impl fmt::Display for Report {
 impl fmt::Display for VoidReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StartedAgain(incarnation) => write!(f, "it has started again ({incarnation})"),
-            Self::Withdrawn => f.write_str("that was withdrawn before anything was done"),
+            Self::StartedAgain(incarnation) => write!(f, "its daemon has restarted ({incarnation})"),
+            Self::Withdrawn => f.write_str("the request was cancelled before any device acted"),
         }
     }
 }
@@ -193,9 +190,11 @@ impl fmt::Display for VoidReason {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Name(typed) => write!(f, "the name must be typed to confirm that the node is off, and {typed:?} was"),
-            Self::OldStart(latest) => write!(f, "its start {latest} is being fenced, and that was a later one"),
-            Self::TooLate => f.write_str("a device has been told already"),
+            Self::Name(typed) => write!(f, "type the node's name to confirm that it is off; you typed {typed:?}"),
+            Self::OldStart(latest) => {
+                write!(f, "its incarnation {latest} is being fenced, and the request was for a later one")
+            }
+            Self::TooLate => f.write_str("a device is already fencing it"),
         }
     }
 }
@@ -212,7 +211,7 @@ impl fmt::Display for Proof {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, rounds, is_final, tries, .. } = self;
-        write!(f, "{node} cannot be fenced (round {rounds}{})", if *is_final { ", the last one" } else { "" })?;
+        write!(f, "{node} cannot be fenced (attempt {rounds}{})", if *is_final { ", the last one" } else { "" })?;
         for (index, tried) in tries.iter().enumerate() {
             write!(f, "{} {tried}", if index == 0 { ":" } else { ";" })?;
         }
@@ -241,7 +240,7 @@ impl fmt::Display for Outcome {
         match self {
             Self::Done => f.write_str("done"),
             Self::Failed(answer) => answer.fmt(f),
-            Self::Lied => f.write_str("it has said that the node is off, and the node is on"),
+            Self::Lied => f.write_str("the device reported that the node is off, but the node is on"),
             Self::Unusable(why) => f.write_str(why),
         }
     }
@@ -250,7 +249,7 @@ impl fmt::Display for Outcome {
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Confirmed(proof) => write!(f, "fenced, as {proof} says"),
+            Self::Confirmed(proof) => write!(f, "fenced, confirmed by {proof}"),
             Self::Failed => f.write_str("failed"),
             Self::Void(reason) => reason.fmt(f),
         }

@@ -40,19 +40,19 @@ const NAME_MAX: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SlotError {
     /// Something else is there.
-    #[error("this disk was not prepared to be shared (`shimai fence prepare`)")]
+    #[error("this disk is not prepared as a shared disk; run `shimai fence prepare`")]
     Foreign,
     /// It was written by a later version.
-    #[error("version {0} of the shared disk is not known")]
+    #[error("the shared disk has the unsupported format version {0}")]
     Version(u32),
     /// A write was torn, or the disk is bad.
     #[error("a block of the shared disk has a wrong checksum")]
     Checksum,
     /// The checksum is right and the contents are not.
-    #[error("a block of the shared disk makes no sense")]
+    #[error("a block of the shared disk is invalid")]
     Contents,
     /// The names do not fit.
-    #[error("so many names do not fit on a shared disk; all lengths together must be below 4000 bytes")]
+    #[error("the node names do not fit on a shared disk; their total length must be below 4000 bytes")]
     Full,
 }
 

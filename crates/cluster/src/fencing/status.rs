@@ -14,7 +14,7 @@ impl Fencing {
     #[must_use]
     pub fn device_lines(&self) -> Vec<String> {
         let line = |device: &Device| {
-            let run = if device.ends_the_run() { "" } else { "; does not count for a pair" };
+            let run = if device.ends_the_run() { "" } else { "; not sufficient for a two-node failover" };
             let hosts = self.hosts_of(device);
             format!("{} ({}): {hosts}; {}{run}", device.name, device.agent, device.parameters)
         };
@@ -29,7 +29,7 @@ impl Fencing {
             return vec![format!("{node}: no device can fence it")];
         }
         let line = |(index, devices): (usize, &Vec<String>)| {
-            let run = if self.ends_the_run(devices) { "" } else { " (does not count for a pair)" };
+            let run = if self.ends_the_run(devices) { "" } else { " (not sufficient for a two-node failover)" };
             format!("{node}: level {}: {}{run}", index + 1, devices.join(" and "))
         };
         ways.iter().enumerate().map(line).collect()
@@ -45,7 +45,7 @@ impl Fencing {
         }
         for Record { node, verb, by, begun, took, end, tries, .. } in self.history.iter().rev() {
             let (ago, by) = (age(now.since(*begun)), by.join(", "));
-            lines.push(format!("{node}: {verb} {ago} ago, asked for by {by}: {end} ({:.1} s)", took.as_secs_f64()));
+            lines.push(format!("{node}: {verb} {ago} ago, requested by {by}: {end} ({:.1} s)", took.as_secs_f64()));
             lines.extend(tries.iter().map(|tried| format!("  {tried}")));
         }
         lines
@@ -57,7 +57,7 @@ impl Fencing {
     }
 
     fn hosts_of(&self, device: &Device) -> String {
-        let names = |names: Vec<&str>| if names.is_empty() { "nobody".to_owned() } else { names.join(" ") };
+        let names = |names: Vec<&str>| if names.is_empty() { "no node".to_owned() } else { names.join(" ") };
         match device.host_check() {
             HostCheck::StaticList => {
                 let plugs = device.hosts.plugs.keys().filter(|name| !device.hosts.list.contains(*name));
@@ -65,9 +65,9 @@ impl Fencing {
             }
             HostCheck::DynamicList => match self.listings.get(&device.name) {
                 Some(listing) => names(listing.0.keys().map(String::as_str).collect()),
-                None => "has not said yet whom it can fence".into(),
+                None => "has not reported its target nodes yet".into(),
             },
-            HostCheck::Status => "whoever it knows".into(),
+            HostCheck::Status => "any node that the device recognizes".into(),
             HostCheck::None => "everybody".into(),
         }
     }

@@ -190,12 +190,12 @@ fn check(devices: &[(&str, Manner)], levels: &str, calls: &str, last: &str) -> W
 
 #[test]
 fn a_node_is_off_before_anybody_says_so_and_on_again_afterwards() {
-    let world = check(&[("a", Manner::Works)], "", "a off, a status, a on", "n2 is fenced, as a says");
+    let world = check(&[("a", Manner::Works)], "", "a off, a status, a on", "n2 is fenced, confirmed by a");
     assert!(world.confirmations()[0].ends_the_run);
     let lines = world.fencing.history_lines(world.now).join("\n");
     assert_eq!(
         lines,
-        "n2: reboot 3 s ago, asked for by n1: fenced, as a says (3.0 s)\n  level 1, a off: done (1.0 s)\n  \
+        "n2: reboot 3 s ago, requested by n1: fenced, as a says (3.0 s)\n  level 1, a off: done (1.0 s)\n  \
          level 1, a status: done (1.0 s)\n  a on: done (1.0 s)"
     );
 }
@@ -223,7 +223,7 @@ fn all_levels_are_tried_again_until_it_is_hopeless() {
     let world =
         check(&[("a", Manner::Fails)], "", calls, "round 2, the last one): level 1, a off: exit code 1: it hurts");
     assert_eq!(world.reports.len(), 2);
-    let world = check(&[], "", "", "cannot be fenced (round 2, the last one): no device can do it");
+    let world = check(&[], "", "", "cannot be fenced (attempt 2, the last one): no device can fence it");
     assert!(world.confirmations().is_empty());
     check(&[], "ghost", "", "level 1, ghost: there is no such device");
 }
@@ -287,7 +287,7 @@ fn a_node_that_has_started_again_is_not_confirmed() {
     world.tell(Event::Heard { node: "n2".into(), incarnation: start(2) });
     world.settle();
     assert_eq!(world.reports.len(), 1);
-    assert_eq!(world.reports[0].to_string(), "n2 is not fenced: it has started again (2-00000006)");
+    assert_eq!(world.reports[0].to_string(), "n2 is not fenced: its daemon has restarted (2-00000006)");
     assert_eq!((world.cut.len(), world.fencing.confirmation("n2")), (0, None));
 }
 
@@ -325,7 +325,7 @@ fn what_has_not_begun_can_be_withdrawn() {
     world.pass(None);
     assert_eq!((world.now, world.calls.len()), (begun + wait, 1));
     world.tell(Event::Withdrawn { node: "n2".into() });
-    assert!(world.reports.last().unwrap().to_string().contains("told already"));
+    assert!(world.reports.last().unwrap().to_string().contains("already fencing"));
     world.settle();
     assert_eq!(world.confirmations().len(), 1);
 }

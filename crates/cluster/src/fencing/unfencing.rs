@@ -43,7 +43,7 @@ pub fn is_under_way(status: &Status) -> bool {
 #[must_use]
 pub fn warnings(status: &Status) -> Vec<String> {
     let out = status.nodes.iter().filter_map(|(name, node)| Some((name, node.attributes.get(NOT_UNFENCED)?)));
-    out.map(|(name, why)| format!("{name} is not unfenced, and runs nothing: {why}")).collect()
+    out.map(|(name, why)| format!("{name} is not unfenced, so it runs no services: {why}")).collect()
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ pub struct Timing {
 pub enum TimingError {
     /// Every loss of a leader would stop the holder.
     #[error(
-        "a lease of {lease:?} is too short for elections that take up to {election_max:?} each: it must last {least:?} or longer"
+        "a lease of {lease:?} is too short for elections of up to {election_max:?} each; it must be at least \
+         {least:?}"
     )]
     TooShort {
         /// What was asked for.

@@ -158,7 +158,7 @@ pub enum Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// Somebody else was faster.
-    #[error("the record has moved on: version {found}, not {expected}")]
+    #[error("the grant record has changed: its version is {found} instead of {expected}")]
     Version {
         /// What the entry expected.
         expected: u64,
@@ -166,7 +166,7 @@ pub enum Refusal {
         found: u64,
     },
     /// There was another grant meanwhile.
-    #[error("there was another grant meanwhile: the last one is {found}, not {expected}")]
+    #[error("another grant was made in the meantime: the latest is {found} instead of {expected}")]
     Epoch {
         /// What the entry expected.
         expected: u64,
@@ -174,31 +174,31 @@ pub enum Refusal {
         found: u64,
     },
     /// Who speaks does not hold the resource.
-    #[error("the resource is not held by the process that says so")]
+    #[error("the requesting process does not hold the grant")]
     NotHolder,
     /// Only a replica with every acknowledged write is promoted.
-    #[error("the replica on {0} does not count: acknowledged writes may be missing there")]
+    #[error("the copy on {0} is not in sync and may lack acknowledged writes")]
     NotCounted(String),
     /// It was tried, and the node said no.
-    #[error("{0} has no disk, or another one in the place of the one that counts")]
+    #[error("{0} has no disk, or a different disk than the in-sync one")]
     Unfit(String),
     /// The daemon has started again meanwhile, or is not known.
-    #[error("this is not the latest start of the daemon on {0}")]
+    #[error("the daemon on {0} has restarted since the request")]
     OldStart(String),
     /// A leader's clock says nothing once another one leads.
-    #[error("the holder's lease was judged by another leader than the one that wrote this")]
+    #[error("the leader changed after the holder's lease was checked")]
     Judgement,
     /// Somebody must have the data.
-    #[error("{0} has the last replica that counts")]
+    #[error("{0} has the last in-sync copy")]
     LastReplica(String),
     /// A generation is missing, or one too many.
-    #[error("the entry names other volumes than the record")]
+    #[error("the entry and the grant record list different volumes")]
     Volumes,
     /// Whoever gives data up has to say whose.
-    #[error("the replica on {0} counts, and is not named among those that are given up")]
+    #[error("the copy on {0} is in sync, and is not listed among the copies to discard")]
     NotNamed(String),
     /// There is nothing to be done.
-    #[error("nothing changes")]
+    #[error("the entry would change nothing")]
     Nothing,
 }
 

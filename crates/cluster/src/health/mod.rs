@@ -82,18 +82,23 @@ fn of_members(cluster: &Overview, node: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     let (explain, status) = ("shimai quorum explain", "shimai cluster status");
     if let Some(failure) = &cluster.failure {
-        found.push(finding(node, failure, "nothing is started here without the manager", status));
+        found.push(finding(node, failure, "no service starts on this node without the manager", status));
     } else if !cluster.has_quorum {
-        found.push(finding(node, "no majority is heard", "only who hears more than half of the votes serves", explain));
+        found.push(finding(
+            node,
+            "this node has no quorum",
+            "only a partition with more than half of the votes runs services",
+            explain,
+        ));
     } else if !cluster.survives_any_loss {
-        let rule = "a takeover needs a majority, or a power switch";
-        found.push(finding(&cluster.cluster, "one more loss may stop it", rule, explain));
+        let rule = "a failover needs a majority or power fencing";
+        found.push(finding(&cluster.cluster, "one more failure can stop the cluster", rule, explain));
     }
     for member in &cluster.members {
         let state = cluster.nodes.iter().find(|it| it.name == member.name).map_or("", |it| &it.state);
         if !member.is_heard {
-            let rule = "its vote is missing, and it takes nothing over";
-            let fact = if member.is_voter { "it is not heard, and its vote is missing" } else { "it is not heard" };
+            let rule = "its vote is missing, and it cannot take over services";
+            let fact = if member.is_voter { "it is unreachable, and its vote is missing" } else { "it is unreachable" };
             found.push(finding(&member.name, fact, rule, status));
         } else if state == "offline" || state.starts_with("unclean") {
             let fact = format!("the node sends heartbeats, but is {state}");
@@ -111,7 +116,7 @@ fn of_services(cluster: &Overview) -> Vec<Finding> {
         let Some(reason) = line.reason.as_ref().filter(|it| !intended.contains(it)) else { continue };
         let service = &line.service;
         if line.nodes.is_empty() {
-            found.push(finding(service, "it does not run", reason, format!("shimai why {service}")));
+            found.push(finding(service, "it is not running", reason, format!("shimai why {service}")));
         } else if *reason == blocked {
             let nodes = line.nodes.join(", ");
             found.push(finding(

@@ -44,7 +44,7 @@ impl Round<'_> {
         // The scores of a clone are from before unavailable nodes are ruled out.
         let is_out = !self[node].is_available() && !self[node].is_maintained;
         let score = if is_out { Some(&Score::NEVER) } else { scores.get(&node) };
-        let score = score.map_or("no rule allows it there".to_owned(), |score| in_words(*score));
+        let score = score.map_or("no constraint allows it on this node".to_owned(), |score| in_words(*score));
         let mut reasons = Vec::new();
         if state != "online" {
             reasons.push(format!("the node is {state}"));
@@ -59,7 +59,7 @@ impl Round<'_> {
         let alike: Vec<PartIndex> = self.all().filter(|other| self[*other].name() == self[leaf].name()).collect();
         if alike.iter().any(|other| self[*other].running_on.contains(&node)) {
             let stickiness = self[leaf].meta.stickiness.unwrap_or_default();
-            reasons.push(format!("it runs there (resource-stickiness {stickiness})"));
+            reasons.push(format!("it is running there (resource-stickiness {stickiness})"));
         }
         if self.can_be_promoted(leaf) && self[node].is_available() {
             reasons.push(self.about_promotion(leaf, node));
@@ -153,10 +153,10 @@ impl Round<'_> {
             let role = tie.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
             let (one, other) = (&tie.dependent, &tie.primary);
             let rule = match tie.score {
-                Score::ALWAYS => format!("{one} must be where {other} is{role}"),
-                Score::NEVER => format!("{one} must not be where {other} is{role}"),
-                score if score < Score::ZERO => format!("{one} would rather not be where {other} is{role}"),
-                _ => format!("{one} likes to be where {other} is{role}"),
+                Score::ALWAYS => format!("{one} must run on the same node as {other}{role}"),
+                Score::NEVER => format!("{one} must not run on the same node as {other}{role}"),
+                score if score < Score::ZERO => format!("{one} prefers not to run on the same node as {other}{role}"),
+                _ => format!("{one} prefers to run on the same node as {other}{role}"),
             };
             lines.push(match tie.score {
                 Score::ALWAYS | Score::NEVER => format!("  {rule} ({})", tie.id),
@@ -255,9 +255,9 @@ mod tests {
         let told = why(&configuration, &status, Moment(0), "web").expect("there is one");
         for line in [
             "web: Started on a",
-            "  a: 50: location-web-a-50 says 50; it runs there (resource-stickiness 0)",
+            "  a: 50: location-web-a-50 says 50; it is running there (resource-stickiness 0)",
             "  b: never: the node is standby",
-            "  web must be where db is (colocation-web-db-INFINITY)",
+            "  web must run on the same node as db (colocation-web-db-INFINITY)",
         ] {
             assert!(told.lines().any(|found| found == line), "{line:?} is missing in\n{told}");
         }

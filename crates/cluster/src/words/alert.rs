@@ -26,13 +26,13 @@ pub(super) fn create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         alert.id = draft.unused("alert");
     }
     details(&mut alert, phrase)?;
-    let sentence = format!("{} is told of what happens, as {}", alert.path, alert.id);
+    let sentence = format!("{} will be run for cluster events, as alert {}", alert.path, alert.id);
     draft.configuration.alerts.push(alert);
     Ok(Outcome::Changed(sentence))
 }
 
 fn path(pair: Pair<'_>) -> Result<String, WordError> {
-    pair.read(pair.value.starts_with('/').then(|| pair.value.to_owned()), "a path from the root (/...)")
+    pair.read(pair.value.starts_with('/').then(|| pair.value.to_owned()), "an absolute path")
 }
 
 fn alert<'a>(draft: &'a mut Draft, word: Word<'_>) -> Result<&'a mut Alert, WordError> {
@@ -51,7 +51,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         }
     }
     details(alert, phrase)?;
-    Ok(Outcome::Changed(format!("{} is changed", word.text)))
+    Ok(Outcome::Changed(format!("{} was updated", word.text)))
 }
 
 fn details(alert: &mut Alert, phrase: &mut Phrase<'_>) -> Result<(), WordError> {
@@ -79,9 +79,9 @@ fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), WordError> {
         "kinds" => {
             let kind = |name: &str| ALERT_KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
             let kinds: Option<BTreeSet<_>> = pair.value.split(',').map(kind).collect();
-            alert.kinds = pair.read(kinds, "nodes, fencing, resources and attributes, with commas between them")?;
+            alert.kinds = pair.read(kinds, "a comma-separated list of nodes, fencing, resources and attributes")?;
         }
-        _ => return Err(pair.unknown("option of alerts", ["timeout", "enabled", "timestamp-format", "kinds"])),
+        _ => return Err(pair.unknown("alert option", ["timeout", "enabled", "timestamp-format", "kinds"])),
     }
     Ok(())
 }
@@ -93,7 +93,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         alert(draft, *id)?;
         draft.configuration.alerts.retain(|alert| alert.id != id.text);
     }
-    Ok(Outcome::Changed(format!("{} is removed", super::resource::list(&ids))))
+    Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
 }
 
 /// `alert recipient add ALERT value=VALUE [id=ID]`
@@ -110,7 +110,7 @@ pub(super) fn recipient_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     }
     let value = value.ok_or_else(|| phrase.missing("value=VALUE"))?;
     let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", word.text)));
-    let sentence = format!("{} is called for {value}, as {id}", word.text);
+    let sentence = format!("{} will be run for {value}, as recipient {id}", word.text);
     alert(draft, word)?.recipients.push(Recipient { id, value });
     Ok(Outcome::Changed(sentence))
 }
@@ -128,5 +128,5 @@ pub(super) fn recipient_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Re
             alert.recipients.retain(|recipient| recipient.id != id.text);
         }
     }
-    Ok(Outcome::Changed(format!("{} is removed", super::resource::list(&ids))))
+    Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
 }

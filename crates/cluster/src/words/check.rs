@@ -20,7 +20,7 @@ pub(super) const SERVICES_MAX: usize = 1000;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
     /// Something speaks of what is not there.
-    #[error("{by} speaks of {what} {name:?}, and there is none")]
+    #[error("{by} refers to {what} {name:?}, which does not exist")]
     Missing {
         /// Who speaks of it.
         by: String,
@@ -30,13 +30,13 @@ pub enum Fault {
         name: String,
     },
     /// Two things with one name.
-    #[error("two things have the name {0:?}")]
+    #[error("the name {0:?} is used twice")]
     Twice(String),
     /// A group or domain without members.
-    #[error("{0} has nothing in it")]
+    #[error("{0} is empty")]
     Empty(String),
     /// Something stands where it cannot.
-    #[error("{0} is in {1}, and cannot be")]
+    #[error("{0} cannot be a member of {1}")]
     Nested(String, String),
     /// Two operations that nobody could tell apart.
     #[error("{service} has two operations {operation} with the interval {interval}")]
@@ -49,13 +49,13 @@ pub enum Fault {
         interval: String,
     },
     /// An operation without time to do anything.
-    #[error("{0} has an operation {1} with no time to do it in (timeout=0s)")]
+    #[error("the operation {1} of {0} has timeout=0s")]
     NoTime(String, String),
     /// Everyone waits for the one before, and the first for the last.
-    #[error("these wait for each other: {}", .0.join(", then "))]
+    #[error("the order constraints form a cycle: {}", .0.join(", then "))]
     Circle(Vec<String>),
     /// A secret that was not shown, and is not known from before.
-    #[error("{name} of {service} was hidden when it was shown, and nobody knows it any more; say it")]
+    #[error("{name} of {service} is a masked secret; give its real value")]
     Hidden {
         /// Whose.
         service: String,
@@ -63,10 +63,10 @@ pub enum Fault {
         name: String,
     },
     /// The scheduler can plan numbered instances, and nobody could carry that out.
-    #[error("globally-unique=true: agents are called for one instance on a node; create a resource for each instance")]
+    #[error("globally-unique=true is not supported; create a separate resource for each instance")]
     Numbered,
     /// Too many services.
-    #[error("there are {0} resources, and at most {SERVICES_MAX} are possible")]
+    #[error("there are {0} resources, and the limit is {SERVICES_MAX}")]
     Services(usize),
 }
 
@@ -178,7 +178,7 @@ fn references(configuration: &Configuration) -> Result<(), Fault> {
         }
     }
     if let Some((what, name)) = level::missing(configuration) {
-        return missing("a level of fencing", what, name);
+        return missing("a fencing level", what, name);
     }
     let of_metas = configuration.meta_rules.iter().filter_map(|it| it.service.as_ref());
     let mut ruled = of_metas.chain(configuration.parameter_rules.iter().map(|it| &it.service));

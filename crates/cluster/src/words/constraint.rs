@@ -58,7 +58,7 @@ pub(super) fn location_wish(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     let is_liked = match verb.text {
         "prefers" => true,
         "avoids" => false,
-        _ => return Err(verb.unknown("word here", ["prefers", "avoids", "rule"])),
+        _ => return Err(verb.unknown("argument here", ["prefers", "avoids", "rule"])),
     };
     for word in phrase.rest("a node")? {
         let (node, score) = match word.split('=') {
@@ -79,7 +79,7 @@ pub(super) fn location_wish(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
         draft.configuration.locations.retain(|old| !is_same(old));
         draft.configuration.locations.push(Location::new(id, &service, node, score));
     }
-    Ok(Outcome::Changed(format!("{service} {} other nodes than before", verb.text)))
+    Ok(Outcome::Changed(format!("{service} now {} the given nodes", verb.text)))
 }
 
 /// `constraint location add ID RESOURCE NODE SCORE [role=Promoted] [temporary]`
@@ -103,14 +103,14 @@ pub(super) fn location_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result
         let Location { id, service, node, score, is_for_promoted, .. } = location;
         let (attribute, relation, kind) = ("#uname".into(), Relation::Equal, ValueKind::Text);
         let rule = Rule::Attribute { attribute, relation, value: node, kind };
-        let sentence = format!("{id} is new");
+        let sentence = format!("{id} was created");
         let worth = Worth::Score(score);
         draft.configuration.location_rules.push(LocationRule { id, service, rule, worth, is_for_promoted, discovery });
         return Ok(Outcome::Changed(sentence));
     }
     location.is_temporary = phrase.follows("temporary");
     draft.configuration.locations.push(location);
-    Ok(Outcome::Changed(format!("{id} is new")))
+    Ok(Outcome::Changed(format!("{id} was created")))
 }
 
 /// A role in a constraint; Started is said of everything that runs, so it says nothing.
@@ -154,8 +154,8 @@ pub(super) fn colocation(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<O
     let sentence = match strength {
         Score::ALWAYS => format!("{dependent} runs only where {primary} runs"),
         Score::NEVER => format!("{dependent} never runs where {primary} runs"),
-        _ if strength > Score::ZERO => format!("{dependent} likes to run where {primary} runs"),
-        _ => format!("{dependent} rather runs where {primary} does not"),
+        _ if strength > Score::ZERO => format!("{dependent} prefers to run where {primary} runs"),
+        _ => format!("{dependent} prefers not to run where {primary} runs"),
     };
     let colocation = Colocation::new(id, dependent, primary, strength);
     draft.configuration.colocations.push(Colocation { dependent_role, primary_role, ..colocation });
@@ -239,7 +239,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         configuration.orders.retain(|it| it.id != id.text);
         configuration.order_sets.retain(|it| it.id != id.text);
     }
-    Ok(Outcome::Changed(format!("{} is removed", super::resource::list(&ids))))
+    Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
 }
 
 /// `constraint list`, as the commands that make them.
@@ -293,7 +293,7 @@ pub(super) fn relocate(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     for location in toward(draft, &service, &node, is_promotable) {
         draft.configuration.locations.push(location);
     }
-    Ok(Outcome::Changed(format!("{service} moves to {node}; nothing of this stays when it is there")))
+    Ok(Outcome::Changed(format!("{service} will move to {node}; the temporary constraint is removed afterwards")))
 }
 
 /// Wishes that bring a service to a node. Who is never to leave by itself hears only that it may not stay.
@@ -331,8 +331,8 @@ pub(super) fn ban(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     draft.configuration.locations.retain(|it| it.id != id);
     let ban = Location { is_for_promoted, ..Location::new(id.clone(), &service, &node, Score::NEVER) };
     draft.configuration.locations.push(ban);
-    draft.hint(format!("{id} stays until `shimai resource clear {service}`"));
-    Ok(Outcome::Changed(format!("{service} may not run on {node}")))
+    draft.hint(format!("the constraint {id} stays until `shimai resource clear {service}`"));
+    Ok(Outcome::Changed(format!("{service} is banned from {node}")))
 }
 
 /// `resource clear ID [NODE]`: what `move` and `ban` have left.
@@ -349,8 +349,10 @@ pub(super) fn clear(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
     let before = draft.configuration.locations.len();
     draft.configuration.locations.retain(|it| !is_left(it));
     match before - draft.configuration.locations.len() {
-        0 => draft.hint(format!("there was nothing that `move` or `ban` had left for {service}")),
-        _ => draft.hint(format!("{service} may go back if it likes another node more than its resource-stickiness")),
+        0 => draft.hint(format!("{service} has no constraints from `move` or `ban`")),
+        _ => draft.hint(format!(
+            "{service} may move back if its preference for another node exceeds its resource-stickiness"
+        )),
     }
-    Ok(Outcome::Changed(format!("{service} may run where its rules allow it")))
+    Ok(Outcome::Changed(format!("{service} may run wherever its other constraints allow")))
 }

@@ -144,7 +144,7 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     if let Some(companion) = companion {
         accompany(draft, &name, companion)?;
     }
-    Ok(Outcome::Changed(format!("{name} is new")))
+    Ok(Outcome::Changed(format!("{name} was created")))
 }
 
 /// `--with ID`: what is new, or the group it is in, runs only where that runs, and after it; where it is promoted, if it can be. These
@@ -202,7 +202,7 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         meta: body.meta,
         kind: ServiceKind::Primitive(primitive),
     });
-    Ok(Outcome::Changed(format!("the fencing device {name} is new")))
+    Ok(Outcome::Changed(format!("the fencing device {name} was created")))
 }
 
 /// `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or the last part alone of what everybody has.
@@ -224,7 +224,7 @@ pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
         // What is built in needs no class.
         1 if class.parse::<Name>().is_ok() => Ok(class.to_owned()),
         1 => Ok(format!("ocf:heartbeat:{class}")),
-        _ if !CLASSES.contains(&class) => Err(Word { text: class, ..word }.unknown("class of agents", CLASSES)),
+        _ if !CLASSES.contains(&class) => Err(Word { text: class, ..word }.unknown("agent class", CLASSES)),
         3 if class == "ocf" => Ok(word.text.to_owned()),
         // Names of units may have colons in them.
         _ if class != "ocf" => Ok(word.text.to_owned()),
@@ -246,7 +246,7 @@ fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
         body.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
     }
     draft.hint(format!(
-        "{name} will be asked every {} whether it runs; `op monitor interval=...` says something else",
+        "{name} will be monitored every {}; change that with `op monitor interval=...`",
         MONITOR_INTERVAL.show()
     ));
 }
@@ -326,7 +326,7 @@ impl Body {
 
     fn take_parameters(&mut self, pairs: &[Pair<'_>]) -> Result<(), WordError> {
         for pair in pairs {
-            pair.read((!pair.name.is_empty()).then_some(()), "the value of something")?;
+            pair.read((!pair.name.is_empty()).then_some(()), "the value of an option")?;
             match pair.value {
                 "" if self.is_change => {
                     self.parameters.remove(pair.name);
@@ -388,7 +388,7 @@ fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordEr
         _ => {
             let known =
                 ["interval", "timeout", "on-fail", "role", "enabled", "depth", "OCF_CHECK_LEVEL", "start-delay"];
-            return Err(pair.unknown("option of operations", known));
+            return Err(pair.unknown("operation option", known));
         }
     }
     Ok(())

@@ -199,7 +199,11 @@ impl Draft {
 
     /// The name of something new.
     pub(super) fn fresh(&self, word: Word<'_>) -> Result<String, WordError> {
-        word.value("a name", is_name(word.text).then_some(()), "letters, digits, _ - and ., and a letter comes first")?;
+        word.value(
+            "a name",
+            is_name(word.text).then_some(()),
+            "a name of letters, digits, _ - and . that starts with a letter",
+        )?;
         match names(&self.configuration).into_iter().find(|name| *name == word.text) {
             Some(_) if find(&self.configuration.services, word.text).is_some() => Err(word.taken("a resource")),
             Some(_) if self.configuration.template(word.text).is_some() => Err(word.taken("a template")),
@@ -299,7 +303,10 @@ impl Draft {
             }
         }
         if !gone.is_empty() {
-            self.hint(format!("with {id} went what was said about it: {}", gone.join(", ")));
+            self.hint(format!(
+                "the constraints and settings that referred to {id} were removed too: {}",
+                gone.join(", ")
+            ));
         }
     }
 }

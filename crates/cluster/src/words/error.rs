@@ -14,7 +14,7 @@ const LISTED_MAX: usize = 12;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WordError {
     /// A word that means nothing there.
-    #[error("{word:?} is no {what}{}", Advice { nearest, allowed })]
+    #[error("{word:?} is not a valid {what}{}", Advice { nearest, allowed })]
     Unknown {
         /// Its place.
         at: usize,
@@ -28,7 +28,7 @@ pub enum WordError {
         allowed: Vec<String>,
     },
     /// The words end too early.
-    #[error("{what} is missing; it goes: {usage}")]
+    #[error("{what} is missing; usage: {usage}")]
     Missing {
         /// Where it would stand.
         at: usize,
@@ -38,7 +38,7 @@ pub enum WordError {
         usage: String,
     },
     /// A word too many.
-    #[error("{word:?} has no place here; it goes: {usage}")]
+    #[error("unexpected argument {word:?}; usage: {usage}")]
     Surplus {
         /// Its place.
         at: usize,
@@ -48,7 +48,7 @@ pub enum WordError {
         usage: String,
     },
     /// A value that is none.
-    #[error("{name} cannot be {value:?}, only {allowed}")]
+    #[error("{name} cannot be {value:?}; expected {allowed}")]
     Value {
         /// Its place.
         at: usize,
@@ -60,7 +60,7 @@ pub enum WordError {
         allowed: String,
     },
     /// A name that something has already.
-    #[error("there is {what} {word:?} already")]
+    #[error("{what} {word:?} already exists")]
     Taken {
         /// Its place.
         at: usize,
@@ -88,64 +88,64 @@ pub enum WordError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unfit {
     /// Parameters and operations belong to what an agent runs.
-    #[error("it consists of other resources, and has options only (resource meta)")]
+    #[error("it is a group or clone, which has only meta attributes; use `resource meta`")]
     NoPrimitive,
     /// Groups have primitives in them.
-    #[error("only a primitive goes into a group, and this is none")]
+    #[error("only a primitive resource can be a group member")]
     NotForGroups,
     /// It would have to be taken out first.
-    #[error("it is in {0} already")]
+    #[error("it is already in {0}")]
     IsIn(String),
     /// It is not there.
     #[error("it is not in {0}")]
     IsNotIn(String),
     /// Fencing devices run nowhere in this sense.
-    #[error("it is a fencing device, and any node can use it (stonith)")]
+    #[error("it is a fencing device; use the `stonith` commands")]
     IsDevice,
     /// It has another command.
-    #[error("it is no fencing device (resource)")]
+    #[error("it is not a fencing device; use the `resource` commands")]
     IsNoDevice,
     /// It runs on several nodes at once.
-    #[error("it runs on several nodes; ban it from one instead")]
+    #[error("it is a clone; ban it from a node instead")]
     IsEverywhere,
     /// It is no clone.
-    #[error("it is no clone")]
+    #[error("it is not a clone")]
     IsNoClone,
     /// It is no group.
-    #[error("it is no group")]
+    #[error("it is not a group")]
     IsNoGroup,
     /// It is the same thing.
-    #[error("it is named twice")]
+    #[error("the address is listed twice")]
     IsItself,
     /// Promotion is for promotable clones.
-    #[error("it cannot be promoted")]
+    #[error("it is not promotable")]
     IsNotPromotable,
     /// Somebody uses it.
     #[error("{0} uses it")]
     IsUsedBy(String),
     /// Only what runs can be started, placed or put into something.
-    #[error("it is a template, and runs nowhere (resource template)")]
+    #[error("it is a template; use the `resource template` commands")]
     IsTemplate,
     /// It makes no sense for a template; why.
     #[error("{0}")]
     NotForTemplates(&'static str),
     /// Who fences whom is read where nothing is known of templates.
-    #[error("fencing devices have no templates; `stonith create` says all of each")]
+    #[error("fencing devices cannot use templates; give all parameters to `stonith create`")]
     DeviceFromTemplate,
     /// Resources would be left without what they inherit.
-    #[error("it is used by {}; `resource delete {}` comes first", .0.join(", "), .0.join(" "))]
+    #[error("it is used by {}; run `resource delete {}` first", .0.join(", "), .0.join(" "))]
     HasHeirs(Vec<String>),
     /// An operation that is not the resource's own.
-    #[error("it comes from the template {0}; remove it there, or give the resource one of its own with enabled=false")]
+    #[error("it comes from the template {0}; remove it there, or override it in the resource with enabled=false")]
     IsInherited(String),
     /// The cluster finds it out itself.
-    #[error("the cluster finds it out itself")]
+    #[error("the cluster sets it automatically")]
     IsFact,
     /// It has no counterpart.
-    #[error("there is nothing like it here, since {0}")]
+    #[error("shimai has no such option, because {0}")]
     HasNoUse(&'static str),
     /// Two options that need each other.
-    #[error("it needs {0} as well")]
+    #[error("it also needs {0}")]
     Needs(&'static str),
 }
 
@@ -180,8 +180,8 @@ impl fmt::Display for Advice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.nearest, self.allowed) {
             (Some(nearest), _) => write!(f, "; did you mean {nearest:?}?"),
-            (None, []) => f.write_str("; there is none"),
-            (None, allowed) if allowed.len() <= LISTED_MAX => write!(f, "; there is {}", allowed.join(", ")),
+            (None, []) => f.write_str("; none is defined"),
+            (None, allowed) if allowed.len() <= LISTED_MAX => write!(f, "; the choices are {}", allowed.join(", ")),
             (None, _) => Ok(()),
         }
     }

@@ -76,7 +76,7 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
             property: Some("no-quorum-policy"),
             ..hazard(
                 "UNSAFE-2NODE",
-                "when the link breaks, every node starts everything: both write, and one side's writes are lost",
+                "if the link fails, every node starts every service: both nodes write, and one side's writes are lost",
                 "property unset no-quorum-policy stonith-enabled",
             )
         }),
@@ -84,7 +84,7 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
             property: Some("no-quorum-policy"),
             ..hazard(
                 "FENCE-RACE",
-                "when the link breaks, every node fences the others; an arbiter decides without that",
+                "if the link fails, every node fences the others; an arbiter avoids that",
                 "property unset no-quorum-policy",
             )
         }),
@@ -92,8 +92,8 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
             property: Some("stonith-enabled"),
             ..hazard(
                 "FENCE-NONE",
-                "a node that is lost and still runs keeps what it has, while others start the same; a resource that does not stop \
-                 waits for an operator",
+                "a lost node that is still running keeps its services while other nodes start them too; a failed \
+                 stop needs an operator",
                 "property unset stonith-enabled",
             )
         }),
@@ -104,7 +104,7 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
             property: Some("stonith-enabled"),
             ..hazard(
                 "FENCE-NO-DEVICE",
-                "lost nodes are to be fenced, and nothing can do it: what ran there stays down",
+                "fencing is enabled but no device is configured, so the services of a lost node stay down",
                 "stonith create power fence_ipmilan ip=ADDRESS username=USER password_script=FILE",
             )
         });
@@ -134,7 +134,8 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
         found.push(hazard(
             "VIP-FIRST",
             format!(
-                "{group} takes the address {address} before the files are there: clients reach a node that cannot serve"
+                "{group} starts the address {address} before its file system, so clients can reach a node that \
+                 cannot serve them"
             ),
             format!("resource group add {group} {address} --after {last}"),
         ));
@@ -179,7 +180,7 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
     if let Some((data, cure)) = promotable.find_map(|data| Some((data, cure(data)?))) {
         found.push(hazard(
             "DUAL-PRIMARY",
-            format!("{} mounts on several nodes what {} lets one node write", files.id, data.id),
+            format!("{} is mounted on several nodes, but {} allows only one writer", files.id, data.id),
             cure,
         ));
     }
@@ -192,7 +193,7 @@ fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
         let id = &service.id;
         found.push(hazard(
             "SECRET",
-            format!("{name} of {id} stands in the configuration and in its backups; a file can have it instead"),
+            format!("{name} of {id} is stored in the configuration and its backups; read it from a file instead"),
             format!("stonith update {id} {name}=@/FILE"),
         ));
     }
@@ -205,7 +206,7 @@ fn unwatched(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) 
         let id = &service.id;
         found.push(hazard(
             "NOT-WATCHED",
-            format!("nobody looks whether {id} still runs, so it does not recover"),
+            format!("{id} has no monitor operation, so its failures are not detected"),
             format!("resource op add {id} monitor interval=10s"),
         ));
     }
@@ -240,7 +241,8 @@ fn address_of_replicas(
         found.push(hazard(
             "VIP-OF-REPLICAS",
             format!(
-                "replicas of {} look for {address}, which {} takes only after a promotion, and gives up before a demotion",
+                "the standbys of {} connect to {address}, which {} starts only after a promotion and stops before \
+                 a demotion",
                 service.id, holder.id
             ),
             format!(
@@ -264,7 +266,7 @@ fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
             let (first, then) = (&order.first, &order.then);
             found.push(hazard(
                 "NOT-TOGETHER",
-                format!("{then} starts after {first} is promoted, and may do so on a node where it is not"),
+                format!("{then} starts after {first} is promoted, but may start on another node"),
                 format!("constraint colocation add {then} with Promoted {first} INFINITY"),
             ));
         }
@@ -281,7 +283,10 @@ fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
         };
         found.push(hazard(
             "KERNEL-PEER",
-            format!("{service} is not protected: its peer knows no grants, and nobody is promoted by itself; once that runs shimai too:"),
+            format!(
+                "{service} is not protected: its kernel DRBD peer does not support grants, so there is no \
+                 automatic promotion; once the peer runs shimai:"
+            ),
             cure,
         ));
     }
@@ -294,7 +299,7 @@ fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
             let (service, node) = (&location.service, &location.node);
             found.push(hazard(
                 "PINNED",
-                format!("{service} was moved by hand, and is still bound: {} on {node}", location.score),
+                format!("{service} was moved manually and still has the constraint {} on {node}", location.score),
                 format!("resource clear {service}"),
             ));
         }
@@ -311,7 +316,8 @@ fn restless(configuration: &Configuration, found: &mut Vec<Hazard>) {
     if !has_say && configuration.services.iter().filter(is_movable).count() > 1 {
         found.push(hazard(
             "RESTLESS",
-            "resources move whenever that spreads them better, as when a node comes back; each move is an interruption",
+            "resources move whenever that balances the load, for example when a node returns, and each move \
+             interrupts the service",
             "resource defaults resource-stickiness=1",
         ));
     }

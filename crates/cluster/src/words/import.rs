@@ -34,7 +34,7 @@ pub enum ImportError {
         source: Box<WordError>,
     },
     /// The CIB says what only the scheduler understands: it would be lost on the way.
-    #[error("{id} has `{option}`, which a cluster cannot be told; take it out of the file")]
+    #[error("{id} has the unsupported option `{option}`; remove it from the file")]
     Unspeakable {
         /// Who has it.
         id: String,
@@ -45,10 +45,10 @@ pub enum ImportError {
     #[error(transparent)]
     Fault(#[from] Fault),
     /// It is about another cluster.
-    #[error("{0} is no node of this cluster: let it join first, or take it out of the file")]
+    #[error("{0} is not a node of this cluster; join it first, or remove it from the file")]
     Stranger(String),
     /// With `--replace` it would stop everything, and is more likely a copy that has failed.
-    #[error("there is no command in it")]
+    #[error("the file contains no commands")]
     Empty,
 }
 
@@ -89,7 +89,7 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Chan
     // What single lines have remarked may have been cured by later ones.
     draft.hints = consequences(before, &draft.configuration);
     draft.hints.extend(warnings);
-    let sentence = if replaces { "the configuration is replaced" } else { "the file is loaded" };
+    let sentence = if replaces { "the configuration was replaced" } else { "the file was loaded" };
     Ok(finish(before, draft, sentence.into())?)
 }
 
@@ -105,7 +105,7 @@ fn consequences(before: &Configuration, after: &Configuration) -> Vec<String> {
     let gone = all(&before.services).into_iter().filter(|it| find(&after.services, &it.id).is_none());
     let known = hazards(before);
     let new = hazards(after).into_iter().filter(|hazard| !known.contains(hazard));
-    gone.map(|it| format!("{} is removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
+    gone.map(|it| format!("{} was removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
 }
 
 /// The commands for everything in a CIB except its alerts.
@@ -263,7 +263,7 @@ mod tests {
     fn what_cannot_be_loaded_says_why() {
         for (text, why) in [
             ("# nothing\n", "no command"),
-            ("node add z", "z is no node"),
+            ("node add z", "z is not a node"),
             ("node standby a\nconfig load x", "line 2"),
             ("<cib/>", "`cib`"),
         ] {

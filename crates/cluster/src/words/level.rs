@@ -51,7 +51,7 @@ pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
         }
     })?;
     if draft.configuration.levels.iter().any(|it| it.index == level.index && it.target == level.target) {
-        return Err(index.taken("a level of this node with the number"));
+        return Err(index.taken("fencing level of this node"));
     }
     let sentence = format!("{} is fenced by {} in level {}", target.text, level.devices.join(" and "), level.index);
     draft.configuration.levels.push(level);
@@ -73,7 +73,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         return Err(index.unknown("level", draft.configuration.levels.iter().map(|level| level.index.to_string())));
     }
     draft.configuration.levels.retain(|level| !is_meant(level));
-    Ok(Outcome::Changed(format!("level {number} is removed")))
+    Ok(Outcome::Changed(format!("level {number} was removed")))
 }
 
 /// `stonith level clear [TARGET]`
@@ -83,7 +83,7 @@ pub(super) fn clear(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
         None => None,
     };
     draft.configuration.levels.retain(|it| target.is_some_and(|target| target_word(&it.target) != target.text));
-    Ok(Outcome::Changed("the levels are removed: any device that can fence a node does it".into()))
+    Ok(Outcome::Changed("the levels were removed; any device that can fence a node will be used".into()))
 }
 
 /// `stonith level list`

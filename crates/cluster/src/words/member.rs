@@ -115,7 +115,7 @@ pub(super) fn promote(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     if !phrase.follows("--alone") {
         return Err(phrase.missing("--alone"));
     }
-    let lost = phrase.rest("the members that are missing")?.iter().map(|word| word.text.to_owned()).collect();
+    let lost = phrase.rest("the missing members")?.iter().map(|word| word.text.to_owned()).collect();
     wish(Membership::Promote { resource, lost })
 }
 

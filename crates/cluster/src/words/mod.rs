@@ -171,8 +171,8 @@ fn follow_all(before: &Configuration, mut draft: Draft, text: &str) -> Result<Ch
     let commands = text::commands(text)?;
     follow_lines(&mut draft, &commands)?;
     let sentence = match commands.len() {
-        1 => "one command was followed".to_owned(),
-        count => format!("{count} commands were followed"),
+        1 => "one command was applied".to_owned(),
+        count => format!("{count} commands were applied"),
     };
     let last = commands.last().map_or(1, |(line, _)| *line);
     finish(before, draft, sentence).map_err(|source| LineError { line: last, source: WordError::from(source).into() })

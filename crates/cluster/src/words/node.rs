@@ -14,7 +14,7 @@ use crate::fencing::topology::Target;
 pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let name = phrase.next("a name for the node")?;
     let is_host = !name.text.is_empty() && name.text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
-    name.value("the node", is_host.then_some(()), "the name of a host")?;
+    name.value("the node", is_host.then_some(()), "a host name")?;
     let mut id = None;
     for pair in phrase.pairs() {
         match pair.name {
@@ -25,7 +25,7 @@ pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     let nodes = &draft.configuration.nodes;
     if let Some(known) = nodes.iter().find(|node| node.name == name.text) {
         return match id.is_none_or(|id| id == known.id) {
-            true => Ok(Outcome::Changed(format!("{} is known already", name.text))),
+            true => Ok(Outcome::Changed(format!("{} is already defined", name.text))),
             false => Err(name.taken("a node")),
         };
     }
@@ -37,7 +37,7 @@ pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     });
     let attributes = BTreeMap::new();
     draft.configuration.nodes.push(Node { name: name.text.to_owned(), id, attributes, capacity: BTreeMap::new() });
-    Ok(Outcome::Changed(format!("{} is a node", name.text)))
+    Ok(Outcome::Changed(format!("the node {} was added", name.text)))
 }
 
 /// `node remove NAME`
@@ -55,7 +55,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     for domain in &mut configuration.domains {
         domain.members.remove(&name);
     }
-    Ok(Outcome::Changed(format!("{name} is no node any more")))
+    Ok(Outcome::Changed(format!("the node {name} was removed")))
 }
 
 /// The nodes that are named, or all.
@@ -89,7 +89,7 @@ fn switch(
 
 /// `node standby NODE...`
 pub(super) fn standby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("standby", "on"), "{nodes} is to be empty; it still votes")
+    switch(draft, phrase, ("standby", "on"), "{nodes} is in standby: its services move away, and it keeps its vote")
 }
 
 /// `node unstandby NODE...`
@@ -99,12 +99,17 @@ pub(super) fn unstandby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
 
 /// `node maintenance NODE...`
 pub(super) fn maintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("maintenance", "on"), "{nodes} is left alone: nothing there is started, stopped or watched")
+    switch(
+        draft,
+        phrase,
+        ("maintenance", "on"),
+        "{nodes} is in maintenance: its services are not started, stopped or monitored",
+    )
 }
 
 /// `node unmaintenance NODE...`
 pub(super) fn unmaintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("maintenance", ""), "{nodes} is looked after again")
+    switch(draft, phrase, ("maintenance", ""), "{nodes} is managed again")
 }
 
 /// `node attribute NODE [NAME=VALUE]...`
@@ -127,7 +132,7 @@ pub(super) fn attribute(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
         )?;
         set(draft, &node, pair.name, pair.value);
     }
-    Ok(Outcome::Changed(format!("{node} has other attributes")))
+    Ok(Outcome::Changed(format!("the attributes of {node} were updated")))
 }
 
 /// `node utilization NODE NAME=NUMBER...`
@@ -139,7 +144,7 @@ pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<
     }
     let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node).expect("it was looked for");
     pairs.into_iter().try_for_each(|pair| set_amount(&mut known.capacity, pair))?;
-    Ok(Outcome::Changed(format!("{node} has other amounts")))
+    Ok(Outcome::Changed(format!("the utilization of {node} was updated")))
 }
 
 fn listed(attributes: &BTreeMap<String, String>) -> String {

@@ -133,14 +133,14 @@ const PROPERTIES_ELSEWHERE: &[(&str, Unfit)] = &[
     ("cluster-infrastructure", Unfit::IsFact),
     ("dc-version", Unfit::IsFact),
     ("last-lrm-refresh", Unfit::IsFact),
-    ("cluster-recheck-interval", Unfit::HasNoUse("things are looked at anew every ten seconds")),
-    ("shutdown-escalation", Unfit::HasNoUse("a node ends when its resources have left")),
-    ("dc-deadtime", Unfit::HasNoUse("a leader is elected as soon as a majority is there")),
-    ("election-timeout", Unfit::HasNoUse("a leader is elected as soon as a majority is there")),
-    ("join-integration-timeout", Unfit::HasNoUse("a node takes part as soon as it has the log")),
-    ("join-finalization-timeout", Unfit::HasNoUse("a node takes part as soon as it has the log")),
-    ("cluster-delay", Unfit::HasNoUse("a lost node is noticed by its silence, not by late actions")),
-    ("transition-delay", Unfit::HasNoUse("what comes together is decided together")),
+    ("cluster-recheck-interval", Unfit::HasNoUse("the scheduler runs every ten seconds")),
+    ("shutdown-escalation", Unfit::HasNoUse("a node shuts down when its resources have moved away")),
+    ("dc-deadtime", Unfit::HasNoUse("a leader is elected as soon as a majority is present")),
+    ("election-timeout", Unfit::HasNoUse("a leader is elected as soon as a majority is present")),
+    ("join-integration-timeout", Unfit::HasNoUse("a node joins as soon as it has the cluster log")),
+    ("join-finalization-timeout", Unfit::HasNoUse("a node joins as soon as it has the cluster log")),
+    ("cluster-delay", Unfit::HasNoUse("lost nodes are detected by heartbeats, not by late actions")),
+    ("transition-delay", Unfit::HasNoUse("changes that arrive together are scheduled together")),
 ];
 
 impl Spelled for String {
@@ -163,7 +163,7 @@ pub(super) fn find<T>(table: &'static [OptionRow<T>], name: &str) -> Option<&'st
 
 /// Sets what pairs say; an empty value takes back what was said.
 pub(super) fn set_meta(meta: &mut Meta, pairs: &[Pair<'_>]) -> Result<(), WordError> {
-    pairs.iter().try_for_each(|pair| set(META, "option of resources", meta, *pair))
+    pairs.iter().try_for_each(|pair| set(META, "resource option", meta, *pair))
 }
 
 /// Sets an option of the cluster. One that Pacemaker needs and this manager does not is no fault: it is said why it has no effect.
@@ -171,7 +171,7 @@ pub(super) fn set_property(configuration: &mut Configuration, pair: Pair<'_>) ->
     match PROPERTIES_ELSEWHERE.iter().find(|(name, _)| *name == pair.name) {
         Some((name, why @ Unfit::HasNoUse(_))) => Ok(Some(format!("{name} has no effect: {why}"))),
         Some((_, why)) => Err(pair.unfit(why.clone())),
-        None => set(PROPERTIES, "option of the cluster", configuration, pair).map(|()| None),
+        None => set(PROPERTIES, "cluster property", configuration, pair).map(|()| None),
     }
 }
 

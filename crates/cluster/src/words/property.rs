@@ -24,18 +24,18 @@ pub(super) fn set(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
             draft.hint(format!("{} ({})", hazard.sentence, hazard.id));
         }
     }
-    Ok(Outcome::Changed(format!("{} is set", names.join(", "))))
+    Ok(Outcome::Changed(format!("{} was set", names.join(", "))))
 }
 
 /// `property unset NAME...`
 pub(super) fn unset(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let words = phrase.rest("an option of the cluster")?;
+    let words = phrase.rest("a cluster property")?;
     for word in &words {
         let row = find(PROPERTIES, word.text);
-        let row = row.ok_or_else(|| word.unknown("option of the cluster", PROPERTIES.iter().map(|row| row.name)))?;
+        let row = row.ok_or_else(|| word.unknown("cluster property", PROPERTIES.iter().map(|row| row.name)))?;
         (row.unset)(&mut draft.configuration);
     }
-    Ok(Outcome::Changed(format!("{} is as if nobody had set it", super::resource::list(&words))))
+    Ok(Outcome::Changed(format!("{} was reset to its default", super::resource::list(&words))))
 }
 
 /// `property show [NAME...] [--all]`
@@ -43,7 +43,7 @@ pub(super) fn show(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
     let is_whole = phrase.flag("--all") | phrase.flag("--defaults");
     let names = if phrase.peek().is_some() { phrase.rest("an option")? } else { Vec::new() };
     if let Some(strange) = names.iter().find(|word| find(PROPERTIES, word.text).is_none()) {
-        return Err(strange.unknown("option of the cluster", PROPERTIES.iter().map(|row| row.name)));
+        return Err(strange.unknown("cluster property", PROPERTIES.iter().map(|row| row.name)));
     }
     let mut lines = Vec::new();
     for row in PROPERTIES {

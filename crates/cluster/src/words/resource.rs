@@ -38,7 +38,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
 /// The same after the name of a resource or a template.
 pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -> Result<Outcome, WordError> {
     if phrase.peek().is_none() {
-        return Err(phrase.missing("what changes"));
+        return Err(phrase.missing("a change"));
     }
     if phrase.has("when") {
         draft.service(id)?;
@@ -50,7 +50,10 @@ pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -
         let parameters = pairs.iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
         let (service, rule) = (id.text.to_owned(), rule::condition(phrase)?);
         draft.configuration.parameter_rules.push(ParameterRule { service, rule, parameters });
-        return Ok(Outcome::Changed(format!("{} is told something else as long as the condition holds", id.text)));
+        return Ok(Outcome::Changed(format!(
+            "the parameters of {} were updated for when the condition holds",
+            id.text
+        )));
     }
     let agent = primitive(draft, id)?.1.agent.clone();
     let (body, before) = (Body::new(draft, &agent), told(&draft.configuration, id.text));
@@ -63,9 +66,9 @@ pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -
     }
     (primitive.parameters, *meta) = (body.parameters, body.meta);
     for (service, _) in told(&draft.configuration, id.text).iter().filter(|now| !before.contains(now)) {
-        draft.hint(format!("where {service} runs it is restarted, or reloaded if its agent can take this so"));
+        draft.hint(format!("{service} will be restarted where it is running, or reloaded if its agent supports that"));
     }
-    Ok(Outcome::Changed(format!("{} is changed", id.text)))
+    Ok(Outcome::Changed(format!("{} was updated", id.text)))
 }
 
 /// What the agent of a resource is told, or that of each resource that uses a template.
@@ -108,7 +111,7 @@ pub(super) fn delete(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         gone.iter().for_each(|id| draft.forget(id));
         names.push(id.text);
     }
-    Ok(Outcome::Changed(format!("{} is removed", names.join(", "))))
+    Ok(Outcome::Changed(format!("{} was removed", names.join(", "))))
 }
 
 /// `resource group add GROUP ID... [--before ID | --after ID]`
@@ -153,7 +156,7 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
             members.extend(draft.detach(id.text));
         }
         if draft.configuration.policies.remove(id.text).is_some() {
-            draft.hint(format!("{} recovers as {} does from now on", id.text, group.text));
+            draft.hint(format!("{} now uses the recovery policy of {}", id.text, group.text));
         }
     }
     Place { group, beside }.put(draft, members)?;
@@ -179,7 +182,7 @@ pub(super) fn group_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result
     // Behind the group, or where it was if nothing is left of it.
     let place = place_of(draft, &outermost).map_or(before, |place| place + 1);
     draft.configuration.services.splice(place..place, members);
-    Ok(Outcome::Changed(format!("{} stands alone", leaving.join(", "))))
+    Ok(Outcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
 }
 
 /// `resource clone ID [CLONE-ID] [NAME=VALUE]...`
@@ -211,7 +214,7 @@ fn into_clone(draft: &mut Draft, phrase: &mut Phrase<'_>, is_promotable: bool) -
     let inner = Box::new(services.remove(place));
     services.insert(place, Service { id: name.clone(), meta, kind: ServiceKind::Clone(inner) });
     draft.hand_over(id.text, &name);
-    Ok(Outcome::Changed(format!("{} runs on several nodes, as {name}", id.text)))
+    Ok(Outcome::Changed(format!("{} was cloned as {name}", id.text)))
 }
 
 /// `resource unclone ID`, the clone's name or that of what is in it.
@@ -226,7 +229,7 @@ pub(super) fn unclone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outc
     draft.configuration.services.insert(place, *inner);
     draft.hand_over(&clone.id, &name);
     draft.configuration.meta_rules.retain(|it| it.service.as_ref() != Some(&clone.id));
-    Ok(Outcome::Changed(format!("{name} runs on one node")))
+    Ok(Outcome::Changed(format!("{name} is no longer a clone")))
 }
 
 /// `resource enable ID...`
@@ -244,10 +247,10 @@ pub(super) fn enable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         let stopped = inner.iter().filter(|part| draft.configuration.meta_of(part).target_role == Some(Role::Stopped));
         let stopped: Vec<String> = stopped.map(|part| part.id.clone()).collect();
         if !stopped.is_empty() {
-            draft.hint(format!("in {} there is still disabled: {}", id.text, stopped.join(", ")));
+            draft.hint(format!("these members of {} are still disabled: {}", id.text, stopped.join(", ")));
         }
     }
-    Ok(Outcome::Changed(format!("{} may run", list(&ids))))
+    Ok(Outcome::Changed(format!("{} is enabled", list(&ids))))
 }
 
 /// What holds for a resource if neither it nor what it is in says anything.
@@ -263,7 +266,7 @@ pub(super) fn disable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outc
     for id in &ids {
         draft.service_mut(*id)?.meta.target_role = Some(Role::Stopped);
     }
-    Ok(Outcome::Changed(format!("{} is to be stopped", list(&ids))))
+    Ok(Outcome::Changed(format!("{} is disabled and will be stopped", list(&ids))))
 }
 
 /// `resource manage ID...`
@@ -285,8 +288,8 @@ pub(super) fn unmanage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     for id in &ids {
         draft.service_mut(*id)?.meta.is_managed = Some(false);
     }
-    draft.hint("it is still watched, and its failures count; `maintenance=true` ends that, too");
-    Ok(Outcome::Changed(format!("{} is not started or stopped any more", list(&ids))))
+    draft.hint("it is still monitored, and its failures are counted; `maintenance=true` stops that too");
+    Ok(Outcome::Changed(format!("{} is unmanaged, so the cluster no longer starts or stops it", list(&ids))))
 }
 
 /// `resource meta ID NAME=VALUE...`
@@ -301,7 +304,7 @@ pub(super) fn meta(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
         return meta_when(draft, phrase, service, &pairs);
     }
     set_meta(&mut draft.service_mut(id)?.meta, &pairs)?;
-    Ok(Outcome::Changed(format!("{} has other options", id.text)))
+    Ok(Outcome::Changed(format!("the meta attributes of {} were updated", id.text)))
 }
 
 /// Options that hold as long as a condition does. It is about the time: they are those of the resource, wherever it runs.
@@ -318,7 +321,7 @@ fn meta_when(
     }
     let rule = rule::condition(phrase)?;
     draft.configuration.meta_rules.push(MetaRule { service, rule, meta });
-    Ok(Outcome::Changed("options hold as long as the condition does".into()))
+    Ok(Outcome::Changed("the options apply while the condition holds".into()))
 }
 
 /// `resource when clear [ID]`
@@ -329,7 +332,7 @@ pub(super) fn clear_when(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<O
     };
     draft.configuration.meta_rules.retain(|it| it.service != service);
     draft.configuration.parameter_rules.retain(|it| service.as_ref() != Some(&it.service));
-    Ok(Outcome::Changed("nothing depends on a condition any more".into()))
+    Ok(Outcome::Changed("the conditional options were removed".into()))
 }
 
 /// `resource defaults [update] [NAME=VALUE]...`
@@ -344,7 +347,7 @@ pub(super) fn defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
         return meta_when(draft, phrase, None, &pairs);
     }
     set_meta(&mut draft.configuration.defaults, &pairs)?;
-    Ok(Outcome::Changed("resources that do not say it themselves are treated otherwise".into()))
+    Ok(Outcome::Changed("the resource defaults were updated".into()))
 }
 
 /// `resource op defaults [update] [timeout=TIME] [on-fail=...]`
@@ -362,7 +365,7 @@ pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> 
             ("on-fail", "") => defaults.on_fail = None,
             ("timeout", _) => defaults.timeout = Some(pair.spelled()?),
             ("on-fail", _) => defaults.on_fail = Some(pair.spelled()?),
-            _ => return Err(pair.unknown("default of operations", ["timeout", "on-fail"])),
+            _ => return Err(pair.unknown("operation default", ["timeout", "on-fail"])),
         }
     }
     // Who had the old default has the new one.
@@ -373,7 +376,7 @@ pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> 
     };
     for_each_primitive(&mut draft.configuration.services, &mut follow);
     draft.configuration.templates.iter_mut().for_each(|template| follow(&mut template.primitive));
-    Ok(Outcome::Changed("operations that do not say it themselves are treated otherwise".into()))
+    Ok(Outcome::Changed("the operation defaults were updated".into()))
 }
 
 /// What is said about all operations.
@@ -394,10 +397,11 @@ pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<
     pairs.into_iter().try_for_each(|pair| set_amount(&mut primitive.needs, pair))?;
     if draft.configuration.options.balance == Balance::Number {
         draft.hint(
-            "nobody looks at it until `shimai property set placement-strategy=balanced`, or another one than `default`",
+            "utilization is ignored while placement-strategy is `default`; run `shimai property set \
+             placement-strategy=balanced`",
         );
     }
-    Ok(Outcome::Changed(format!("{} needs other amounts", id.text)))
+    Ok(Outcome::Changed(format!("the utilization of {} was updated", id.text)))
 }
 
 /// Says how much there is of something, or how much is needed.
@@ -407,7 +411,7 @@ pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) ->
         return Ok(());
     }
     let amount = pair.value.parse().ok().filter(|amount| *amount >= 0 && !pair.name.is_empty());
-    amounts.insert(pair.name.to_owned(), pair.read(amount, "a number from 0")?);
+    amounts.insert(pair.name.to_owned(), pair.read(amount, "a number of 0 or more")?);
     Ok(())
 }
 
@@ -419,13 +423,13 @@ pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     let (_, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
     for Operation { name, .. } in new.iter().filter(|new| inherited.iter().any(|said| replaces(new, said))) {
         draft.hint(format!(
-            "{} has no {name} of its template any more; `resource op add` gives it another one of its own",
+            "{} no longer inherits {name} from its template; add its own with `resource op add`",
             id.text
         ));
     }
     let (_, primitive) = primitive(draft, id)?;
     primitive.operations.extend(new);
-    Ok(Outcome::Changed(format!("{} has another operation", id.text)))
+    Ok(Outcome::Changed(format!("the operation was added to {}", id.text)))
 }
 
 /// `resource op remove ID ACTION [interval=TIME]`
@@ -446,10 +450,10 @@ pub(super) fn operation_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Re
         if inherited.iter().any(is_meant) {
             return Err(name.unfit(Unfit::IsInherited(template)));
         }
-        return Err(name.unknown("operation of it", primitive.operations.iter().map(|it| it.name.clone())));
+        return Err(name.unknown("operation of this resource", primitive.operations.iter().map(|it| it.name.clone())));
     }
     primitive.operations.retain(|operation| !is_meant(operation));
-    Ok(Outcome::Changed(format!("{} has no {} of that kind any more", id.text, name.text)))
+    Ok(Outcome::Changed(format!("{} no longer has that {} operation", id.text, name.text)))
 }
 
 /// The names of words.

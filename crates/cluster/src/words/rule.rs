@@ -41,13 +41,13 @@ pub(super) fn location_rule(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
             "resource-discovery" => discovery = pair.spelled()?,
             _ => {
                 let known = ["id", "score", "score-attribute", "role", "resource-discovery"];
-                return Err(pair.unknown("option of rules", known));
+                return Err(pair.unknown("rule option", known));
             }
         }
     }
     let rule = condition(phrase)?;
     let id = id.unwrap_or_else(|| draft.unused(&format!("location-{service}-rule")));
-    let sentence = format!("{id} says where {service} likes to run");
+    let sentence = format!("the location rule {id} was added for {service}");
     draft.configuration.location_rules.push(LocationRule { id, service, rule, worth, is_for_promoted, discovery });
     Ok(Outcome::Changed(sentence))
 }
@@ -80,7 +80,7 @@ impl<'a> Reader<'a, '_> {
         let rule = self.condition()?;
         match self.words.first() {
             None => Ok(rule),
-            Some(word) => Err(word.unknown("word between conditions", ["and", "or"])),
+            Some(word) => Err(word.unknown("operator between conditions", ["and", "or"])),
         }
     }
 
@@ -135,13 +135,17 @@ impl<'a> Reader<'a, '_> {
         match word.text {
             "(" => {
                 self.depth += 1;
-                word.value("the depth", (self.depth <= DEPTH_MAX).then_some(()), "32 parentheses in each other")?;
+                word.value(
+                    "the nesting depth",
+                    (self.depth <= DEPTH_MAX).then_some(()),
+                    "at most 32 nested parentheses",
+                )?;
                 let inner = self.condition()?;
                 self.depth -= 1;
                 if self.follows(")") { Ok(inner) } else { Err(self.phrase.missing("the word `)`")) }
             }
             "defined" | "not_defined" => {
-                let attribute = self.next("an attribute of nodes")?.text.to_owned();
+                let attribute = self.next("a node attribute")?.text.to_owned();
                 Ok(Rule::Defined { attribute, is_defined: word.text == "defined" })
             }
             "date" => self.date(),
@@ -167,7 +171,7 @@ impl<'a> Reader<'a, '_> {
 
     fn moment(&mut self) -> Result<Moment, WordError> {
         let word = self.next("a date")?;
-        word.value("the date", Date::parse(word.text), "such as 2026-12-24 or 2026-12-24T18:00:00Z")
+        word.value("the date", Date::parse(word.text), "a date such as 2026-12-24 or 2026-12-24T18:00:00Z")
     }
 
     fn date(&mut self) -> Result<Rule, WordError> {
@@ -188,7 +192,7 @@ impl<'a> Reader<'a, '_> {
                 };
                 Ok(Rule::Between(start, end))
             }
-            _ => Err(word.unknown("word about dates", ["gt", "lt", "in_range"])),
+            _ => Err(word.unknown("date operator", ["gt", "lt", "in_range"])),
         }
     }
 
@@ -206,15 +210,18 @@ impl<'a> Reader<'a, '_> {
         let word = self.next("duration")?;
         let attributes = self.pairs().iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
         let element = Element { attributes, ..Element::default() };
-        word.value("the duration", after(start, &element).ok(), "such as hours=2 or days=1")
+        word.value("the duration", after(start, &element).ok(), "a duration such as hours=2 or days=1")
     }
 
     fn calendar(&mut self) -> Result<Rule, WordError> {
         let mut fields = Vec::new();
         for pair in self.pairs() {
             let field = FIELDS.iter().find(|(name, _)| *name == pair.name).map(|(_, field)| *field);
-            let field = field.ok_or_else(|| pair.unknown("field of dates", FIELDS.iter().map(|(name, _)| *name)))?;
-            fields.push((field, pair.read(range(pair.value), "a number, 9-16, or 9- without an end")?));
+            let field = field.ok_or_else(|| pair.unknown("date field", FIELDS.iter().map(|(name, _)| *name)))?;
+            fields.push((
+                field,
+                pair.read(range(pair.value), "a number, a range such as 9-16, or an open range such as 9-")?,
+            ));
         }
         if fields.is_empty() {
             Err(self.phrase.missing("a field such as hours=9-16"))

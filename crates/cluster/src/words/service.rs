@@ -33,7 +33,8 @@ pub(super) fn recovery_name(recovery: Recovery) -> &'static str {
 pub(super) fn domain_create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let id = draft.fresh(phrase.next("a name for the domain")?)?;
     let domain = domain(draft, phrase, id)?;
-    let sentence = format!("the domain {} is new; `service update ID domain={0}` binds a service to it", domain.id);
+    let sentence =
+        format!("the domain {} was created; bind a service to it with `service update ID domain={0}`", domain.id);
     draft.configuration.domains.push(domain);
     Ok(Outcome::Changed(sentence))
 }
@@ -43,7 +44,7 @@ pub(super) fn domain_update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     let word = phrase.next("a domain")?;
     let place = domain_place(draft, word)?;
     draft.configuration.domains[place] = domain(draft, phrase, word.text.to_owned())?;
-    Ok(Outcome::Changed(format!("the domain {} is changed, and its services follow it", word.text)))
+    Ok(Outcome::Changed(format!("the domain {} was updated, which affects its services", word.text)))
 }
 
 fn domain_place(draft: &Draft, word: Word<'_>) -> Result<usize, WordError> {
@@ -72,7 +73,7 @@ fn domain(draft: &mut Draft, phrase: &mut Phrase<'_>, id: String) -> Result<Doma
             None => (word, PRIORITY_DEFAULT),
             Some((node, place)) => {
                 let number = place.text.parse().ok().filter(|number| (1..=PRIORITY_MAX).contains(number));
-                (node, place.value(node.text, number, "a place from 1 (the best) to 100")?)
+                (node, place.value(node.text, number, "a priority from 1 (the highest) to 100")?)
             }
         };
         if members.insert(draft.node(node)?, priority).is_some() {
@@ -80,7 +81,7 @@ fn domain(draft: &mut Draft, phrase: &mut Phrase<'_>, id: String) -> Result<Doma
         }
     }
     if fails_back.is_none() {
-        draft.hint("a service stays where it is when a better node comes back; rgmanager's default is `failback`");
+        draft.hint("a service stays on its node when a preferred node returns; rgmanager's default is `failback`");
     }
     Ok(Domain { id, members, is_ordered, is_restricted, fails_back: fails_back.unwrap_or(false) })
 }
@@ -94,7 +95,7 @@ pub(super) fn domain_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
         return Err(word.unfit(Unfit::IsUsedBy(service.clone())));
     }
     draft.configuration.domains.remove(place);
-    Ok(Outcome::Changed(format!("the domain {} is removed", word.text)))
+    Ok(Outcome::Changed(format!("the domain {} was removed", word.text)))
 }
 
 /// `domain list`
@@ -130,7 +131,7 @@ pub(super) fn recovery(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     let recovery = read_recovery(word)?;
     let recovery = limited(recovery, &phrase.pairs())?;
     change(draft, &service, |policy| policy.recovery = Some(recovery));
-    Ok(Outcome::Changed(format!("what follows when {service} fails is {}", word.text)))
+    Ok(Outcome::Changed(format!("the recovery policy of {service} is {}", word.text)))
 }
 
 fn read_recovery(word: Word<'_>) -> Result<Recovery, WordError> {
@@ -145,11 +146,11 @@ fn limited(recovery: Recovery, pairs: &[Pair<'_>]) -> Result<Recovery, WordError
         match pair.name {
             "max-restarts" | "max_restarts" => {
                 let number = pair.value.parse().ok().filter(|number| *number > 0);
-                count = Some((pair.read(number, "a number from 1")?, *pair));
+                count = Some((pair.read(number, "a number of 1 or more")?, *pair));
             }
             "per" | "restart_expire_time" => {
                 let window = Duration::read(pair.value).filter(|window| *window >= Duration::from_secs(1));
-                time = Some((pair.read(window, "a time from 1s")?, *pair));
+                time = Some((pair.read(window, "a duration of 1s or more")?, *pair));
             }
             _ => return Err(pair.unknown("option here", ["max-restarts", "per"])),
         }
@@ -183,7 +184,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         policy.recovery = Some(limited(policy.recovery.unwrap_or(Recovery::Restart(None)), &limits)?);
     }
     change(draft, &service, |old| *old = policy);
-    Ok(Outcome::Changed(format!("{service} is changed")))
+    Ok(Outcome::Changed(format!("{service} was updated")))
 }
 
 fn set(draft: &Draft, policy: &mut Policy, pair: Pair<'_>) -> Result<(), WordError> {
@@ -207,7 +208,7 @@ fn set(draft: &Draft, policy: &mut Policy, pair: Pair<'_>) -> Result<(), WordErr
         }
         _ => {
             let known = ["domain", "recovery", "max-restarts", "per", "exclusive", "autostart", "paused", "frozen"];
-            return Err(pair.unknown("option of services", known));
+            return Err(pair.unknown("service option", known));
         }
     }
     Ok(())
@@ -224,7 +225,7 @@ pub(super) fn tree(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
     let members: Vec<String> = parts(group).iter().map(|member| member.id.clone()).collect();
     let member = |word: Word<'_>| match members.iter().any(|member| member == word.text) {
         true => Ok(word.text.to_owned()),
-        false => Err(word.unknown("member of it", members.clone())),
+        false => Err(word.unknown("member of this service", members.clone())),
     };
     let mut branches = BTreeMap::new();
     for word in phrase.rest("a member")? {
@@ -263,12 +264,12 @@ pub(super) fn operate(draft: &Draft, phrase: &mut Phrase<'_>, operation: Operati
 /// `service lock`
 pub(super) fn lock(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     draft.configuration.options.is_locked = true;
-    draft.hint("nothing recovers until `shimai service unlock`");
-    Ok(Outcome::Changed("what runs goes on, and nothing else is started".into()))
+    draft.hint("no service is recovered until `shimai service unlock`");
+    Ok(Outcome::Changed("running services continue, and no others are started".into()))
 }
 
 /// `service unlock`
 pub(super) fn unlock(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     draft.configuration.options.is_locked = false;
-    Ok(Outcome::Changed("services start again".into()))
+    Ok(Outcome::Changed("services can start again".into()))
 }

@@ -71,13 +71,13 @@ pub(super) fn colocation(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<O
         for pair in others {
             match pair.name {
                 "role" => wanted = role(pair)?,
-                _ => return Err(pair.unknown("option of sets", ["sequential", "role"])),
+                _ => return Err(pair.unknown("set option", ["sequential", "role"])),
             }
         }
         sets.push((set, wanted));
     }
     let id = id.unwrap_or_else(|| draft.unused("colocation-set"));
-    let sentence = format!("{id} says who goes with whom");
+    let sentence = format!("the colocation set {id} was created");
     draft.configuration.colocation_sets.push(ColocationSet { id, score, sets });
     Ok(Outcome::Changed(sentence))
 }
@@ -104,13 +104,13 @@ pub(super) fn order(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
                     ordered.action = pair.read(action, "start, stop, promote or demote")?;
                 }
                 "require-all" => ordered.needs_all = pair.spelled()?,
-                _ => return Err(pair.unknown("option of sets", ["sequential", "action", "require-all"])),
+                _ => return Err(pair.unknown("set option", ["sequential", "action", "require-all"])),
             }
         }
         sets.push(ordered);
     }
     let id = id.unwrap_or_else(|| draft.unused("order-set"));
-    let sentence = format!("{id} says who comes before whom");
+    let sentence = format!("the order set {id} was created");
     draft.configuration.order_sets.push(OrderSet { id, kind, is_symmetric, sets });
     Ok(Outcome::Changed(sentence))
 }

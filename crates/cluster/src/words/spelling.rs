@@ -58,7 +58,7 @@ impl Spelled for Score {
 }
 
 impl Spelled for usize {
-    const ALLOWED: &'static str = "a number from 0";
+    const ALLOWED: &'static str = "a number of 0 or more";
 
     fn read(text: &str) -> Option<Self> {
         text.parse().ok()

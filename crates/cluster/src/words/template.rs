@@ -18,7 +18,7 @@ pub(super) fn create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     let name = draft.fresh(id)?;
     let spelled = phrase.next("an agent")?;
     if spelled.text.starts_with('@') {
-        return Err(spelled.unfit(Unfit::NotForTemplates("a template names an agent, and no other template")));
+        return Err(spelled.unfit(Unfit::NotForTemplates("a template must name an agent, not another template")));
     }
     if ["fence_", "stonith:"].iter().any(|begin| spelled.text.starts_with(begin)) {
         return Err(spelled.unfit(Unfit::DeviceFromTemplate));
@@ -29,14 +29,14 @@ pub(super) fn create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     body.take_program(spelled);
     body.read(phrase)?;
     if let Some(word) = phrase.peek().filter(|word| PLACES.iter().any(|place| word.text.starts_with(place))) {
-        return Err(word.unfit(Unfit::NotForTemplates("a template runs nowhere; say it of the resources that use it")));
+        return Err(word.unfit(Unfit::NotForTemplates("a template never runs; set this on the resources that use it")));
     }
     if !is_bare {
-        body.add_usual(draft, &format!("what uses {name}"), false);
+        body.add_usual(draft, &format!("every resource that uses {name}"), false);
     }
     let (meta, primitive) = body.finish(agent);
     draft.configuration.templates.push(Template { id: name.clone(), meta, primitive });
-    Ok(Outcome::Changed(format!("the template {name} is new")))
+    Ok(Outcome::Changed(format!("the template {name} was created")))
 }
 
 /// `resource template update ID [NAME=VALUE]... [op ...] [meta ...]`
@@ -56,14 +56,14 @@ pub(super) fn delete(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         }
         draft.configuration.templates.retain(|template| template.id != id.text);
     }
-    Ok(Outcome::Changed(format!("the template {} is removed", resource::list(&ids))))
+    Ok(Outcome::Changed(format!("the template {} was removed", resource::list(&ids))))
 }
 
 /// `resource template list`
 pub(super) fn list(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let line = |template: &Template| {
         let heirs = draft.configuration.heirs(&template.id);
-        let heirs = if heirs.is_empty() { "nobody".to_owned() } else { heirs.join(", ") };
+        let heirs = if heirs.is_empty() { "no resource".to_owned() } else { heirs.join(", ") };
         format!("{} ({}): used by {heirs}", template.id, template.primitive.agent)
     };
     Ok(Outcome::Text(draft.configuration.templates.iter().map(line).collect::<Vec<_>>().join("\n")))
@@ -144,13 +144,14 @@ resource create other Dummy";
 
     #[test]
     fn what_a_change_reaches_is_said() {
-        let restarted = |id| format!("where {id} runs it is restarted, or reloaded if its agent can take this so");
+        let restarted =
+            |id| format!("{id} will be restarted where it is running, or reloaded if its agent supports that");
         assert_eq!(typed("resource template update site port=8080").hints, [restarted("one")]);
         assert_eq!(typed("resource template update site a=b").hints, [restarted("one"), restarted("two")]);
         assert_eq!(typed("resource update one port=80").hints, [""; 0]);
         assert_eq!(
             typed("resource op add one monitor interval=1min").hints,
-            ["one has no monitor of its template any more; `resource op add` gives it another one of its own"]
+            ["one no longer inherits monitor from its template; add its own with `resource op add`"]
         );
     }
 
@@ -169,20 +170,20 @@ resource create other Dummy";
     #[test]
     fn what_makes_no_sense_is_refused() {
         for (line, expected) in [
-            ("resource create x @sight", "\"sight\" is no template"),
+            ("resource create x @sight", "\"sight\" is not a valid template"),
             ("resource create site Dummy", "there is a template \"site\" already"),
             ("resource template create one Dummy", "there is a resource \"one\" already"),
-            ("resource template create x @site", "@site: a template names an agent, and no other template"),
-            ("resource template create x fence_ipmilan", "fence_ipmilan: fencing devices have no templates"),
-            ("stonith create x @site", "@site: fencing devices have no templates"),
-            ("resource template create x Dummy clone", "clone: a template runs nowhere"),
-            ("resource template create x Dummy --group shop", "--group: a template runs nowhere"),
+            ("resource template create x @site", "@site: a template must name an agent, not another template"),
+            ("resource template create x fence_ipmilan", "fence_ipmilan: fencing devices cannot use templates"),
+            ("stonith create x @site", "@site: fencing devices cannot use templates"),
+            ("resource template create x Dummy clone", "clone: a template never runs"),
+            ("resource template create x Dummy --group shop", "--group: a template never runs"),
             ("resource template create x Dummy meta globally-unique=true", "globally-unique=true"),
             ("resource template create x Dummy op stop stop", "x has two operations stop"),
-            ("resource template update one port=1", "\"one\" is no template"),
+            ("resource template update one port=1", "\"one\" is not a valid template"),
             ("resource template update site port=1 when defined a", "site: it is a template"),
             ("resource template update site op monitor interval=5s role=Promoted", "two has two operations monitor"),
-            ("resource template delete site", "site: it is used by one, two; `resource delete one two` comes first"),
+            ("resource template delete site", "site: it is used by one, two; run `resource delete one two` first"),
             ("resource delete site", "site: it is a template"),
             ("resource clone site", "site: it is a template"),
             ("constraint order site then other", "site: it is a template"),

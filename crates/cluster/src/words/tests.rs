@@ -115,9 +115,9 @@ fn a_resource_is_made_with_what_it_needs() {
     );
     refused(
         "resource defaults globally-unique=true",
-        "globally-unique=true: agents are called for one instance on a node; create a resource for each instance",
+        "globally-unique=true is not supported; create a separate resource for each instance",
     );
-    refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
+    refused("resource create x systemd:x --group shop --with files", "files: the address is listed twice");
 }
 
 #[test]
@@ -237,7 +237,10 @@ fn conditions_are_said_as_pcs_says_them() {
         "constraint location web rule pingd less 1",
         "\"less\" is no comparison; there is lt, lte, eq, ne, gte, gt",
     );
-    refused("constraint location web rule a eq 1 b", "\"b\" is no word between conditions; there is and, or");
+    refused(
+        "constraint location web rule a eq 1 b",
+        "\"b\" is not a valid operator between conditions; the choices are and, or",
+    );
 }
 
 #[test]
@@ -259,7 +262,7 @@ fn many_resources_are_bound_at_once() {
         "constraint order web then shop kind=Serialize",
         &["+ constraint order set web set shop setoptions kind=Serialize id=order-web-shop-optional"],
     );
-    refused("constraint order set web set web", "web: it is named twice");
+    refused("constraint order set web set web", "web: the address is listed twice");
 }
 
 #[test]
@@ -273,8 +276,8 @@ fn levels_of_fencing_name_nodes_and_devices() {
         ],
     );
     refused("stonith level add 10 a switch", "the level cannot be \"10\", only a number from 1 to 9");
-    refused("stonith level add 1 a web", "web: it is no fencing device (resource)");
-    refused("stonith level add 1 b switch", "there is a level of this node with the number \"1\" already");
+    refused("stonith level add 1 a web", "web: it is not a fencing device; use the `resource` commands");
+    refused("stonith level add 1 b switch", "there is fencing level of this node \"1\" already");
 }
 
 #[test]
@@ -351,7 +354,7 @@ fn several_lines_are_one_change_or_none() {
     let circle = "constraint order web then shop\nconstraint order shop then web\n";
     assert_eq!(
         load(&sample(), circle).unwrap_err().to_string(),
-        "line 2: these wait for each other: shop, then web, then shop"
+        "line 2: the order constraints form a cycle: shop, then web, then shop"
     );
 }
 
@@ -363,45 +366,45 @@ fn secrets_are_hidden_and_known_again() {
     assert!(text.contains("passwd_script=/y"), "{text}");
     assert_eq!(replace(&secret, &text).unwrap().configuration, secret);
     let fault = replace(&sample(), &text).unwrap_err().to_string();
-    assert!(
-        fault.ends_with("passwd of switch was hidden when it was shown, and nobody knows it any more; say it"),
-        "{fault}"
-    );
+    assert!(fault.ends_with("passwd of switch is a masked secret; give its real value"), "{fault}");
 }
 
 #[test]
 fn errors_name_the_word_and_what_could_stand_there() {
     let cases = [
-        ("resuorce create x y", "\"resuorce\" is no command; did you mean \"resource\"?"),
-        ("resource craete x y", "\"craete\" is no command; did you mean \"create\"?"),
+        ("resuorce create x y", "\"resuorce\" is not a valid command; did you mean \"resource\"?"),
+        ("resource craete x y", "\"craete\" is not a valid command; did you mean \"create\"?"),
         ("resource delete wbe", "\"wbe\" is no resource; did you mean \"web\"?"),
-        ("resource create x Dummy clone x", "x: it is named twice"),
-        ("resource create x Dummy --group x", "x: it is named twice"),
+        ("resource create x Dummy clone x", "x: the address is listed twice"),
+        ("resource create x Dummy --group x", "x: the address is listed twice"),
         ("resource create web Dummy", "there is a resource \"web\" already"),
         (
             "resource create x foo:y",
-            "\"foo\" is no class of agents; there is ocf, systemd, lsb, service, nagios, stonith, exec, shimai",
+            "\"foo\" is not a valid agent class; the choices are ocf, systemd, lsb, service, nagios, stonith, exec, shimai",
         ),
-        ("resource create x fence_ipmilan", "fence_ipmilan: it is a fencing device, and any node can use it (stonith)"),
+        ("resource create x fence_ipmilan", "fence_ipmilan: it is a fencing device; use the `stonith` commands"),
         (
             "resource create x Dummy op monitor interval=soon",
             "interval cannot be \"soon\", only a time (30, 30s, 5min, 500ms)",
         ),
-        ("resource meta web interleav=1", "\"interleav\" is no option of resources; did you mean \"interleave\"?"),
-        ("resource move data-clone nowhere", "\"nowhere\" is no node; there is a, b, c"),
-        ("resource update shop ip=1", "shop: it consists of other resources, and has options only (resource meta)"),
-        ("resource enable", "a resource is missing; it goes: resource enable ID..."),
-        ("service unlock now", "\"now\" has no place here; it goes: service unlock "),
+        ("resource meta web interleav=1", "\"interleav\" is not a valid resource option; did you mean \"interleave\"?"),
+        ("resource move data-clone nowhere", "\"nowhere\" is not a valid node; the choices are a, b, c"),
+        (
+            "resource update shop ip=1",
+            "shop: it is a group or clone, which has only meta attributes; use `resource meta`",
+        ),
+        ("resource enable", "a resource is missing; usage: resource enable ID..."),
+        ("service unlock now", "unexpected argument \"now\"; usage: service unlock "),
         (
             "property set no-quorum-policy=none",
             "no-quorum-policy cannot be \"none\", only stop, freeze, ignore, demote or suicide",
         ),
-        ("property set dc-version=7", "dc-version: the cluster finds it out itself"),
-        ("constraint colocation add web with web", "web: it is named twice"),
-        ("service recovery web restart max-restarts=3", "max-restarts: it needs per=TIME as well"),
-        ("service recovery web relocate per=3", "per: it needs the recovery `restart` as well"),
-        ("domain create d a:0", "a cannot be \"0\", only a place from 1 (the best) to 100"),
-        ("service update files exclusive=true", "files: it is in shop already"),
+        ("property set dc-version=7", "dc-version: the cluster sets it automatically"),
+        ("constraint colocation add web with web", "web: the address is listed twice"),
+        ("service recovery web restart max-restarts=3", "max-restarts: it also needs per=TIME"),
+        ("service recovery web relocate per=3", "per: it also needs the recovery `restart`"),
+        ("domain create d a:0", "a cannot be \"0\", only a priority from 1 (the highest) to 100"),
+        ("service update files exclusive=true", "files: it is already in shop"),
         ("resource op add web monitor interval=10s", "web has two operations monitor with the interval 10s"),
     ];
     for (line, expected) in cases {

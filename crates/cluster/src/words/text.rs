@@ -22,10 +22,10 @@ pub enum LineFault {
     #[error(transparent)]
     Word(#[from] WordError),
     /// A quote has no end.
-    #[error("the quote {0} has no end")]
+    #[error("the quote {0} is not closed")]
     Quote(char),
     /// Only what holds can be written down.
-    #[error("this does something, and says nothing about the configuration")]
+    #[error("this command is an action, not a configuration change")]
     NoChange,
 }
 
@@ -109,7 +109,7 @@ mod tests {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         assert_eq!(found[0], (3, words(&["resource", "create", "x", "a=b c", "d=e \"f\""])));
         assert_eq!(found[1], (5, words(&["node", "add", "a b", ""])));
-        assert_eq!(commands("a\nb 'c").unwrap_err().to_string(), "line 2: the quote ' has no end");
+        assert_eq!(commands("a\nb 'c").unwrap_err().to_string(), "line 2: the quote ' is not closed");
     }
 
     proptest::proptest! {

@@ -260,7 +260,7 @@ mod tests {
         let (configuration, plan) = cluster();
         for (line, expected) in [
             ("resource enable web db-clone", Ok("web: Started on a; db-clone: Promoted on a, Unpromoted on b")),
-            ("resource enable mail", Err("mail: Stopped (no node may run it); see `shimai why mail`")),
+            ("resource enable mail", Err("mail: Stopped (no node is allowed to run it); see `shimai why mail`")),
             ("resource create --group web mail Dummy", Err("mail: Stopped")),
             ("resource disable mail", Ok("mail: Stopped")),
             ("resource disable web", Err("web: Started on a")),

@@ -356,10 +356,10 @@ pub(super) fn timeline(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
         ..Telling::default()
     };
     if let Some(word) = phrase.option("--after", "a number")? {
-        telling.after = word.value("--after", word.text.parse().ok(), "the number of something that has happened")?;
+        telling.after = word.value("--after", word.text.parse().ok(), "the number of a timeline event")?;
     }
     if let Some(word) = phrase.option("--since", "a time")? {
-        let allowed = "a date (2026-12-22 20:15, UTC) or how long ago that is (30min, 2h)";
+        let allowed = "a date (2026-12-22 20:15, UTC) or an age (30min, 2h)";
         telling.since = Some(word.value("--since", Since::read(word.text), allowed)?);
     }
     telling.language = match phrase.option("--lang", "a language")? {

@@ -331,7 +331,7 @@ impl Ring {
                 let generation = u32::try_from(user_data >> 32).expect("32 bits fit 32");
                 let key = OpKey { index, generation };
                 let Some(flight) = self.flight(key) else {
-                    tracing::error!(?key, result, "a completion of no operation");
+                    tracing::error!(?key, result, "completion for an unknown operation");
                     return;
                 };
                 let step = flight.on_result(user_data & LINKED != 0, result);
@@ -432,7 +432,10 @@ impl Drop for Ring {
             self.reap();
             self.finished.clear();
             if entered.is_err() || left.is_zero() {
-                tracing::error!(operations = self.flights.len(), "the kernel does not give buffers back: leaked");
+                tracing::error!(
+                    operations = self.flights.len(),
+                    "the kernel did not return its buffers, so they are leaked"
+                );
                 std::mem::forget(std::mem::take(&mut self.flights));
                 std::mem::forget(self.helper.take());
                 return;

@@ -319,7 +319,7 @@ pub enum RingError {
     #[error("io_uring cannot be set up: {0}")]
     Setup(#[source] io::Error),
     /// The kernel refused to look at the ring.
-    #[error("io_uring cannot be entered: {0}")]
+    #[error("io_uring_enter failed: {0}")]
     Enter(#[source] io::Error),
     /// An operation failed.
     #[error("{operation}: {source}")]

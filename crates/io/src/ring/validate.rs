@@ -7,7 +7,7 @@ use super::pinned::VECTORS_MAX;
 use crate::buffer::Chunk;
 use crate::descriptor::Descriptor;
 
-const UNALIGNED: &str = "it is not aligned as the file needs it to bypass the page cache";
+const UNALIGNED: &str = "the request is not aligned for direct I/O";
 
 pub(super) fn why_invalid(operation: &Operation) -> Option<&'static str> {
     match operation {
@@ -25,7 +25,7 @@ pub(super) fn why_invalid(operation: &Operation) -> Option<&'static str> {
         }
         Operation::Fallocate { offset, len, .. } | Operation::Discard { offset, len, .. } => range(*offset, *len),
         Operation::SendMsg { pieces, .. } => pieces.is_empty().then_some("there is nothing to send"),
-        Operation::Recv { chunk, len, .. } => (*len == 0 || chunk.remaining() == 0).then_some("there is no room"),
+        Operation::Recv { chunk, len, .. } => (*len == 0 || chunk.remaining() == 0).then_some("the buffer is full"),
         Operation::RecvMsg { chunks, layout, .. } => why_invalid_layout(chunks, layout),
         Operation::Close { descriptor } => descriptor.is_none().then_some("there is nothing to close"),
         _ => None,
@@ -37,7 +37,7 @@ fn range(offset: u64, len: u64) -> Option<&'static str> {
     if len == 0 {
         Some("the range is empty")
     } else if end.is_none() {
-        Some("the range ends beyond any file")
+        Some("the range exceeds the maximum file size")
     } else {
         None
     }

@@ -111,7 +111,7 @@ impl Keeper {
             }
         }
         if let Some(former) = self.starts.insert(service.clone(), Start { addresses_left: places.len(), answer }) {
-            let _ = former.answer.send(Report::failed("it was started anew before it was here"));
+            let _ = former.answer.send(Report::failed("the resource was restarted before the address was added"));
         }
         self.hold(&service, places, &snapshot, lease);
     }
@@ -119,7 +119,7 @@ impl Keeper {
     fn read(&mut self) -> Result<Snapshot, Report> {
         let read = self.table.read();
         let mut snapshot =
-            read.map_err(|error| Report::failed(format!("the kernel does not tell its addresses: {error}")))?;
+            read.map_err(|error| Report::failed(format!("cannot list the kernel's addresses: {error}")))?;
         self.held.values().filter_map(Held::own).for_each(|place| snapshot.claim(place));
         Ok(snapshot)
     }
@@ -130,10 +130,10 @@ impl Keeper {
         let places = parameters.places(&snapshot.interfaces).map_err(|error| Report::from(&error))?;
         for Place { address, .. } in &places {
             if let Some(held) = self.held.get(address).filter(|held| held.service != service) {
-                return Err(Report::failed(format!("{address} is held here for {}", held.service)));
+                return Err(Report::failed(format!("{address} is already held on this node for {}", held.service)));
             }
             if let Some(interface) = snapshot.other(*address) {
-                let words = format!("{address} is on {interface} already, where another program has put it");
+                let words = format!("{address} is already on {interface}, where another program added it");
                 return Err(Report::failed(words));
             }
         }
@@ -171,7 +171,7 @@ impl Keeper {
         match Neighbours::meet(address, interface.index, own, self.hearing.clone()) {
             Ok(neighbours) => Some(neighbours),
             Err(error) => {
-                tracing::warn!("{address} can be neither checked nor announced on {}: {error}", interface.name);
+                tracing::warn!("cannot probe or announce {address} on {}: {error}", interface.name);
                 None
             }
         }
@@ -179,7 +179,7 @@ impl Keeper {
 
     fn stop(&mut self, service: &str, parameters: &Parameters) -> Report {
         if let Some(start) = self.starts.remove(service) {
-            let _ = start.answer.send(Report::failed("it was stopped before it was here"));
+            let _ = start.answer.send(Report::failed("the resource was stopped before the address was added"));
         }
         let mut addresses = self.addresses_of(service);
         let named = parameters.addresses.iter().map(|(address, _)| *address);
@@ -193,7 +193,7 @@ impl Keeper {
             if let Err(error) = self.table.remove(address, held.as_ref().and_then(Held::own)) {
                 faults.push(format!("{address} cannot be removed: {error}"));
             } else if held.is_some() {
-                tracing::info!("{address} is no longer here");
+                tracing::info!("removed the address {address}");
             }
         }
         if faults.is_empty() { Report::good() } else { Report::failed(faults.join("; ")) }
@@ -339,7 +339,7 @@ impl Keeper {
         let start = self.starts.remove(&service);
         match (result, start) {
             (Ok(()), start) => {
-                tracing::info!("{address} is here for {service}");
+                tracing::info!("added the address {address} for {service}");
                 match start {
                     Some(Start { addresses_left: 1, answer }) => drop(answer.send(Report::good())),
                     Some(Start { addresses_left, answer }) => {
@@ -371,8 +371,8 @@ impl Keeper {
 fn say_goodbye(address: IpAddr) {
     match connections::reset(address) {
         Ok(0) => {}
-        Ok(count) => tracing::info!("{count} connections to {address} are ended"),
-        Err(error) => tracing::warn!("clients of {address} are not told that it goes: {error}"),
+        Ok(count) => tracing::info!("closed {count} connections to {address}"),
+        Err(error) => tracing::warn!("cannot reset the client connections to {address}: {error}"),
     }
 }
 

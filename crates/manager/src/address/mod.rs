@@ -100,6 +100,6 @@ impl Addresses {
     async fn ask(&self, request: impl FnOnce(oneshot::Sender<Report>) -> Request) -> Report {
         let (answer, report) = oneshot::channel();
         let _ = self.requests.send(request(answer)).await;
-        report.await.unwrap_or_else(|_| Report::failed("nobody looks after this node's addresses any more"))
+        report.await.unwrap_or_else(|_| Report::failed("the virtual IP task on this node has stopped"))
     }
 }

@@ -135,9 +135,11 @@ fn spare_others(interface: &str) {
     let is_set = fs::read_to_string(&path).is_ok_and(|text| text.trim() != "0");
     if !is_set {
         match fs::write(&path, "1") {
-            Ok(()) => tracing::info!("{path} is 1 now, so that other addresses stay when ours goes"),
+            Ok(()) => tracing::info!("set {path} to 1, so that removing a virtual IP keeps the other addresses"),
             Err(error) => {
-                tracing::warn!("{path} cannot be set: other addresses of a network may go with ours: {error}")
+                tracing::warn!(
+                    "cannot set {path}, so removing a virtual IP may remove other addresses of its network: {error}"
+                )
             }
         }
     }

@@ -90,7 +90,10 @@ impl Check<'_> {
             let deadline = self.last_try();
             while self.look().await.is_ok() {
                 if Instant::now() >= deadline {
-                    return Answer::because(code::FAILED, "the command has ended, and the service still runs");
+                    return Answer::because(
+                        code::FAILED,
+                        "the stop command finished, but the service is still running",
+                    );
                 }
                 sleep(PAUSE).await;
             }
@@ -138,7 +141,7 @@ impl Check<'_> {
     }
 
     async fn look(&self) -> Found {
-        let too_late = |_| Err(Answer::none("there was no answer in time"));
+        let too_late = |_| Err(Answer::none("the check timed out"));
         match self.name.class {
             // What is asked over the network by ourselves ends when nobody waits for it any more.
             Class::Native(Native::Http | Native::Tcp) => {
@@ -176,7 +179,7 @@ impl Check<'_> {
 
     async fn port(&self, port: &str) -> Found {
         let number: u16 = port.parse().map_err(|_| {
-            Answer::because(code::NOT_CONFIGURED, format!("port={port:?}: a number from 1 to 65535 is expected"))
+            Answer::because(code::NOT_CONFIGURED, format!("invalid port={port:?}: expected a number from 1 to 65535"))
         })?;
         let host = self.parameter("host").unwrap_or("127.0.0.1");
         let failed = |error: io::Error| Answer::because(code::FAILED, format!("{host}:{port}: {error}"));
@@ -193,7 +196,7 @@ impl Check<'_> {
                     let said = String::from_utf8_lossy(&said).trim().to_owned();
                     return Err(Answer::because(
                         code::FAILED,
-                        format!("{host}:{port} says {said:?}, not {expected:?}"),
+                        format!("{host}:{port} sent {said:?} instead of {expected:?}"),
                     ));
                 }
                 count => said.extend_from_slice(&buffer[..count]),
@@ -202,7 +205,7 @@ impl Check<'_> {
         if String::from_utf8_lossy(&said).contains(expected) {
             return Ok(());
         }
-        Err(Answer::because(code::FAILED, format!("{host}:{port} says much, and not {expected:?}")))
+        Err(Answer::because(code::FAILED, format!("{host}:{port} sent a long reply without {expected:?}")))
     }
 
     /// PostgreSQL's own client knows all the ways to log in.
@@ -232,7 +235,7 @@ impl Check<'_> {
         }
         match self.parameter("expect") {
             Some(expected) if said.trim() != expected => {
-                Err(Answer::because(code::FAILED, format!("the answer is {:?}, not {expected:?}", said.trim())))
+                Err(Answer::because(code::FAILED, format!("the result is {:?} instead of {expected:?}", said.trim())))
             }
             _ => Ok(()),
         }
@@ -268,7 +271,7 @@ fn is_hopeless(answer: &Answer) -> bool {
 fn not_yet(answer: Answer) -> Answer {
     match answer.code {
         // That it does not run is no answer to a start.
-        Some(code::NOT_RUNNING) => Answer::because(code::FAILED, "it was started, and does not run"),
+        Some(code::NOT_RUNNING) => Answer::because(code::FAILED, "it was started, but is not running"),
         _ => answer,
     }
 }

@@ -55,7 +55,7 @@ impl Device {
         let may_be_ours = |to: PathBuf| ["/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
         if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
             // A fault of this node alone.
-            let words = format!("{} is there already, and not ours; name another device", name.display());
+            let words = format!("{} already exists and was not created by shimai; name another device", name.display());
             return Err(Answer::because(code::NOT_INSTALLED, words));
         }
         if self.name().as_deref() == Some(name) && self.check().await.is_ok() {
@@ -66,7 +66,7 @@ impl Device {
         let device = if self.shell(HAS_DRIVER, &[]).await.is_ok() {
             let [said, pid] = ["nbd", "pid"].map(|ending| self.note(ending));
             self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &said, &pid]).await?;
-            self.of_kernel().ok_or_else(|| Answer::because(code::FAILED, "nbd-client has named no device"))?
+            self.of_kernel().ok_or_else(|| Answer::because(code::FAILED, "nbd-client did not print a device name"))?
         } else {
             let device = self.disk.attach(self.limit).await?;
             // With two Primaries the peer writes too. A buffered loop device would return old data from the page cache
@@ -114,7 +114,7 @@ impl Device {
         if is_named {
             Ok(())
         } else {
-            Err(Answer::because(code::FAILED, format!("{} has lost its name", device.display())))
+            Err(Answer::because(code::FAILED, format!("the device link {} is missing", device.display())))
         }
     }
 

@@ -62,7 +62,7 @@ impl Host {
             },
             "stop" => disk.detach(call.timeout).await.and_then(|()| unlink(&link)),
             "monitor" => disk.monitor(call.timeout).await.map(|_| ()),
-            other => Err(Answer::because(code::UNIMPLEMENTED, format!("disk cannot {other}"))),
+            other => Err(Answer::because(code::UNIMPLEMENTED, format!("the disk agent does not support {other}"))),
         };
         done.map_or_else(|why| why, |()| Answer::of(code::OK))
     }
@@ -72,7 +72,7 @@ impl Host {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
-            let words = format!("volume={volume:?}: RESOURCE or RESOURCE/NUMBER is expected");
+            let words = format!("invalid volume={volume:?}: expected RESOURCE or RESOURCE/NUMBER");
             return Err(Answer::because(code::NOT_CONFIGURED, words));
         }
         let socket = self.daemon.join(format!("{resource}.nbd"));
@@ -118,13 +118,13 @@ impl Disk {
             match () {
                 () if process.join("exe").exists() && Instant::now() < deadline => sleep(PAUSE).await,
                 () if is_missing() => {
-                    let words = "there is no nbdfuse on this node; Debian has it in libnbd-bin, or nbdfuse";
+                    let words = "nbdfuse is not installed on this node; install the package libnbd-bin or nbdfuse";
                     return Err(Answer::because(code::NOT_INSTALLED, words));
                 }
                 () => {
                     return Err(Answer::because(
                         code::FAILED,
-                        format!("this node cannot open the volume, as none can that does not serve it: {}", why()),
+                        format!("cannot open the volume; this node must be its Primary: {}", why()),
                     ));
                 }
             }
@@ -136,7 +136,8 @@ impl Disk {
         if let Err(error) = self.grow(limit / 3).await {
             tracing::warn!("cannot compare the size of the new block device with its volume: {error}");
         }
-        self.device().ok_or_else(|| Answer::because(code::FAILED, "losetup has made no disk of the volume"))
+        self.device()
+            .ok_or_else(|| Answer::because(code::FAILED, "losetup did not create a loop device for the volume"))
     }
 
     /// Takes the disk away. Whoever still uses it keeps it, and then this has failed: the volume could not leave this node either.
@@ -228,7 +229,8 @@ pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
 fn claim(link: &Path) -> Result<(), Answer> {
     match fs::symlink_metadata(link) {
         Ok(found) if !found.is_symlink() => {
-            let words = format!("{} is there already, and not ours; name another `device`", link.display());
+            let words =
+                format!("{} already exists and was not created by shimai; name another `device`", link.display());
             Err(Answer::because(code::NOT_CONFIGURED, words))
         }
         _ => Ok(()),

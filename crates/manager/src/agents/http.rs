@@ -39,11 +39,11 @@ struct Target<'a> {
 /// Asks for a page. `status` is a number or a range like `200-399`, which is the default; `contains` must stand on the page.
 pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str>) -> Result<(), Answer> {
     let wrong = |what: String| Answer::because(code::NOT_CONFIGURED, what);
-    let target =
-        target(url).ok_or_else(|| wrong(format!("url={url:?}: http://HOST[:PORT][/PATH] or https://… is expected")))?;
+    let target = target(url)
+        .ok_or_else(|| wrong(format!("invalid url={url:?}: expected http://HOST[:PORT][/PATH] or https://…")))?;
     let range = status.unwrap_or("200-399");
     let (first, last) = range_of(range)
-        .ok_or_else(|| wrong(format!("status={range:?}: a number or a range like 200-399 is expected")))?;
+        .ok_or_else(|| wrong(format!("invalid status={range:?}: expected a number, or a range such as 200-399")))?;
     let failed = |error: io::Error| Answer::because(code::FAILED, format!("{url}: {error}"));
     let (found, body) = fetch(&target, contains).await.map_err(failed)?;
     let no = |what: String| Err(Answer::because(code::FAILED, format!("{url}: {what}")));
@@ -51,7 +51,9 @@ pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str
         return no(format!("the status is {found}, not {range}"));
     }
     match contains {
-        Some(text) if !String::from_utf8_lossy(&body).contains(text) => no(format!("{text:?} does not stand there")),
+        Some(text) if !String::from_utf8_lossy(&body).contains(text) => {
+            no(format!("the response does not contain {text:?}"))
+        }
         _ => Ok(()),
     }
 }

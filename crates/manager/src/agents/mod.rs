@@ -131,7 +131,7 @@ pub enum DescribeError {
     #[error(transparent)]
     Name(#[from] NameError),
     /// Agents of its class take no parameters, or are described elsewhere.
-    #[error("{0} does not describe itself")]
+    #[error("{0} provides no meta-data")]
     Silent(Name),
     /// It is not there.
     #[error("{0} is not installed")]
@@ -212,7 +212,7 @@ impl Host {
             Class::Native(Native::Disk) => self.run_disk(call).await,
             Class::Native(Native::Volume | Native::Vip) | Class::Stonith => Answer::because(
                 code::UNIMPLEMENTED,
-                format!("{name} is no program: another part of the daemon does this"),
+                format!("{name} is built into the daemon and cannot be run as a program"),
             ),
         }
     }

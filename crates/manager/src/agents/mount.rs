@@ -88,7 +88,7 @@ async fn run(call: &Call, device: &str) -> Answer {
         return Answer::because(code::NOT_CONFIGURED, "mount needs the parameter \"directory\"");
     };
     if !Path::new(directory).is_absolute() || directory.trim_matches('/').is_empty() {
-        let words = format!("directory={directory:?}: a folder below / is expected, with its whole path");
+        let words = format!("invalid directory={directory:?}: expected an absolute path other than /");
         return Answer::because(code::NOT_CONFIGURED, words);
     }
     // The kernel knows a place by its real name.
@@ -103,7 +103,7 @@ async fn run(call: &Call, device: &str) -> Answer {
         "start" => wanted.start(call.timeout).await,
         "stop" => wanted.stop(call.timeout).await,
         "monitor" => wanted.monitor(call).await,
-        other => Answer::because(code::UNIMPLEMENTED, format!("mount cannot {other}")),
+        other => Answer::because(code::UNIMPLEMENTED, format!("the mount agent does not support {other}")),
     }
 }
 
@@ -143,9 +143,9 @@ impl Wanted<'_> {
             Ok(Ok(Ok(false))) => return Ok(false),
             Ok(Ok(Ok(true))) => {}
             Ok(Ok(Err(error))) => return Err(Answer::because(code::FAILED, format!("{}: {error}", self.device))),
-            _ => return Err(Answer::none(format!("{} does not answer", self.device))),
+            _ => return Err(Answer::none(format!("{} is not responding", self.device))),
         }
-        tracing::warn!(device = self.device, kind, "there is nothing on it, and it gets a file system");
+        tracing::warn!(device = self.device, kind, "the device is blank; creating a file system");
         let words = ["mkfs", "-t", kind, self.device];
         let made = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
         if made.code == Some(code::OK) {
@@ -167,7 +167,8 @@ impl Wanted<'_> {
             None => Answer::of(code::NOT_RUNNING),
             Some(mounted) if !self.is_ours(&mounted) => self.occupied(&mounted),
             Some(mounted) if mounted.is_read_only && !self.wants_read_only() => {
-                let words = format!("{} takes no writes any more: the file system has found an error", self.device);
+                let words =
+                    format!("{} no longer accepts writes, because the file system detected an error", self.device);
                 Answer::because(code::FAILED, words)
             }
             Some(mounted) => {
@@ -205,7 +206,7 @@ impl Wanted<'_> {
                 let is_new = asked.insert(process.as_raw());
                 let signal = if is_patient { Signal::SIGTERM } else { Signal::SIGKILL };
                 if is_new || !is_patient {
-                    tracing::warn!(%process, name, directory = %self.directory.display(), "{signal}: it uses what must go");
+                    tracing::warn!(%process, name, directory = %self.directory.display(), "{signal}: the process uses the file system that must be unmounted");
                     let _ = kill(*process, signal);
                 }
             }
@@ -252,7 +253,7 @@ impl Wanted<'_> {
 fn in_the_way(users: &[User], reason: &str) -> String {
     let users: Vec<String> = users.iter().map(|user| format!("{} ({})", user.name, user.process)).collect();
     match users.as_slice() {
-        [] => format!("it cannot be unmounted, and no process uses it: {reason}"),
+        [] => format!("cannot unmount it, although no process uses it: {reason}"),
         users => format!("it is still used by {}", users.join(", ")),
     }
 }

@@ -89,7 +89,7 @@ impl Host {
             left.iter().for_each(|process| _ = kill(*process, Signal::SIGKILL));
             tokio::time::sleep(KILL_PAUSE).await;
         }
-        Err(format!("{} of its processes are still there", left.len()))
+        Err(format!("{} of its processes are still running", left.len()))
     }
 
     /// Reads all of `/proc`, which may hang.

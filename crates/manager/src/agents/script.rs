@@ -79,7 +79,7 @@ impl Host {
         let argument = match call.operation.as_str() {
             "start" | "stop" => call.operation.as_str(),
             "monitor" => "status",
-            other => return Answer::because(code::UNIMPLEMENTED, format!("init scripts cannot {other}")),
+            other => return Answer::because(code::UNIMPLEMENTED, format!("init scripts do not support {other}")),
         };
         let mut environment = plain_environment();
         environment.insert(MARK.into(), self.mark(&path));
@@ -161,8 +161,8 @@ fn judge(found: &program::Answer, limit: Duration) -> Answer {
             let is_good = matches!(exit, code::OK | code::NOT_RUNNING | code::PROMOTED);
             Answer::because(exit, if is_good { String::new() } else { why })
         }
-        Ending::Signalled(signal) => Answer::none(format!("signal {signal} has ended it")),
+        Ending::Signalled(signal) => Answer::none(format!("it was killed by signal {signal}")),
         Ending::TimedOut if why.is_empty() => Answer::none(format!("it was killed after {limit:?}")),
-        Ending::TimedOut => Answer::none(format!("it was killed after {limit:?}; its last words: {why}")),
+        Ending::TimedOut => Answer::none(format!("it was killed after {limit:?}; its last output: {why}")),
     }
 }

@@ -56,13 +56,13 @@ impl Host {
                 "start" => systemd.start().await,
                 "stop" => systemd.stop().await,
                 "monitor" => systemd.monitor().await,
-                other => Ok(Answer::because(code::UNIMPLEMENTED, format!("units cannot {other}"))),
+                other => Ok(Answer::because(code::UNIMPLEMENTED, format!("systemd units do not support {other}"))),
             }
         };
         match timeout(call.timeout, work).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => refused(&unit, &error),
-            Err(_) => Answer::none(format!("systemd has not ended the {} of {unit} in time", call.operation)),
+            Err(_) => Answer::none(format!("systemd did not finish the {} of {unit} in time", call.operation)),
         }
     }
 
@@ -218,6 +218,6 @@ fn refused(unit: &str, error: &zbus::Error) -> Answer {
     match error {
         error if is_missing(error) => Answer::because(code::NOT_INSTALLED, format!("there is no unit {unit}")),
         zbus::Error::MethodError(_, Some(words), _) => Answer::because(code::FAILED, words.clone()),
-        error => Answer::because(code::FAILED, format!("systemd cannot be asked: {error}")),
+        error => Answer::because(code::FAILED, format!("cannot query systemd: {error}")),
     }
 }

@@ -129,7 +129,7 @@ fn bad_agents_do_no_harm() {
     let babbles = bench.run("ocf:test:babbles", "start", &[]);
     assert!(babbles.code == Some(1) && babbles.reason.chars().count() <= 300, "{babbles:?}");
     assert_eq!(bench.run_for("ocf:test:leaves", "start", &[], Duration::from_secs(15)), Answer::of(0));
-    assert_eq!(bench.run("ocf:test:dies", "start", &[]), Answer::none("signal 9 has ended it"));
+    assert_eq!(bench.run("ocf:test:dies", "start", &[]), Answer::none("it was killed by signal 9"));
     assert_eq!(bench.run("ocf:test:invents", "start", &[]), Answer::because(250, "strange"));
     assert_eq!(bench.run("ocf:test:explains", "start", &[]), Answer::because(5, "no disk"));
     assert_eq!(bench.code("ocf:test:missing", "start", &[]), Some(5));
@@ -158,7 +158,7 @@ fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
         pause();
     }
     assert_eq!(bench.host.end_leftovers(), 1);
-    assert_eq!(former.join().unwrap(), Answer::none("signal 9 has ended it"));
+    assert_eq!(former.join().unwrap(), Answer::none("it was killed by signal 9"));
     let server = nix::unistd::Pid::from_raw(server.parse().unwrap());
     nix::sys::signal::kill(server, nix::sys::signal::Signal::SIGKILL).expect("the server still runs");
 }
@@ -240,9 +240,7 @@ fn checks_watch_a_server_that_they_do_not_start() {
         bench.run("http", "monitor", &[("url", &url), ("status", "500")]).reason,
         format!("{url}: the status is 200, not 500")
     );
-    assert!(
-        bench.run("http", "monitor", &[("url", &url), ("contains", "ill")]).reason.contains("does not stand there")
-    );
+    assert!(bench.run("http", "monitor", &[("url", &url), ("contains", "ill")]).reason.contains("does not contain"));
     assert_eq!((code("stop"), code("monitor")), (Some(0), Some(7)));
 
     let port = serve("220 ready\r\n").to_string();
@@ -290,7 +288,7 @@ fn what_is_left_of_a_service_is_found_whatever_its_agent_says() {
     let traces =
         |said: &[(&str, &str)]| wait(bench.host.traces(call("ocf:test:liar", "monitor", said, METADATA_TIMEOUT)));
     assert_eq!(traces(&[("directory", "/proc/sys/fs/none"), ("ip", "192.0.2.77")]), [""; 0]);
-    assert_eq!(traces(&[("address", "192.0.2.77/24,127.0.0.1/8")]), ["the address 127.0.0.1 is held"]);
+    assert_eq!(traces(&[("address", "192.0.2.77/24,127.0.0.1/8")]), ["the address 127.0.0.1 is assigned"]);
     assert_eq!(traces(&[("directory", "/proc")])[0], "/proc is mounted");
     let number = bench.folder.path().join("number");
     let start = format!("sleep 60 >/dev/null 2>&1 & echo $! >{}", number.display());

@@ -24,8 +24,8 @@ impl Host {
         if performer(&look) == Performer::Agents {
             match self.run(&look).await.code {
                 Some(code::NOT_RUNNING) => {}
-                Some(code::OK) => found.push("its agent says that it runs".into()),
-                other => found.push(format!("its agent says: {}", other.map_or("nothing", answer::words))),
+                Some(code::OK) => found.push("its agent reports that it is running".into()),
+                other => found.push(format!("its agent reports: {}", other.map_or("nothing", answer::words))),
             }
         }
         let host = self.clone();
@@ -55,7 +55,7 @@ fn addresses(look: &Call) -> Vec<String> {
     let said = ["address", "ip", "ipv6addr"].into_iter().filter_map(|name| look.parameters.get(name));
     let said = said.flat_map(|value| value.split([',', ' ', '/'])).filter_map(|word| word.parse::<IpAddr>().ok());
     match interfaces::addresses() {
-        Ok(held) => said.filter(|it| held.contains(it)).map(|it| format!("the address {it} is held")).collect(),
+        Ok(held) => said.filter(|it| held.contains(it)).map(|it| format!("the address {it} is assigned")).collect(),
         Err(error) => vec![format!("addresses cannot be listed: {error}")],
     }
 }
@@ -63,7 +63,7 @@ fn addresses(look: &Call) -> Vec<String> {
 fn processes(host: &Host, service: &str) -> Vec<String> {
     let line = |process| {
         let name = fs::read_to_string(format!("/proc/{process}/comm")).ok()?;
-        Some(format!("process {process} ({}) runs", name.trim()))
+        Some(format!("process {process} ({}) is running", name.trim()))
     };
     host.processes(service).into_iter().filter_map(line).collect()
 }

@@ -159,11 +159,12 @@ pub enum StartError {
     #[error(transparent)]
     Socket(#[from] SocketError),
     /// The system has nothing left.
-    #[error("there is no thread or timer for the cluster's log: {0}")]
+    #[error("cannot create a thread or timer for the cluster log: {0}")]
     Thread(#[source] std::io::Error),
     /// The patience is impossible.
     #[error(
-        "a heartbeat every {heartbeat:?}, elections after {shortest:?} to {longest:?}: each has to be longer than the one before"
+        "invalid timing: the heartbeat {heartbeat:?} and the election timeouts {shortest:?} and {longest:?} must \
+         increase in that order"
     )]
     Timing {
         /// How often a leader would speak.
@@ -174,7 +175,7 @@ pub enum StartError {
         longest: Duration,
     },
     /// What is stored cannot be followed.
-    #[error("the log cannot be followed: {0}")]
+    #[error("cannot apply the cluster log: {0}")]
     Log(#[source] Box<openraft::error::Fatal<u64>>),
 }
 
@@ -182,13 +183,13 @@ pub enum StartError {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ProposeError {
     /// It has not been proposed: nobody leads.
-    #[error("there is no leader: a majority of the members does not agree on one")]
+    #[error("there is no leader: a majority of the members has not elected one")]
     NoLeader,
     /// It has not been proposed: somebody else leads.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// It may be followed, now or much later, or never.
-    #[error("it is not known whether this will be followed: {0}")]
+    #[error("outcome unknown, the change may still be committed: {0}")]
     Unknown(String),
 }
 
@@ -196,10 +197,10 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConfirmError {
     /// Somebody else does, or nobody.
-    #[error("this member does not lead")]
+    #[error("this member is not the leader")]
     NotLeader,
     /// Too few have answered in time.
-    #[error("a majority has not confirmed that this member leads")]
+    #[error("a majority has not confirmed this member as the leader")]
     NoMajority,
 }
 
@@ -523,11 +524,14 @@ impl Consensus {
             let (reply, answer) = oneshot::channel();
             let call = Call { from: node.to_owned(), kind: kind.to_owned(), body, reply };
             let unreachable =
-                |_| CallError::Unreachable { node: node.to_owned(), why: "it is busy, or about to stop".into() };
+                |_| CallError::Unreachable { node: node.to_owned(), why: "the member is busy or shutting down".into() };
             self.inner().ways.calls.try_send(call).map_err(unreachable)?;
             match timeout(limit, answer).await {
                 Ok(Ok(answer)) => answer.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
-                Ok(Err(_)) => Err(CallError::Failed { node: node.to_owned(), why: "nobody has answered here".into() }),
+                Ok(Err(_)) => Err(CallError::Failed {
+                    node: node.to_owned(),
+                    why: "the local request handler did not reply".into(),
+                }),
                 Err(_) => Err(CallError::TimedOut { node: node.to_owned(), limit }),
             }
         })
@@ -658,7 +662,7 @@ impl Part {
 impl Inner {
     async fn end(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("raft has not ended in order: {error}");
+            tracing::warn!("Raft did not shut down cleanly: {error}");
         }
         self.transport.hang_up().await;
         self.log.close();
@@ -691,7 +695,7 @@ impl Inner {
         let last_log = self.ways.leadership.borrow().reign.map(|reign| reign.last_log);
         let rest = deadline.saturating_duration_since(Deadline::now());
         let wait = self.raft.wait(Some(rest));
-        let followed = wait.applied_index_at_least(last_log, "what stood in the log when this reign began").await;
+        let followed = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
         followed.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
     }
 
@@ -732,7 +736,7 @@ impl Inner {
 
     /// Returns where the entry stands, too.
     async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        let late = |_| ProposeError::Unknown(format!("no majority has written it within {PROPOSAL_MAX:?}"));
+        let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_MAX:?}"));
         timeout(PROPOSAL_MAX, self.write(entry)).await.map_err(late)?
     }
 
@@ -745,7 +749,7 @@ impl Inner {
         match self.raft.client_write(entry).await {
             Ok(written) => Ok((written.log_id.index, written.data)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ProposeError::Unknown("this member has lost the lead".into()))
+                Err(ProposeError::Unknown("this member is no longer the leader".into()))
             }
             Err(error) => Err(ProposeError::Unknown(error.to_string())),
         }
@@ -809,11 +813,11 @@ impl Inner {
             match self.propose(entry.clone()).await {
                 Ok(Ok(())) => return,
                 Ok(Err(refusal @ Refusal::OldStart { .. })) => {
-                    tracing::error!("this start of {} takes no part: {refusal}", self.node);
+                    tracing::error!("this incarnation of {} cannot join: {refusal}", self.node);
                     let _ = self.raft.shutdown().await;
                     return;
                 }
-                Ok(Err(refusal)) => tracing::warn!("the start of {} is refused: {refusal}", self.node),
+                Ok(Err(refusal)) => tracing::warn!("the restart of {} was refused: {refusal}", self.node),
                 Err(error) => tracing::debug!("the start of {} is not written yet: {error}", self.node),
             }
             sleep(self.settings.timing.election.1).await;

@@ -152,13 +152,14 @@ impl Way {
         let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
         let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
             true => {
-                let why = "this member is about to decide whether it goes on alone".to_owned();
+                let why = "this member is deciding whether to continue alone".to_owned();
                 Err(unreachable(&CallError::Unreachable { node: node.to_owned(), why }))
             }
             false => Ok(()),
         };
         let node = self.node().ok_or_else(|| {
-            let (node, why) = (format!("member {}", self.target), "it is not known here".to_owned());
+            let (node, why) =
+                (format!("member {}", self.target), "the target member is unknown on this node".to_owned());
             unreachable(&CallError::Unreachable { node, why })
         })?;
         stands_aside(&node)?;
@@ -170,7 +171,7 @@ impl Way {
 }
 
 fn not_yet<E: std::error::Error>() -> Failure<E> {
-    RPCError::Unreachable(Unreachable::new(&AnyError::error("the member whose ballot this is does not have it")))
+    RPCError::Unreachable(Unreachable::new(&AnyError::error("the member no longer holds this vote")))
 }
 
 fn encode<E: std::error::Error>(message: &impl Serialize) -> Result<Vec<u8>, Failure<E>> {

@@ -20,7 +20,7 @@ impl Inner {
             if let (Caller::Member(from), Some(kind)) = (&caller, topic.strip_prefix("call ")) {
                 let call = Call { from: from.clone(), kind: kind.to_owned(), body, reply };
                 if let Err(mpsc::error::TrySendError::Full(call)) = self.ways.calls.try_send(call) {
-                    call.refuse("it has too much to do");
+                    call.refuse("the member is overloaded");
                 }
                 continue;
             }
@@ -34,7 +34,7 @@ impl Inner {
 
     async fn answer(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
         if self.is_aside.load(Ordering::Acquire) && ["append", "vote", "snapshot", "propose"].contains(&topic) {
-            return Err("this member is about to decide whether it goes on alone".into());
+            return Err("this member is deciding whether to continue alone".into());
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
@@ -49,25 +49,25 @@ impl Inner {
             }
             (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(words)?),
             (Caller::Member(_), "snapshot") => {
-                let piece = network::decode_snapshot(body).ok_or("it is not understood")?;
+                let piece = network::decode_snapshot(body).ok_or("the request cannot be decoded")?;
                 encode(&self.raft.install_snapshot(piece).await.map_err(words)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
             (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(words)?),
             (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(words)?),
-            _ => Err(format!("{topic:?} is not for {caller:?}")),
+            _ => Err(format!("{caller:?} is not allowed to call {topic:?}")),
         }
     }
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("it is not understood: {error}"))
+    serde_json::from_slice(body).map_err(|error| format!("the request cannot be decoded: {error}"))
 }
 
 /// Decodes a message that can contain a configuration. A long one is decoded on another thread, so that heartbeats and lease
 /// renewals do not wait for it.
 async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, String> {
-    let parse = |body: &[u8]| from_json(body).map_err(|error| format!("it is not understood: {error}"));
+    let parse = |body: &[u8]| from_json(body).map_err(|error| format!("the request cannot be decoded: {error}"));
     if body.len() <= URGENT_MAX {
         return parse(body);
     }

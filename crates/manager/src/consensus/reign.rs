@@ -75,7 +75,7 @@ impl Inner {
                 });
                 let new = Leadership { leader, term, reign };
                 if new.leader != known.leader || new.reign != known.reign {
-                    let leader = new.leader.as_deref().unwrap_or("nobody");
+                    let leader = new.leader.as_deref().unwrap_or("none");
                     tracing::info!(term, "leader: {leader}");
                 }
                 let is_new = *known != new;

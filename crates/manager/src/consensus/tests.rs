@@ -290,7 +290,7 @@ fn a_member_with_a_restored_store_is_turned_away_until_it_joins_anew() {
     nodes[2].start();
     for node in &nodes[..2] {
         node.wait("turns the old store away", |consensus| {
-            consensus.turned_away().get("c").is_some_and(|away| away.why.contains("does not remember its start"))
+            consensus.turned_away().get("c").is_some_and(|away| away.why.contains("lacks its incarnation"))
         });
     }
     nodes[2].wait("hears that its store is over", |consensus| *consensus.is_superseded().borrow());
@@ -371,7 +371,7 @@ fn another_cluster_and_an_uninvited_node_are_turned_away() {
     join(&own, newcomer).unwrap();
     let again = Node::new("c", MemberKind::Node);
     let error = block_on(joining::join(again.folder.path(), &own, &again.newcomer())).unwrap_err();
-    assert!(error.to_string().contains("was used"), "{error}");
+    assert!(error.to_string().contains("already used"), "{error}");
 }
 
 #[test]
@@ -679,7 +679,7 @@ fn impossible_times_are_refused_by_name() {
     node.timing.heartbeat = node.timing.election.0;
     let settings = Settings { folder: node.folder.path().into(), listen: Vec::new(), timing: node.timing };
     let error = block_on(Consensus::start(settings)).unwrap_err().to_string();
-    assert!(error.contains("a heartbeat every 150ms, elections after 150ms to 300ms"), "{error}");
+    assert!(error.contains("the heartbeat 150ms and the election timeouts 150ms and 300ms"), "{error}");
 }
 
 /// Gives a member so many votes, and waits until all know.

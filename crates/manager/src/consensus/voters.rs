@@ -48,14 +48,14 @@ impl Inner {
                     let _ = self.propose_here(Entry::Dismiss { node }).await;
                 }
                 Some(Step::Change(change)) => {
-                    tracing::info!("the voters change: {change:?}");
+                    tracing::info!("changing the voters: {change:?}");
                     // Who has only lost its vote goes on hearing the log; a leader that ends goes on leading, and sees its plan through.
                     let stays = self.stays_member(&change);
                     match timeout(CHANGE_MAX, self.raft.change_membership(change, stays)).await {
                         // A leader that is out steps down at its next tick.
                         Ok(Ok(_)) => self.beat(),
-                        Ok(Err(error)) => tracing::warn!("the voters have not changed: {error}"),
-                        Err(_) => tracing::warn!("the voters have not changed within {CHANGE_MAX:?}"),
+                        Ok(Err(error)) => tracing::warn!("cannot change the voters: {error}"),
+                        Err(_) => tracing::warn!("the voter change did not complete within {CHANGE_MAX:?}"),
                     }
                 }
             }

@@ -35,13 +35,13 @@ const INTRODUCTION: Duration = Duration::from_secs(20);
 #[derive(Debug, Error)]
 pub enum AgentError {
     /// The name could lead anywhere.
-    #[error("{0:?} is no name of a fence agent: they begin with fence_ and have letters, digits, - and _")]
+    #[error("invalid fence agent name {0:?}: it must start with fence_ and contain only letters, digits, - and _")]
     Name(String),
     /// It is in none of the folders.
     #[error("{0} is not installed on this node")]
     Missing(String),
     /// It does not say what it can do.
-    #[error("{agent} does not say what it can do: {answer}")]
+    #[error("{agent} did not return its meta-data: {answer}")]
     Silent {
         /// Which agent.
         agent: String,
@@ -49,7 +49,7 @@ pub enum AgentError {
         answer: Answer,
     },
     /// What it says makes no sense.
-    #[error("{agent} does not say what it can do: {source}")]
+    #[error("{agent} returned invalid meta-data: {source}")]
     Metadata {
         /// Which agent.
         agent: String,
@@ -172,7 +172,7 @@ async fn talk(path: PathBuf, input: Vec<u8>, limit: Duration) -> Answer {
         Err(error) => Answer::Failed(format!("it cannot be started: {error}")),
         Ok(answer) => match answer.ending {
             Ending::Exited(code) => Answer::Ended { code, output: text(answer.output), errors: text(answer.errors) },
-            Ending::Signalled(signal) => Answer::Failed(format!("it was ended by signal {signal}")),
+            Ending::Signalled(signal) => Answer::Failed(format!("it was killed by signal {signal}")),
             Ending::TimedOut => Answer::TimedOut,
         },
     }

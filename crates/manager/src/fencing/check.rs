@@ -52,10 +52,10 @@ pub(super) async fn check(
         }
         let answer = ask(agents, device, (Verb::Monitor, PATIENCE), None, None).await;
         if !answer.is_success() {
-            tell(false, format!("it does not answer: {answer}"));
+            tell(false, format!("the device does not respond: {answer}"));
             continue;
         }
-        tell(true, "it answers".into());
+        tell(true, "the device responds".into());
         let listing = match device.offers(Verb::List) {
             true => match ask(agents, device, (Verb::List, PATIENCE), None, None).await {
                 Answer::Ended { code: 0, output, .. } => Some(Listing::read(&output)),
@@ -73,7 +73,7 @@ pub(super) async fn check(
                 continue;
             }
             if !device.offers(Verb::Status) {
-                tell(true, format!("it cannot be asked whether {node} is on"));
+                tell(true, format!("the device cannot report whether {node} is on"));
                 known.entry(&device.name).or_default().insert(node);
                 continue;
             }
@@ -86,7 +86,7 @@ pub(super) async fn check(
                 }
                 // A device that asks for everybody's status need not know everybody.
                 None if device.host_check() == HostCheck::Status => {}
-                None => tell(false, format!("it does not know {node}: {answer}")),
+                None => tell(false, format!("the device does not recognize {node}: {answer}")),
             }
         }
     }
@@ -108,7 +108,7 @@ pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration
     let timeout = device.timeout(Verb::Monitor, limit).min(limit);
     device.manners.entry(Verb::Monitor).or_default().timeout = Some(timeout);
     let answer = ask(agents, &device, (Verb::Monitor, PATIENCE), None, None).await;
-    if answer.is_success() { Ok(()) } else { Err(format!("it does not answer: {answer}")) }
+    if answer.is_success() { Ok(()) } else { Err(format!("the device does not respond: {answer}")) }
 }
 
 /// Whether there is a way to fence the node in which every device has answered about it.
@@ -126,9 +126,9 @@ fn judge_node(
         (0, _) => "no device can fence it".into(),
         (all, 0) => format!("it cannot be fenced now: none of its {all} levels works"),
         (all, some) if some < all => format!("{some} of its {all} levels work"),
-        _ if !ends => {
-            "it can be fenced, but its run does not end for certain: a pair does not fail over by itself".into()
-        }
+        _ if !ends => "it can be fenced, but not powered off for certain, so a two-node cluster will not fail over \
+             automatically"
+            .into(),
         _ => "it can be fenced".into(),
     };
     Finding { subject: node.to_owned(), is_good: good.len() == ways.len() && !ways.is_empty(), words }
@@ -161,7 +161,7 @@ fn secrets(device: &Device) -> Vec<String> {
         match std::fs::metadata(path) {
             Err(error) => faults.push(format!("{name}: {path}: {error}")),
             Ok(status) if status.permissions().mode() & 0o004 != 0 => {
-                faults.push(format!("{name}: {path} can be read by everybody; chmod 600 {path}"));
+                faults.push(format!("{name}: {path} is readable by all users; chmod 600 {path}"));
             }
             Ok(_) => {}
         }
@@ -169,7 +169,9 @@ fn secrets(device: &Device) -> Vec<String> {
     let disk = device.parameters.0.get("disk").filter(|_| device.agent == POISON_PILL);
     if let Some(disk) = disk.and_then(|disk| Disk::open(Path::new(disk)).ok()).filter(|disk| !disk.is_direct()) {
         let names = disk.names().join(" ");
-        faults.push(format!("what {names} write there may stay in their memory: the file system has no O_DIRECT"));
+        faults.push(format!(
+            "writes by {names} may stay in the page cache, because the file system does not support O_DIRECT"
+        ));
     }
     faults
 }

@@ -80,9 +80,9 @@ fn keep(mut watchdog: Watchdog, orders: &Receiver<Order>, mut until: Instant) ->
         }
         next = now + interval;
         if now >= until {
-            tracing::error!("the watchdog is not fed: this node has no right to live");
+            tracing::error!("this node has lost its lease and stops feeding the watchdog");
         } else if let Err(error) = watchdog.feed() {
-            tracing::error!(%error, "the watchdog does not eat");
+            tracing::error!(%error, "cannot feed the watchdog");
         }
     }
 }

@@ -57,7 +57,7 @@ pub enum PillError {
         source: SlotError,
     },
     /// Something else is on it.
-    #[error("{path}: there are other data on it; they are lost if it is prepared", path = path.display())]
+    #[error("{path}: it contains other data, which preparing it would destroy", path = path.display())]
     InUse {
         /// Which disk.
         path: PathBuf,
@@ -73,7 +73,7 @@ pub enum PillError {
         needed: u64,
     },
     /// The node has no place there.
-    #[error("{path}: {node} has no place on it, only {names}", path = path.display())]
+    #[error("{path}: it has no slot for {node}, only for {names}", path = path.display())]
     Stranger {
         /// Which disk.
         path: PathBuf,
@@ -83,13 +83,13 @@ pub enum PillError {
         names: String,
     },
     /// What is read there may be old.
-    #[error("{path}: its file system has no direct I/O, so what another machine writes may not be seen", path = path.display())]
+    #[error("{path}: its file system does not support direct I/O, so writes by other machines may not be visible", path = path.display())]
     Cached {
         /// Which disk.
         path: PathBuf,
     },
     /// A number could not be drawn, or a thread not begun.
-    #[error("the system has nothing left: {0}")]
+    #[error("cannot get random bytes or start a thread: {0}")]
     System(#[from] std::io::Error),
 }
 
@@ -253,13 +253,13 @@ fn act(own: &str, call: &Call) -> Result<(i32, String), PillError> {
         Verb::Status => disk.status(target),
         Verb::Off => disk.shoot(own, target, Ending::Off, call.timeout),
         Verb::Reboot => disk.shoot(own, target, Ending::Reboot, call.timeout),
-        Verb::On => Ok((1, "a node that is off reads no disk".into())),
+        Verb::On => Ok((1, "a shared disk cannot power a node on".into())),
     }
 }
 
 impl Disk {
     fn status(&self, node: &str) -> Result<(i32, String), PillError> {
-        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never listened to this disk"))) };
+        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never polled this disk"))) };
         let begun = clock::now();
         while clock::now().since(begun) < PAUSE_MAX {
             clock::pause(LOOK);
@@ -271,7 +271,7 @@ impl Disk {
     }
 
     fn shoot(&self, own: &str, node: &str, ending: Ending, limit: Duration) -> Result<(i32, String), PillError> {
-        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never listened to this disk"))) };
+        let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never polled this disk"))) };
         // Zero is what a node writes that has taken none.
         let number = random::random_u64()?.max(1);
         let begun = clock::now();
@@ -316,23 +316,26 @@ impl Watch {
     fn verdict(&self, now: Instant) -> Option<&'static str> {
         let silence = now.since(self.heard.max(self.written));
         if self.last.incarnation != self.first.incarnation {
-            return Some("it has started again");
+            return Some("the node has restarted");
         }
         if self.last.taken == self.number && silence >= SILENCE {
-            return Some("it has taken the pill");
+            return Some("the node acknowledged the fencing request");
         }
         let watchdog = Duration::from_millis(self.last.watchdog_ms.into());
         let patience = Duration::from_millis(self.last.patience_ms.into());
         let is_reset = !watchdog.is_zero() && silence >= (watchdog + patience) * 5 / 4;
-        is_reset.then_some("it is silent, and its watchdog has reset it")
+        is_reset.then_some("the node stopped updating its slot, and its watchdog has reset it")
     }
 
     fn excuse(&self, now: Instant) -> &'static str {
         match now.since(self.heard) < PAUSE_MAX {
-            true => "it goes on, and does not take the pill",
-            false if self.last.watchdog_ms == 0 => "it is silent, and has no watchdog: nobody knows whether it goes on",
+            true => "the node is still running and ignores the fencing request",
+            false if self.last.watchdog_ms == 0 => {
+                "the node stopped updating its slot but has no watchdog, so it may still be running"
+            }
             false => {
-                "it is silent, and there was no time to wait for its watchdog; pcmk_off_timeout and pcmk_reboot_timeout give more"
+                "the node stopped updating its slot, but the timeout is shorter than its watchdog's; raise \
+                 pcmk_off_timeout and pcmk_reboot_timeout"
             }
         }
     }
@@ -378,7 +381,7 @@ mod tests {
         assert_eq!(prepare(&path, &names(&["n3", "n2"]), false).unwrap().names, ["n1", "n2", "n3"]);
         let disk = Disk::open(&path).unwrap();
         assert_eq!((disk.life("n2").unwrap(), disk.life("n3").unwrap()), (Some(life(1, 5, 0, 0)), None));
-        assert!(disk.life("n9").unwrap_err().to_string().contains("n9 has no place on it, only n1 n2 n3"));
+        assert!(disk.life("n9").unwrap_err().to_string().contains("no slot for n9, only for n1 n2 n3"));
         let other = folder.path().join("other");
         std::fs::write(&other, vec![7; 1 << 20]).unwrap();
         assert!(matches!(prepare(&other, &names(&["n1"]), false), Err(PillError::InUse { .. })));

@@ -57,7 +57,7 @@ async fn enter(agents: &Agents, mut device: Device, may_be_fenced: bool, limit: 
     }
     if !device.offers(Verb::Status) {
         return if may_be_fenced {
-            Err(failed("it cannot be asked whether this node is still in; reboot".into()))
+            Err(failed("the device cannot report whether this node is still unfenced; reboot this node".into()))
         } else {
             Ok(())
         };
@@ -66,7 +66,7 @@ async fn enter(agents: &Agents, mut device: Device, may_be_fenced: bool, limit: 
     match answer.power() {
         Some(Power::On) => Ok(()),
         Some(Power::Off) if may_be_fenced => Err(ShutOut::Fenced),
-        Some(Power::Off) => Err(failed("it has let this node in, and says that it is out".into())),
+        Some(Power::Off) => Err(failed("the device unfenced this node, but reports it as fenced".into())),
         None => Err(failed(format!("status: {answer}"))),
     }
 }

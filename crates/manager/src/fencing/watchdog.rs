@@ -31,17 +31,17 @@ pub(crate) const STARVE: &str = "#starve";
 /// Answers like an agent would.
 pub(super) async fn run(cluster: Option<&Consensus>, call: &Call) -> Answer {
     let done = match (timeout_of(&call.input), call.verb, cluster.zip(call.target.as_deref())) {
-        (None, ..) => Err("timeout must be the time-out of the watchdogs".to_owned()),
+        (None, ..) => Err("timeout must be set to the timeout of the watchdogs".to_owned()),
         (_, Verb::Monitor, _) => Ok(()),
         (.., Some((cluster, node)))
             if guards_whole_node(&call.input) && cluster.latest().attribute(node, WHOLE).is_none() =>
         {
-            Err(format!("{node} has not said that its watchdog guards all of it"))
+            Err(format!("{node} has not confirmed that its watchdog resets the whole node"))
         }
         (Some(least), Verb::Off | Verb::Reboot, Some((cluster, node))) => {
             starve(cluster, node, least, call.timeout).await
         }
-        _ => Err("a watchdog does not answer".to_owned()),
+        _ => Err("a watchdog cannot be queried".to_owned()),
     };
     Answer::Ended { code: done.is_err().into(), output: String::new(), errors: done.err().unwrap_or_default() }
 }
@@ -49,11 +49,11 @@ pub(super) async fn run(cluster: Option<&Consensus>, call: &Call) -> Answer {
 async fn starve(cluster: &Consensus, node: &str, least: Duration, limit: Duration) -> Result<(), String> {
     let announced = cluster.latest().attribute(node, TIMEOUT).and_then(|text| text.parse::<u32>().ok());
     let announced = announced
-        .ok_or_else(|| format!("{node} has not opened a watchdog: is it in pcmk_host_list, and has it one?"))?;
+        .ok_or_else(|| format!("{node} has not opened a watchdog; check that it has one and is in pcmk_host_list"))?;
     let wait = watchdog_wait(least.max(Duration::from_millis(announced.into())));
     if wait > limit {
         return Err(format!(
-            "it needs {wait:?}, and has {limit:?}; pcmk_off_timeout and pcmk_reboot_timeout give more"
+            "fencing needs {wait:?}, but the timeout is {limit:?}; raise pcmk_off_timeout and pcmk_reboot_timeout"
         ));
     }
     let order =
@@ -63,7 +63,7 @@ async fn starve(cluster: &Consensus, node: &str, least: Duration, limit: Duratio
     tokio::time::sleep(wait).await;
     let is_there = cluster.members().get(node).is_some_and(|member| is_heard(clock::now(), member));
     if is_there || cluster.latest().attribute(node, STARVE).is_none() {
-        return Err(format!("{node} is still there after {wait:?}, or has been since"));
+        return Err(format!("{node} was still alive after {wait:?}"));
     }
     Ok(())
 }

@@ -120,7 +120,7 @@ impl Reader {
                     clock::pause(SILENCE - INTERVAL);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the poison-pill slot cannot be reached");
+                    tracing::warn!(%error, "cannot access this node's slot on the shared disk");
                     clock::pause(INTERVAL);
                 }
             }
@@ -135,7 +135,7 @@ impl Reader {
         self.life.beat += 1;
         self.life.taken = order.as_ref().map_or(0, |order| order.number);
         self.disk.put_life(&self.node, &self.life)?;
-        Ok(order.map(|order| News::Order(order.ending, format!("{} has ordered it on the shared disk", order.by))))
+        Ok(order.map(|order| News::Order(order.ending, format!("{} requested it through the shared disk", order.by))))
     }
 }
 
@@ -152,7 +152,7 @@ fn judge(news: &Receiver<News>, mut end: impl FnMut(Ending, &str)) {
         }
         let now = clock::now();
         if now.since(reached) > PATIENCE && now > lease {
-            end(Ending::Reboot, "it has neither a lease nor its slot on the shared disk");
+            end(Ending::Reboot, "it has no lease and cannot access its slot on the shared disk");
         }
     }
 }
@@ -197,7 +197,7 @@ mod tests {
         let order = disk.clone();
         let killer = thread::spawn(move || ask(&order, Verb::Reboot));
         let (ending, why) = ends.recv_timeout(Duration::from_secs(30)).unwrap();
-        assert_eq!((ending, why.as_str()), (Ending::Reboot, "n1 has ordered it on the shared disk"));
+        assert_eq!((ending, why.as_str()), (Ending::Reboot, "n1 requested it through the shared disk"));
         // It starts again, and is left alone.
         std::mem::forget(watcher);
         let (_watcher, ends) = start(2);

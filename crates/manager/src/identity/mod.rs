@@ -47,21 +47,19 @@ pub enum IdentityError {
         what: &'static str,
     },
     /// Another member has sent something that is no certificate.
-    #[error("there is no certificate where one is expected")]
+    #[error("a certificate is missing")]
     Text,
     /// A name that no certificate can have.
-    #[error(
-        "{0:?} cannot be the name of a node: letters, digits, `-`, `_` and `.`, as in a domain name, and no mere number"
-    )]
+    #[error("invalid node name {0:?}: use letters, digits, `-`, `_` and `.` as in a domain name, and not only digits")]
     Name(String),
     /// Somebody has sent something that is no request for a certificate.
-    #[error("the request for a certificate cannot be followed: {0}")]
+    #[error("cannot sign the certificate request: {0}")]
     Request(rcgen::Error),
     /// The libraries do not agree with what was made here.
     #[error("the certificates cannot be used: {0}")]
     Tls(#[from] rustls::Error),
     /// Only who has the authority's key can sign.
-    #[error("this member has not the authority's key: ask a full member")]
+    #[error("this member does not have the certificate authority's key; use a full member")]
     NoAuthority,
 }
 

@@ -25,9 +25,7 @@ const ATTEMPTS_MAX: usize = 8;
 #[derive(Debug, Error)]
 pub enum AdmissionError {
     /// Nobody has invited it, or too long ago.
-    #[error(
-        "the token is unknown, was used, or is too old: tokens last only a short time, and until the daemon that made them restarts"
-    )]
+    #[error("the token is unknown, already used or expired; create a new one with `shimai cluster token`")]
     Uninvited,
     /// The token is for somebody else.
     #[error("the token is for {expected}, not for {found}")]
@@ -38,16 +36,16 @@ pub enum AdmissionError {
         found: String,
     },
     /// It would push somebody out.
-    #[error("{0} is a member already: a token that replaces it has to be made for this name")]
+    #[error("{0} is already a member; to replace it, create a token for that name")]
     Taken(String),
     /// The member that comes back knows better than this one.
-    #[error("this member is behind: the voters go on in history {0}")]
+    #[error("this member is out of date: the cluster is in membership epoch {0}")]
     Behind(u64),
     /// A copy of a machine would push its original out.
-    #[error("{0} is there with a store that counts, so this is a copy of it")]
+    #[error("{0} is already an active member; is this machine a clone of it?")]
     Alive(String),
     /// Too many tokens are open.
-    #[error("there are {INVITATIONS_MAX} open tokens: use them, or wait until they have ended")]
+    #[error("there are {INVITATIONS_MAX} unused tokens; use them, or wait until they expire")]
     TooMany,
     /// No certificate can be made here.
     #[error(transparent)]
@@ -59,7 +57,7 @@ pub enum AdmissionError {
     #[error(transparent)]
     Refusal(#[from] Refusal),
     /// The kernel gives no secret.
-    #[error("there is no random number: {0}")]
+    #[error("cannot get random bytes: {0}")]
     Random(#[from] std::io::Error),
 }
 

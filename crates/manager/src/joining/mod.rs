@@ -62,13 +62,13 @@ pub struct Newcomer {
 #[derive(Debug, Error)]
 pub enum JoinError {
     /// It is in a cluster.
-    #[error("{path} is there: this node belongs to a cluster already")]
+    #[error("{path} exists: this node already belongs to a cluster")]
     Member {
         /// What shows it.
         path: String,
     },
     /// Others have to reach it.
-    #[error("{0} has no address that others can call")]
+    #[error("{0} has no address that other members can reach")]
     NoAddress(String),
     /// Something about certificates.
     #[error(transparent)]
@@ -77,10 +77,10 @@ pub enum JoinError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// Nobody could be asked.
-    #[error("no member has answered: {0}")]
+    #[error("no member replied: {0}")]
     Unreachable(String),
     /// A member has said no.
-    #[error("the cluster does not take this node: {0}")]
+    #[error("the cluster refused this node: {0}")]
     Refused(String),
 }
 
@@ -133,7 +133,7 @@ pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), Joi
     let member = authority.sign(&founder.node, &request)?;
     Identity::write(folder, &member, authority.certificate(), Some(&authority.key()))?;
     let identity = Identity::read(folder)?;
-    let random = random_u64().map_err(StoreError::at(folder, "find a random number for"))?;
+    let random = random_u64().map_err(StoreError::at(folder, "get random bytes for"))?;
     let charter = Charter { number: 1, random };
     let number = 1;
     let itself = Member {

@@ -48,10 +48,10 @@ impl Token {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
     /// It is something else.
-    #[error("this is no token: one begins with {PREFIX}")]
+    #[error("invalid token: a token starts with {PREFIX}")]
     Foreign,
     /// Something is missing, or changed.
-    #[error("the token is not whole: copy all of the line")]
+    #[error("the token is incomplete; copy the whole line")]
     Incomplete,
 }
 

@@ -72,9 +72,11 @@ impl Member {
     pub(super) fn on_admission(&mut self, attempt: Attempt) {
         let is_news = self.admission.last.as_ref().is_none_or(|last| last.result != attempt.result);
         match &attempt.result {
-            Err(ShutOut::Fenced) => self.end_itself("it was fenced, and is let in again only after a reboot"),
-            Err(ShutOut::Failed(why)) if is_news => tracing::warn!("this node is not let in, and runs nothing: {why}"),
-            Ok(()) if !attempt.devices.is_empty() => tracing::info!("this node is let in by its fencing devices"),
+            Err(ShutOut::Fenced) => self.end_itself("it was fenced, and is unfenced only after a reboot"),
+            Err(ShutOut::Failed(why)) if is_news => {
+                tracing::warn!("this node is not unfenced, so it runs no services: {why}")
+            }
+            Ok(()) if !attempt.devices.is_empty() => tracing::info!("this node was unfenced by its fencing devices"),
             _ => {}
         }
         if attempt.result.is_ok() {
@@ -87,6 +89,6 @@ impl Member {
 fn in_words(shut_out: &ShutOut) -> String {
     match shut_out {
         ShutOut::Failed(why) => why.clone(),
-        ShutOut::Fenced => "it was fenced, and has to reboot".into(),
+        ShutOut::Fenced => "it was fenced and must reboot".into(),
     }
 }

@@ -34,8 +34,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Why an operator's word is not followed.
-const OVERTAKEN: &str = "the quorum disk says that the other node went on alone, so it has writes that are missing here: bring it back, or \
-                         give them up by `shimai cluster promote RESOURCE --alone NODE`";
+const OVERTAKEN: &str = "the quorum disk shows that the other node continued alone, so it has writes that this node lacks; bring it \
+     back, or discard them with `shimai cluster promote RESOURCE --alone NODE`";
 
 /// What is known about the other one.
 pub(super) struct Duel {
@@ -172,9 +172,11 @@ impl Member {
 
     fn disk_trouble(&self, now: Instant) -> Option<String> {
         let (disk, other) = self.quorum_disk().zip(self.duel.other.as_ref())?;
-        let unknown = || format!("{} does not answer, or {other} has not written there", disk.0);
+        let unknown = || format!("{} does not respond, or {other} has not written to it", disk.0);
         match self.duel.pair.vote(now, self.consensus.charter()) {
-            Vote::Free => self.duel.ready.is_none().then(|| format!("it has not met {other} since its start")),
+            Vote::Free => {
+                self.duel.ready.is_none().then(|| format!("it has not connected to {other} since it started"))
+            }
             Vote::Taken => Some(format!("{other} has claimed it")),
             Vote::Unknown => Some(self.duel.disk_error.clone().unwrap_or_else(unknown)),
         }
@@ -227,7 +229,7 @@ impl Member {
     pub(super) fn on_switches(&mut self, is_possible: bool) {
         if std::mem::replace(&mut self.duel.is_possible, is_possible) != is_possible {
             let what = if is_possible { "can" } else { "cannot" };
-            tracing::info!("two nodes vote, and each {what} have the other's power cut");
+            tracing::info!("the cluster has two votes, and each node {what} fence the other");
         }
     }
 
@@ -258,10 +260,7 @@ impl Member {
                     }
                 }
                 PairAction::Fence { request, victim } => {
-                    tracing::warn!(
-                        "{} is not heard any more: its power is cut before this node goes on alone",
-                        victim.node
-                    );
+                    tracing::warn!("{} is unreachable; fencing it before this node continues alone", victim.node);
                     let how = effective::configuration(&self.state).options.fencing_action;
                     self.shoot(&victim.node, Some(victim.incarnation), &how, Duration::ZERO, true);
                     self.duel.victim = Some((request, victim));
@@ -315,7 +314,7 @@ impl Member {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
             while let Err(error) = consensus.go_alone(charter, dead.clone(), since).await {
-                tracing::error!("this node cannot go on alone yet: {error}");
+                tracing::error!("this node cannot continue alone yet: {error}");
                 if tokio::time::timeout(AGAIN, events.closed()).await.is_ok() {
                     return;
                 }
@@ -325,7 +324,7 @@ impl Member {
     }
 
     pub(super) fn on_alone(&mut self) {
-        tracing::warn!("this node is the only voter from now on, in history {}", self.consensus.charter().number);
+        tracing::warn!("this node is now the only voter, in membership epoch {}", self.consensus.charter().number);
         (self.duel.heard, self.duel.is_told) = (None, false);
         (self.duel.other, self.duel.means, self.duel.is_replacing_peer) = (None, None, false);
         self.tell_pair(PairEvent::Rewritten);

@@ -101,10 +101,10 @@ impl Member {
             }
             Report::Failed(failure) if failure.is_final => {
                 self.give_up(&failure.node, "every device has failed".to_owned());
-                let why = failure.tries.last().map_or("no device can do it".to_owned(), ToString::to_string);
+                let why = failure.tries.last().map_or("no device can fence it".to_owned(), ToString::to_string);
                 self.tell_of_fencing(failure.node, Stage::Failed(why));
             }
-            Report::Void { node, .. } => self.give_up(&node, "there is no need any more".to_owned()),
+            Report::Void { node, .. } => self.give_up(&node, "fencing is no longer needed".to_owned()),
             Report::Refused { node, refusal } => self.give_up(&node, format!("{refusal:?}")),
             Report::Failed(_) | Report::Lied { .. } => {}
         }

@@ -93,10 +93,10 @@ impl Member {
         }
         match opened.and_then(|dog| Keeper::start(dog, clock::now()).map_err(|error| error.to_string())) {
             Ok(keeper) => {
-                tracing::info!("{} ends this node {:?} after it has lost its lease", path.display(), keeper.timeout());
+                tracing::info!("{} resets this node {:?} after it loses its lease", path.display(), keeper.timeout());
                 self.guard.keeper = Some(keeper);
             }
-            Err(error) => tracing::error!("others count on this node's watchdog, and there is none: {error}"),
+            Err(error) => tracing::error!("other nodes rely on this node's watchdog, but it cannot be opened: {error}"),
         }
     }
 
@@ -118,7 +118,7 @@ impl Member {
             // The configuration has changed meanwhile.
             Ok(_) => {}
             Err(error) => {
-                tracing::error!("this node cannot be told on a shared disk to end: {error}");
+                tracing::error!("this node cannot be fenced through the shared disk: {error}");
                 self.guard.slots.remove(&disk);
             }
         }
@@ -152,24 +152,26 @@ impl Member {
         self.guard.slots.clear();
         self.guard.is_over = true;
         if self.guard.is_whole && self.guard.keeper.is_some() && self.state.attribute(&self.node, TIMEOUT).is_some() {
-            return tracing::error!("others still count on the watchdog: it goes on, and ends this machine soon");
+            return tracing::error!(
+                "other nodes still rely on the watchdog, so it stays armed and will reset this machine"
+            );
         }
         if let Some(Err(error)) = self.guard.keeper.take().map(Keeper::stop) {
-            tracing::error!("the watchdog goes on, and ends this machine soon: {error}");
+            tracing::error!("cannot disarm the watchdog, so it will reset this machine: {error}");
         }
     }
 }
 
 /// Ends the machine, or what stands for it.
 fn end(program: Option<&Path>, ending: Ending, why: &str) {
-    tracing::error!("this node ends itself: {why}");
+    tracing::error!("this node is fencing itself: {why}");
     let is_reboot = ending == Ending::Reboot;
     let error = match program {
         Some(program) => match Command::new(program).arg(if is_reboot { "reboot" } else { "off" }).status() {
-            Ok(status) => format!("{} has ended with {status}, and this node is still there", program.display()),
+            Ok(status) => format!("{} exited with {status}, but this node is still running", program.display()),
             Err(error) => format!("{}: {error}", program.display()),
         },
         None => end_machine(is_reboot).to_string(),
     };
-    tracing::error!("it cannot: {error}");
+    tracing::error!("self-fencing failed: {error}");
 }

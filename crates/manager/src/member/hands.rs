@@ -26,7 +26,7 @@ impl Member {
     pub(super) fn touch(&self) {
         let path = self.host.run.join(TOUCHED);
         if let Err(error) = std::fs::create_dir_all(&self.host.run).and_then(|()| std::fs::write(&path, "")) {
-            tracing::error!("the next daemon will not know that services run here: {}: {error}", path.display());
+            tracing::error!("cannot record for the next daemon that services are running: {}: {error}", path.display());
         }
     }
 
@@ -51,9 +51,9 @@ impl Member {
         }
         let host = Arc::clone(&self.host);
         tokio::spawn(async move {
-            tracing::error!("{} has not stopped within {SELF_STOP:?}, and is killed", call.service);
+            tracing::error!("{} did not stop within {SELF_STOP:?} and is being killed", call.service);
             if let Err(why) = host.kill(&call).await {
-                tracing::error!("{} may run twice: {why}", call.service);
+                tracing::error!("{} may be running on two nodes: {why}", call.service);
             }
         });
     }
@@ -71,7 +71,7 @@ impl Member {
     /// An operation of the agent for addresses. They are lent as long as this node hears a majority, and is heard.
     pub(super) fn run_address(&mut self, number: i64, call: Call) {
         let Some(addresses) = self.addresses.clone() else {
-            let why = "this node's kernel does not let addresses be changed";
+            let why = "this node is not permitted to change IP addresses";
             return self.end_call(number, Answer::because(code::NO_PERMISSION, why));
         };
         let parameters = match Parameters::parse(&call.parameters) {

@@ -35,7 +35,7 @@ pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(body).map_err(|error| format!("this cannot be understood: {error}"))
+    serde_json::from_slice(body).map_err(|error| format!("cannot decode the message: {error}"))
 }
 
 #[cfg(test)]

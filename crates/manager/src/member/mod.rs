@@ -190,7 +190,9 @@ impl Member {
             fencing,
             fenced: BTreeMap::new(),
             watched: BTreeSet::new(),
-            addresses: Addresses::begin().map_err(|error| tracing::warn!("no addresses can be held: {error}")).ok(),
+            addresses: Addresses::begin()
+                .map_err(|error| tracing::warn!("virtual IP addresses are unavailable: {error}"))
+                .ok(),
             held: BTreeMap::new(),
             lapses: 0,
             revision: None,
@@ -311,7 +313,7 @@ impl Member {
         match entry {
             // A plan that has heard the report waits for nothing any more.
             Entry::Report(Report::Fenced { node, .. }) => {
-                self.give_up(node, "it has started again meanwhile".to_owned())
+                self.give_up(node, "the node has restarted in the meantime".to_owned())
             }
             _ if !is_news => {}
             Entry::Report(Report::Joined { .. }) => self.on_healed(),
@@ -323,7 +325,9 @@ impl Member {
 
     fn on_call(&mut self, call: Call) {
         match call.kind.as_str() {
-            message::RENEW | message::FORCE if !self.controller.is_leading() => call.refuse("this node does not lead"),
+            message::RENEW | message::FORCE if !self.controller.is_leading() => {
+                call.refuse("this node is not the leader")
+            }
             message::RENEW => self.on_renewal(call),
             message::FORCE => self.pass_on(call, controller::Event::Force),
             message::DEMAND => self.on_demand(call),
@@ -334,7 +338,7 @@ impl Member {
             message::ROLLOUT => drop(self.rollouts.send(call)),
             message::WORK => call.answer(message::encode(&self.controller.work())),
             kind => {
-                let why = format!("{kind:?} is nothing that this version knows");
+                let why = format!("this version does not support the request {kind:?}");
                 call.refuse(why);
             }
         }

@@ -81,7 +81,7 @@ impl Member {
                 Ok(Ok(())) => tracing::info!(resource, "granted"),
                 Ok(Err(refusal)) => tracing::info!(resource, "not granted: {refusal}"),
                 // It may still be followed; but this reign is over, or about to be.
-                Err(error) => tracing::warn!(resource, "it is not known whether a grant was written: {error}"),
+                Err(error) => tracing::warn!(resource, "outcome unknown, the grant may still be committed: {error}"),
             }
             outcome.is_ok().then_some(controller::Event::Decided(resource))
         });
@@ -139,7 +139,7 @@ impl Member {
                 match consensus.call(&node, message::DEMAND, body.clone(), message::PROMPT).await {
                     Ok(_) => return,
                     Err(CallError::Unreachable { .. }) if tries < DEMAND_TRIES => tokio::time::sleep(LOOK).await,
-                    Err(error) => return tracing::warn!("{node} has not heard what it is to do: {error}"),
+                    Err(error) => return tracing::warn!("cannot send an operation to {node}: {error}"),
                 }
             }
         });
@@ -174,14 +174,14 @@ impl Member {
         let _ = self.errands.send(Errand { resource, order, done });
         let Some(ticket) = ticket else { return };
         self.come_back_with(async move {
-            let result = outcome.await.unwrap_or_else(|_| Err("nobody runs replicated volumes here".into()));
+            let result = outcome.await.unwrap_or_else(|_| Err("this daemon runs no replicated volumes".into()));
             Some(controller::Event::Done { ticket, result })
         });
     }
 
     pub(super) fn force(&self, resource: &str, answer: oneshot::Sender<Result<(), String>>) {
         let Some((leader, force)) = self.leader().zip(self.controller.force(resource)) else {
-            return drop(answer.send(Err("there is no leader, or no good disk here".into())));
+            return drop(answer.send(Err("there is no leader, or this node has no usable disk".into())));
         };
         let consensus = self.consensus.clone();
         tokio::spawn(async move {

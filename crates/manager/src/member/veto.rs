@@ -74,7 +74,7 @@ impl Member {
     pub(super) fn on_looked(&mut self, begun: Instant, why: Option<String>) {
         match &why {
             same if *same == self.veto.why => {}
-            Some(why) => tracing::warn!("this node fences nobody and takes no volume over: {why}"),
+            Some(why) => tracing::warn!("this node will not fence or take over a volume: {why}"),
             None => tracing::info!("this node may fence and take over again"),
         }
         (self.veto.is_looking, self.veto.looked, self.veto.why) = (false, Some(begun), why);

@@ -32,10 +32,13 @@ impl Binding {
     /// Explains why `found` is not the file that this binding was made for.
     pub(super) fn difference(&self, found: &Self) -> Option<String> {
         if self.machine != found.machine {
-            return Some(format!("it was written on the machine {}, and this is {}", self.machine, found.machine));
+            return Some(format!(
+                "it was written on the machine {}, but this machine is {}",
+                self.machine, found.machine
+            ));
         }
         let is_another = self.inode != found.inode || self.born.zip(found.born).is_some_and(|(old, new)| old != new);
-        is_another.then(|| "it is not the file that was written, but a copy".to_owned())
+        is_another.then(|| "it is a copy of the original file".to_owned())
     }
 }
 

@@ -182,10 +182,13 @@ impl Journal {
         let damaged = |what: String| StoreError::Damaged { path: path.display().to_string(), what };
         let records = record::decode(&bytes).map_err(|damage| damaged(damage.to_string()))?;
         let (head, changes) = records.payloads.split_first().ok_or_else(|| damaged("it is empty".into()))?;
-        let unreadable = |error: serde_json::Error| damaged(format!("it has something unknown: {error}"));
+        let unreadable = |error: serde_json::Error| damaged(format!("it contains an unknown record: {error}"));
         let mut log = Log::new(serde_json::from_slice(head).map_err(unreadable)?);
         if log.head.version != VERSION {
-            return Err(damaged(format!("its format is {}, and this program knows {VERSION}", log.head.version)));
+            return Err(damaged(format!(
+                "its format version is {}, but this program supports {VERSION}",
+                log.head.version
+            )));
         }
         let found = Binding::of(&file).map_err(fail("read"))?;
         if let Some(what) = log.head.binding.as_ref().and_then(|binding| binding.difference(&found)) {
@@ -237,7 +240,7 @@ impl Journal {
     /// Makes changes durable.
     pub(super) fn append(&mut self, changes: &[Change]) -> io::Result<()> {
         if self.is_broken {
-            return Err(io::Error::other("an earlier write failed; what the disk has is known after a restart"));
+            return Err(io::Error::other("an earlier write failed, so the store must be reopened"));
         }
         let bytes = record::encode(&serde_json::to_vec(changes)?);
         self.is_broken = true;

@@ -112,7 +112,7 @@ fn batch_bytes(entry: &LogEntry) -> usize {
 
 fn failed(subject: ErrorSubject<u64>) -> impl Fn(io::Error) -> StorageError<u64> {
     move |error| {
-        tracing::error!("the cluster's log cannot be written: {error}");
+        tracing::error!("cannot write the cluster log: {error}");
         StorageError::from_io_error(subject.clone(), ErrorVerb::Write, error)
     }
 }

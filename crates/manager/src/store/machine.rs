@@ -97,7 +97,7 @@ impl Machine {
             machine.show(meta, from_json(data).map_err(|error| damaged(error.to_string()))?);
         }
         if machine.place().last < purged {
-            return Err(damaged("the log goes on after a later state".into()));
+            return Err(damaged("the log starts after the last snapshot, so entries are missing".into()));
         }
         Ok(machine)
     }
@@ -151,7 +151,7 @@ impl Machine {
 
 fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
     move |error| {
-        tracing::error!("the cluster's state cannot be kept: {error}");
+        tracing::error!("cannot save the cluster state: {error}");
         StorageError::from_io_error(ErrorSubject::Snapshot(None), verb, error)
     }
 }

@@ -50,7 +50,7 @@ openraft::declare_raft_types!(
 #[derive(Debug, Error)]
 pub enum StoreError {
     /// This node belongs to no cluster.
-    #[error("{path} is not there: this node has not joined a cluster")]
+    #[error("{path} does not exist: this node has not joined a cluster")]
     Missing {
         /// Which file.
         path: String,
@@ -72,7 +72,7 @@ pub enum StoreError {
         source: io::Error,
     },
     /// What was promised may be lost.
-    #[error("{path} cannot be used: {what}. The member has to join anew")]
+    #[error("{path} cannot be used: {what}. The member must rejoin the cluster")]
     Damaged {
         /// Which file.
         path: String,
@@ -80,7 +80,7 @@ pub enum StoreError {
         what: String,
     },
     /// It may be older than what was promised since.
-    #[error("{path} was restored or moved: {what}. The member has to join anew")]
+    #[error("{path} was restored or moved: {what}. The member must rejoin the cluster")]
     Copied {
         /// Which file.
         path: String,
@@ -88,7 +88,7 @@ pub enum StoreError {
         what: String,
     },
     /// It has another cluster's log.
-    #[error("{path} belongs to another cluster than the certificates beside it")]
+    #[error("{path} belongs to a different cluster than the certificates in its directory")]
     Foreign {
         /// Which file.
         path: String,
@@ -175,7 +175,7 @@ impl Store {
         let machine = Machine::open(folder, log.head.number, log.purged)?;
         journal.activate(log.head.charter).map_err(StoreError::at(&path, "write"))?;
         let counter = log.head.starts.last().map_or(0, |start| start.counter) + 1;
-        let random = random_u64().map_err(StoreError::at(&path, "find a random number for"))?;
+        let random = random_u64().map_err(StoreError::at(&path, "get random bytes for"))?;
         let start = vec![Change::Start(Incarnation { counter, random })];
         journal.append(&start).map_err(StoreError::at(&path, "write"))?;
         start.into_iter().for_each(|change| log.follow(change));

@@ -55,7 +55,7 @@ impl SnapshotFile {
         let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what.to_owned());
         let records = record::decode(&bytes).map_err(|damage| invalid(&damage.to_string()))?;
         // The file was complete before it was renamed, so a missing record is damage.
-        let [header, data] = records.payloads[..] else { return Err(invalid("it is not whole")) };
+        let [header, data] = records.payloads[..] else { return Err(invalid("it is incomplete")) };
         let header: Header = serde_json::from_slice(header)?;
         *held(&self.latest) = (header.number == self.number).then(|| Arc::new((header.meta, data.to_vec())));
         Ok(self.latest())

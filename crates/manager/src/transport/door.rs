@@ -61,7 +61,7 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!("a call cannot be taken: {error}");
+                    tracing::warn!("cannot accept a connection: {error}");
                     sleep(Duration::from_millis(100)).await;
                 }
             },
@@ -121,7 +121,7 @@ async fn answer_once(
     });
     let answer = match caller {
         Some(caller) => ask(shared, caller, first.topic, first.body, Some(ADMISSION_MAX)).await,
-        None => Err("the certificate is no member's".into()),
+        None => Err("the certificate does not belong to a member".into()),
     };
     Ok(reply(first.id, answer).write(&mut stream).await?)
 }
@@ -210,10 +210,10 @@ async fn ask(
 ) -> Result<Vec<u8>, String> {
     let (reply, answer) = oneshot::channel();
     let asked = shared.inbox.send(Question { caller, topic, body, reply }).await;
-    asked.map_err(|_| "this member is about to stop".to_owned())?;
-    let answer = async { answer.await.unwrap_or_else(|_| Err("nobody has answered here".into())) };
+    asked.map_err(|_| "this member is shutting down".to_owned())?;
+    let answer = async { answer.await.unwrap_or_else(|_| Err("the local request handler did not reply".into())) };
     match limit {
-        Some(limit) => timeout(limit, answer).await.unwrap_or_else(|_| Err("it has taken too long".into())),
+        Some(limit) => timeout(limit, answer).await.unwrap_or_else(|_| Err("the handshake timed out".into())),
         None => answer.await,
     }
 }

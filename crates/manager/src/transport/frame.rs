@@ -64,7 +64,7 @@ impl Frame {
     pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), limit: usize) -> io::Result<Self> {
         let length = from.read_u32().await? as usize;
         if !(HEADER_SIZE..=limit).contains(&length) {
-            return Err(invalid("a message has an impossible length"));
+            return Err(invalid("a message has an invalid length"));
         }
         let id = from.read_u64().await?;
         let kind = match from.read_u8().await? {
@@ -85,7 +85,7 @@ impl Frame {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let behind = body.split_off(topic);
-        let topic = String::from_utf8(body).map_err(|_| invalid("a topic is no text"))?;
+        let topic = String::from_utf8(body).map_err(|_| invalid("a topic is not valid UTF-8"))?;
         Ok(Self { id, kind, topic, body: behind })
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Hello {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub(super) enum Rejection {
     /// The programs are too different.
-    #[error("{node} speaks version {found}, and version {expected} is spoken here")]
+    #[error("{node} uses protocol version {found}, but this member uses {expected}")]
     Version {
         /// Who.
         node: String,
@@ -38,13 +38,13 @@ pub(super) enum Rejection {
         found: u32,
     },
     /// It is not in the list of members.
-    #[error("{0} is not a member (any more, or yet)")]
+    #[error("{0} is not a member of this cluster")]
     Stranger(String),
     /// The certificate is another one than the list has.
-    #[error("the certificate is not the one that {0} has")]
+    #[error("the certificate does not match the one recorded for {0}")]
     Certificate(String),
     /// The member was taken in anew since.
-    #[error("{node} is member {expected}, and this is the store of member {found}")]
+    #[error("{node} is member {expected}, but its store belongs to member {found}")]
     Number {
         /// Who.
         node: String,
@@ -54,7 +54,7 @@ pub(super) enum Rejection {
         found: u64,
     },
     /// The voter set went on without it.
-    #[error("{node} takes part in the history {found} of the voters, and here it is {expected}")]
+    #[error("{node} is in membership epoch {found}, but this member is in {expected}")]
     Charter {
         /// Who.
         node: String,
@@ -64,7 +64,7 @@ pub(super) enum Rejection {
         found: Charter,
     },
     /// The store was put back to what it was earlier, or is a copy.
-    #[error("the store of {node} does not remember its start {start}: it is a copy, or was restored")]
+    #[error("the store of {node} lacks its incarnation {start}: it was copied or restored")]
     Forgetful {
         /// Who.
         node: String,
@@ -163,7 +163,7 @@ mod tests {
         };
         assert_eq!(judge(&|_| (), None), Ok(()));
         let older = judge(&|hello| hello.version = 1, None).unwrap_err();
-        assert_eq!(older.to_string(), "b speaks version 1, and version 3 is spoken here");
+        assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
         assert!(!older.ends_the_store(), "another program makes it a member again");
         assert_eq!(directory.judge(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(judge(&|hello| hello.node = "c".into(), None), Err(Rejection::Stranger(_))));

@@ -60,17 +60,17 @@ type Reply = oneshot::Sender<Result<Vec<u8>, String>>;
 /// Why a connection has ended, or never began.
 #[derive(Debug, Error)]
 pub(super) enum Break {
-    #[error("no answer for {0:?}")]
+    #[error("no reply for {0:?}")]
     Silent(Duration),
     #[error("{0}")]
     Network(#[from] io::Error),
     #[error("{0}")]
     Socket(#[from] tcp::SocketError),
-    #[error("turned away there: {0}")]
+    #[error("rejected by the other member: {0}")]
     TurnedAway(Rejection),
-    #[error("not the one that was called: {0}")]
+    #[error("a different member answered: {0}")]
     Wrong(Rejection),
-    #[error("it says something that is not understood")]
+    #[error("the member sent an invalid message")]
     Nonsense,
 }
 
@@ -95,7 +95,7 @@ struct View {
 
 impl Link {
     pub(super) fn new(address: SocketAddr, lane: Lane) -> Self {
-        let state = PathState::Down { why: "it was not called yet".into() };
+        let state = PathState::Down { why: "no connection was attempted yet".into() };
         let (since, queue, asked, heard) = (clock::now(), None, None, None);
         Self { address, lane, view: Mutex::new(View { state, since, queue, asked, heard, has_leader: false }) }
     }

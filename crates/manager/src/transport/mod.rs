@@ -82,7 +82,7 @@ pub enum CallError {
         why: String,
     },
     /// It may have been followed all the same.
-    #[error("{node} has not answered within {limit:?}")]
+    #[error("{node} did not reply within {limit:?}")]
     TimedOut {
         /// Who.
         node: String,
@@ -90,7 +90,7 @@ pub enum CallError {
         limit: Duration,
     },
     /// It may have been followed all the same.
-    #[error("the connection to {0} has ended before the answer came")]
+    #[error("the connection to {0} closed before the reply arrived")]
     Lost(String),
     /// It says so itself.
     #[error("{node} answers: {why}")]
@@ -224,7 +224,7 @@ impl Transport {
             let socket = tcp::listener(*address, &StreamOptions::default())?;
             tcp::set_nonblocking(&socket, true)?;
             let listener = tokio::net::TcpListener::from_std(socket.into());
-            let listener = listener.map_err(|source| SocketError::System { action: "wait for calls", source })?;
+            let listener = listener.map_err(|source| SocketError::System { action: "listen for members", source })?;
             listening.spawn(door::listen(Arc::clone(&shared), listener));
         }
         Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, questions))
@@ -294,7 +294,7 @@ impl Transport {
         }
         let whys = peer.status().paths.into_iter().map(|path| match path.state {
             PathState::Down { why } => format!("{}: {why}", path.address),
-            PathState::Up { .. } => format!("{}: too much waits to be sent", path.address),
+            PathState::Up { .. } => format!("{}: the send queue is full", path.address),
         });
         Err(unreachable(whys.collect::<Vec<_>>().join("; ")))
     }
@@ -385,7 +385,7 @@ impl Shared {
     fn note_turned_away(&self, who: String, why: String) {
         let mut all = held(&self.turned_away);
         if all.get(&who).is_none_or(|known| known.why != why) {
-            tracing::warn!(caller = who, "turned away: {why}");
+            tracing::warn!(caller = who, "rejected a connection: {why}");
         }
         all.insert(who, TurnedAway { why, at: clock::now() });
         if all.len() > TURNED_AWAY_MAX {

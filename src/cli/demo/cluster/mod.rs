@@ -40,7 +40,7 @@ pub enum Flaw {
 
 /// Runs the demonstration.
 pub(super) fn demo(manner: &Manner, flaw: Option<Flaw>) -> anyhow::Result<u8> {
-    let mut timeline = Timeline::begin("shimai demo: two nodes, an arbiter, and everything that can happen to them");
+    let mut timeline = Timeline::begin("shimai demo: two nodes and an arbiter, under a series of faults");
     let mut trio = Trio::new(flaw)?;
     match play(&mut trio, &mut timeline, manner, flaw) {
         Ok(true) => Ok(0),
@@ -48,7 +48,7 @@ pub(super) fn demo(manner: &Manner, flaw: Option<Flaw>) -> anyhow::Result<u8> {
         Err(error) => {
             trio.preserve();
             let folder = trio.folder().display();
-            Err(error.context(format!("the demonstration ended early; its files and logs are in {folder}")))
+            Err(error.context(format!("the demo ended early; its files and logs are in {folder}")))
         }
     }
 }
@@ -57,11 +57,11 @@ fn play(trio: &mut Trio, timeline: &mut Timeline, manner: &Manner, flaw: Option<
     found(trio, timeline)?;
     serve(trio, timeline, flaw)?;
     let (desk, clients) = (Desk(trio.members()), trio.clients()?);
-    let (scene, rows) = until("everything runs, and both copies are current", || {
+    let (scene, rows) = until("all services are running, and both copies are in sync", || {
         let prepared = drill::prepare(&desk, &*trio, None, manner)?;
         drill::check(&desk, &prepared.0).map(|()| prepared)
     })?;
-    timeline.say("drill", "clients write to the volume and read the page all the time\n");
+    timeline.say("drill", "clients continuously write to the volume and fetch the page\n");
     // An interrupt ends the program, and all that belongs to it.
     let is_interrupted = &AtomicBool::new(false);
     let setting =
@@ -76,9 +76,7 @@ fn found(trio: &mut Trio, timeline: &mut Timeline) -> anyhow::Result<()> {
     }
     let [alice, bob, carol] = NODES;
     match trio.lacks_network() {
-        None => {
-            timeline.say("nodes", &format!("{alice}, {bob} and {carol}, each with a network and a cable of its own"))
-        }
+        None => timeline.say("nodes", &format!("{alice}, {bob} and {carol}, each in its own network namespace")),
         Some(why) => timeline.say("nodes", &format!("{alice}, {bob} and {carol} on the loopback: {why}")),
     }
     let members = trio.members();
@@ -95,19 +93,19 @@ fn found(trio: &mut Trio, timeline: &mut Timeline) -> anyhow::Result<()> {
             token = told(first, &["cluster", "token"], COMMAND_PATIENCE)?;
         }
     }
-    timeline.good("nodes", &format!("are a cluster; {carol} has no disk, and the third vote"));
+    timeline.good("nodes", &format!("form a cluster; {carol} is the arbiter and has no disk"));
     Ok(())
 }
 
 /// The volume, and what belongs to it.
 fn serve(trio: &mut Trio, timeline: &mut Timeline, flaw: Option<Flaw>) -> anyhow::Result<()> {
     let members = trio.members();
-    let Some(alice) = members.first() else { bail!("there is nobody") };
+    let Some(alice) = members.first() else { bail!("no daemon is running") };
     let types = |line: &str| told(alice, &line.split(' ').collect::<Vec<_>>(), COMMAND_PATIENCE).map(drop);
     types(&format!("resource create {RESOURCE} volume promotable"))?;
     // Two blank disks: somebody has to say whose emptiness counts.
     until("the volume is served", || trio.ask(0, Verb::Primary, true))?;
-    timeline.good("alice", &format!("serves the volume {RESOURCE}, which {} has as well", NODES[1]));
+    timeline.good("alice", &format!("serves the volume {RESOURCE}, which is replicated to {}", NODES[1]));
     let follows = |service: &str| {
         types(&format!("constraint colocation add {service} with Promoted {RESOURCE}-clone"))?;
         types(&format!("constraint order promote {RESOURCE}-clone then start {service}"))
@@ -121,13 +119,13 @@ fn serve(trio: &mut Trio, timeline: &mut Timeline, flaw: Option<Flaw>) -> anyhow
             _ => types(&format!("resource create address vip address={address}/24 op monitor interval=2s"))?,
         }
         follows("address")?;
-        timeline.say("vip", &format!("{address} goes where the volume is served"));
+        timeline.say("vip", &format!("the virtual IP {address} follows the Primary"));
     }
     types("resource create page ocf:demo:page op monitor interval=2s")?;
     follows("page")?;
-    timeline.say("page", "so does a web server, whose page is read from the volume");
+    timeline.say("page", "so does a web server, which reads its page from the volume");
     types("stonith create power fence_demo pcmk_host_list=alice,bob")?;
-    timeline.say("power", "a switch for the power of alice and bob is its fencing device");
+    timeline.say("power", "a simulated power switch can fence alice and bob");
     Ok(())
 }
 
@@ -136,7 +134,9 @@ fn until<T>(what: &str, mut act: impl FnMut() -> anyhow::Result<T>) -> anyhow::R
     loop {
         match act() {
             Ok(done) => return Ok(done),
-            Err(error) if begun.elapsed() > PATIENCE => return Err(error.context(format!("not in time: {what}"))),
+            Err(error) if begun.elapsed() > PATIENCE => {
+                return Err(error.context(format!("timed out waiting until {what}")));
+            }
             Err(_) => pause(Duration::from_millis(100)),
         }
     }

@@ -51,7 +51,7 @@ impl Network {
         let home = Namespace::current()?;
         // Where only some of it can be made, the thread must not stay in a network without any interface.
         let made = Self::made().or_else(|error| home.enter().and(Err(error)));
-        made.context("networks cannot be made here")
+        made.context("cannot create network namespaces")
     }
 
     fn made() -> io::Result<Self> {

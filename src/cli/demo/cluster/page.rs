@@ -27,7 +27,7 @@ pub(super) const PROCESS: &str = "page.process";
 /// Serves the page until the demonstration ends.
 pub(in crate::cli) fn serve(common: &Common) -> anyhow::Result<u8> {
     let folder = &common.run_dir;
-    let read = |name: &str| fs::read_to_string(folder.join(name)).with_context(|| format!("{name} is not there"));
+    let read = |name: &str| fs::read_to_string(folder.join(name)).with_context(|| format!("{name} is not set"));
     let listener = TcpListener::bind(read(LISTEN)?.trim()).context("the page has no address")?;
     let life = File::open(folder.join(LIFE))?;
     std::thread::spawn(move || {
@@ -78,6 +78,6 @@ fn first_words(socket: &Path) -> anyhow::Result<String> {
         _ => None,
     });
     connection.close();
-    let bytes = bytes.context("there is no answer")?;
+    let bytes = bytes.context("the server did not reply")?;
     Ok(bytes.iter().take(24).map(|byte| format!("{byte:02x}")).collect())
 }

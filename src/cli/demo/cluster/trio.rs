@@ -57,7 +57,7 @@ pub(super) struct Trio {
 impl Trio {
     /// Makes folders, disks, agents and the network.
     pub(super) fn new(flaw: Option<Flaw>) -> anyhow::Result<Self> {
-        let random = random_u64().context("no random numbers")?;
+        let random = random_u64().context("cannot get random bytes")?;
         let folder = std::env::temp_dir().join(format!("shimai-demo-{:08x}", random as u32));
         check_room(&std::env::temp_dir())?;
         let remains = Remains::new(folder.clone());
@@ -190,7 +190,7 @@ impl Trio {
     pub(super) fn nail_address(&mut self, place: usize) -> anyhow::Result<()> {
         match &mut self.ground {
             Ground::Network(network) => Ok(network.give(place, address(SERVICE_HOST))?),
-            Ground::Loopback(_, why) => bail!("there is no address that could fail to move: {why}"),
+            Ground::Loopback(_, why) => bail!("there is no virtual IP to test: {why}"),
         }
     }
 
@@ -203,7 +203,7 @@ impl Trio {
 
     fn signal(&self, place: usize, signal: Signal) -> anyhow::Result<()> {
         let mut things = self.remains.lock();
-        let process = things.processes.get_mut(place).and_then(Option::as_mut).context("its daemon does not run")?;
+        let process = things.processes.get_mut(place).and_then(Option::as_mut).context("its daemon is not running")?;
         kill(Pid::from_raw(i32::try_from(process.id())?), signal)?;
         if signal == Signal::SIGKILL {
             process.wait()?;
@@ -278,7 +278,7 @@ impl Hands for Trio {
             }
             Fault::KillService => self.kill_page(place, Signal::SIGKILL)?,
             Fault::StopService => self.kill_page(place, Signal::SIGTERM)?,
-            Fault::Move | Fault::Standby | Fault::Fence => bail!("a command does this"),
+            Fault::Move | Fault::Standby | Fault::Fence => bail!("this fault is caused by a shimai command"),
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 const LOOK_MS = 1000, PATIENCE_MS = 5000, HISTORY = 60, TIMELINE = 12;
 const ACTIONS = {
   verify: 'Verify', 'pause-sync': 'Pause resync of', 'resume-sync': 'Resume resync of',
-  standby: 'Standby', unstandby: 'End standby of', cleanup: 'Forget failures of',
+  standby: 'Standby', unstandby: 'End standby of', cleanup: 'Clear failures of',
 };
 
 const find = selector => document.querySelector(selector);
@@ -54,7 +54,7 @@ function cluster({ cluster: name, members, nodes, services, failures, leader, ha
   const member = ({ name, is_heard, paths }) => {
     const node = nodes.find(node => node.name === name);
     const here = services.filter(service => service.nodes.includes(name));
-    const state = is_heard ? node?.state ?? 'arbiter' : 'not heard';
+    const state = is_heard ? node?.state ?? 'arbiter' : 'unreachable';
     const kind = !is_heard ? 'Unknown' : here.some(service => service.role === 'Promoted') ? 'Primary' : '';
     const mood = !is_heard ? 'bad' : ['online', 'arbiter'].includes(state) ? 'good' : 'busy';
     return make('li', { class: `box ${kind}`, 'aria-label': name },
@@ -92,7 +92,7 @@ function figure(caption, attributes, shape) {
 
 function differences({ number, sync, out_of_sync_kib, replication }, { map }) {
   const bars = map.map((percent, cell) => percent ? `M${cell} 100h1v-${Math.max(percent, 20)}h-1z` : '').join('');
-  const where = `in ${map.filter(Boolean).length} of ${map.length} stretches`;
+  const where = `in ${map.filter(Boolean).length} of ${map.length} regions`;
   return make('div', {},
     sync && make('label', {}, make('p', {},
       `Volume ${number}, ${replication}: ${sync.done_percent.toFixed(1)} % at ${speed(sync.rate_kib_per_s * 1024)}`,
@@ -200,6 +200,6 @@ function confirm({ action, target }) {
 find('main').onclick = ({ target }) => { if (target.dataset.action) confirm(target.dataset); };
 find('#pause').onclick = ({ target }) => {
   target.setAttribute('aria-pressed', isPaused = !isPaused);
-  if (isPaused) headline('busy', `Held still since ${when(Date.now())}`);
+  if (isPaused) headline('busy', `Paused since ${when(Date.now())}`);
 };
 look();

@@ -107,7 +107,7 @@ pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Invo
     let promotion = match (given.has(Flag::Promotion), given.value(Flag::Promotion).as_deref().or(instance)) {
         (false, _) => None,
         (true, Some(service)) => Some(format!("master-{service}")),
-        (true, None) => return Err("--promotion needs the name of a service, unless an agent asks".into()),
+        (true, None) => return Err("--promotion needs a resource name unless an agent calls it".into()),
     };
     let section = given.value(Flag::Section);
     let is_about_node = promotion.is_some() || given.has(Flag::Node) || given.has(Flag::Lifetime);
@@ -138,7 +138,10 @@ fn utilization(given: &Given) -> Result<Invocation, String> {
 /// `crm_master`. What it sets lasts for good, unless it says something else.
 pub(super) fn master(words: &[String], instance: Option<&str>) -> Result<Asked, String> {
     let given = Given::read(words, MASTER)?;
-    let service = given.value(Flag::Resource).or_else(|| instance.map(str::to_owned)).ok_or("no service is named")?;
+    let service = given
+        .value(Flag::Resource)
+        .or_else(|| instance.map(str::to_owned))
+        .ok_or("no resource was named; use --resource")?;
     let subject = Subject::Node { name: given.node(), is_for_good: given.is_for_good(true)? };
     Ok(asked(&given, subject, format!("master-{service}")))
 }

@@ -311,7 +311,7 @@ impl Style {
             }
             (Self::Members(members), Reply::Members { own, has_quorum, all }) => members.print(own, *has_quorum, all),
             (Self::Places { service, is_plain }, Reply::Places(places)) => resource::places(service, *is_plain, places),
-            (_, reply) => Output::failed(format!("the daemon has answered something else: {reply:?}"), exit::FAILED),
+            (_, reply) => Output::failed(format!("unexpected reply from the daemon: {reply:?}"), exit::FAILED),
         }
     }
 }

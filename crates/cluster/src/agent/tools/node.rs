@@ -54,7 +54,7 @@ impl Members {
             Self::Quorum => Output::text(if has_quorum { "1\n" } else { "0\n" }),
             Self::OwnNumber => match numbered(&|line| line.name == own) {
                 Some(line) => Output::text(format!("{}\n", line.number)),
-                None => Output::failed(format!("{own} is no member yet"), exit::NO_SUCH),
+                None => Output::failed(format!("{own} is not a member yet"), exit::NO_SUCH),
             },
             Self::NameOf(number) => match numbered(&|line| line.number == *number) {
                 Some(line) => Output::text(format!("{}\n", line.name)),

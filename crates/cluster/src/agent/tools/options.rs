@@ -45,7 +45,7 @@ pub(super) fn read<T: Copy>(words: &[String], table: &[Row<T>]) -> Result<Vec<(T
                 found.push((*option, next(&mut left, *value, || format!("-{letter}"))?));
             }
         } else {
-            return Err(format!("{word:?} is no option"));
+            return Err(format!("unexpected argument {word:?}"));
         }
     }
     Ok(found)

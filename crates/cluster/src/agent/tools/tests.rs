@@ -136,7 +136,7 @@ fn what_makes_no_sense_is_refused_in_words() {
         ("cibadmin --replace", "unknown option --replace"),
         ("cibadmin", "only --query"),
         ("pacemakerd -f", "only --version"),
-        ("crm_attribute x", "is no option"),
+        ("crm_attribute x", "unexpected argument"),
     ];
     for (line, words) in cases {
         let output = understood(line).expect_err(line);

@@ -168,11 +168,11 @@ impl Service {
         if !running.is_given_up {
             running.is_given_up = true;
             let running = running.clone();
-            self.note(host, &running, Answer::none("it takes too long and cannot be killed"));
+            self.note(host, &running, Answer::none("it timed out and cannot be killed"));
         }
         let stuck = self.running.as_ref().map(|running| running.call.operation.clone()).unwrap_or_default();
         for once in std::mem::take(&mut self.queue) {
-            let reason = format!("the {stuck} before it cannot be killed");
+            let reason = format!("the preceding {stuck} cannot be killed");
             let answer = (Answer::none(reason), Duration::ZERO);
             self.report(host, Some(once.ticket), once.number, &once.call, &once.terms, answer);
         }

@@ -27,9 +27,9 @@ impl fmt::Display for Halt {
             Self::Unexpected { operation, record } if record.is_answered => {
                 write!(f, "{operation}: {} instead of {}", answer::words(record.code), answer::words(record.expected))
             }
-            Self::Unexpected { operation, .. } => write!(f, "{operation}: no answer"),
+            Self::Unexpected { operation, .. } => write!(f, "{operation}: no result"),
             Self::Declined { doing, reason } => write!(f, "{doing}: {reason}"),
-            Self::Node(node) => write!(f, "{node} has changed"),
+            Self::Node(node) => write!(f, "the state of {node} changed"),
             Self::Changed(what) => f.write_str(what),
         }
     }
@@ -38,9 +38,9 @@ impl fmt::Display for Halt {
 impl fmt::Display for RoundStatus<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let steps = self.over + self.running.len() + self.waiting.len();
-        write!(f, "round {}: {} of {steps} steps are over", self.number, self.over)?;
+        write!(f, "transition {}: {} of {steps} actions are complete", self.number, self.over)?;
         if let Some(halt) = self.halt {
-            write!(f, "; nothing more begins: {halt}")?;
+            write!(f, "; the transition is aborted: {halt}")?;
         }
         for (doing, age) in &self.running {
             write!(f, "\n  {doing}: for {} s", age.as_secs())?;
@@ -48,8 +48,8 @@ impl fmt::Display for RoundStatus<'_> {
         for (doing, needs) in &self.waiting {
             let needs: Vec<String> = needs.iter().map(ToString::to_string).collect();
             match needs.as_slice() {
-                [] => write!(f, "\n  {doing}: waits for its turn")?,
-                needs => write!(f, "\n  {doing}: waits for {}", needs.join(", "))?,
+                [] => write!(f, "\n  {doing}: queued")?,
+                needs => write!(f, "\n  {doing}: waiting for {}", needs.join(", "))?,
             }
         }
         Ok(())

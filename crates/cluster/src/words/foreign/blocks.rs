@@ -52,15 +52,15 @@ impl<'a> Block<'a> {
                     let named = open.inner.pop().filter(|_| outer.len() < DEPTH_MAX);
                     outer.push(std::mem::replace(
                         &mut open,
-                        named.ok_or((line, "this block has no name, or lies too deep"))?,
+                        named.ok_or((line, "this block has no name, or is nested too deeply"))?,
                     ));
                 } else if piece.ends_with(&["}"]) {
-                    let closed = std::mem::replace(&mut open, outer.pop().ok_or((line, "this brace closes nothing"))?);
+                    let closed = std::mem::replace(&mut open, outer.pop().ok_or((line, "unmatched closing brace"))?);
                     open.inner.push(closed);
                 }
             }
         }
-        if outer.is_empty() { Ok(open) } else { Err((open.line, "this block has no end")) }
+        if outer.is_empty() { Ok(open) } else { Err((open.line, "this block is not closed")) }
     }
 
     pub(super) fn name(&self) -> &'a str {

@@ -159,7 +159,7 @@ fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String
                 .strip_prefix("/dev/drbd/by-res/")
                 .map(|it| if it.contains('/') { it.to_owned() } else { format!("{it}/0") });
             let Some(volume) = devices.get(device).cloned().or(by_name) else {
-                let why = format!("nothing makes {device}: give the .res file that has it, too");
+                let why = format!("no resource provides {device}; also pass the .res file that defines it");
                 messages.push(((*id).clone(), Step::LeftOut(why)));
                 continue;
             };
@@ -248,7 +248,7 @@ fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str,
     let is_clone = |it: &&Service| matches!(it.kind, ServiceKind::Clone(_));
     let steps = match roots[..] {
         _ if roots.iter().any(is_clone) => {
-            vec![Step::LeftOut(format!("nothing makes {device} on several nodes: a volume is served by one"))]
+            vec![Step::LeftOut(format!("cannot provide {device} on several nodes: only one node serves a volume"))]
         }
         [group] if !parts(group).is_empty() => {
             let mut steps = vec![create(&["--group", &group.id, "--before", first])];

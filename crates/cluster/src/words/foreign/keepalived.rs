@@ -21,7 +21,7 @@ pub(super) fn steps(file: &Block<'_>) -> Steps {
             "virtual_server" => {
                 steps.push((
                     block.line,
-                    Step::Note("keepalived goes on balancing; its HTTP_GET can ask /health".into()),
+                    Step::Note("keep keepalived for load balancing; its HTTP_GET check can use /health".into()),
                 ));
             }
             "include" => steps.push((block.line, Step::Include(name.into()))),

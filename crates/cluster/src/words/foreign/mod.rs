@@ -84,9 +84,9 @@ impl Importer {
         let mut steps = steps(&text);
         let count = steps.iter().filter(|(_, step)| step.is_change() && !matches!(step, Step::Remove(_))).count();
         if count > STEPS_MAX {
-            steps = vec![(0, Step::LeftOut(format!("{count} commands are more than {STEPS_MAX}")))];
+            steps = vec![(0, Step::LeftOut(format!("{count} commands exceed the limit of {STEPS_MAX}")))];
         } else if count == 0 && !steps.iter().any(|(_, step)| matches!(step, Step::LeftOut(_))) {
-            self.remarks.push(format!("{file}: nothing in it configures a cluster"));
+            self.remarks.push(format!("{file}: it contains no cluster configuration"));
         }
         let place = |line| if line == 0 { file.to_owned() } else { format!("{file}:{line}") };
         self.steps.extend(steps.into_iter().map(|(line, step)| (place(line), step)));

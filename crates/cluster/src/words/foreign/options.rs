@@ -82,7 +82,7 @@ fn without_effect(name: &str) -> Step {
 }
 
 fn invalid(name: &str, value: &str, allowed: &str) -> Step {
-    Step::LeftOut(format!("{name} cannot be {value:?}, only {allowed}"))
+    Step::LeftOut(format!("{name} cannot be {value:?}; expected {allowed}"))
 }
 
 /// Normalizes a value. Pacemaker ignores case, reads only the first letters of a unit, and accepts `inf` through crmsh.

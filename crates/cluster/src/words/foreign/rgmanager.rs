@@ -115,7 +115,10 @@ fn name(element: &Element) -> &str {
 fn unknown(element: &Element) -> (usize, Step) {
     (
         element.line,
-        Step::LeftOut(format!("<{}> has no counterpart; `shimai resource agents` lists what there is", element.name)),
+        Step::LeftOut(format!(
+            "<{}> has no equivalent; `shimai resource agents` lists the available agents",
+            element.name
+        )),
     )
 }
 

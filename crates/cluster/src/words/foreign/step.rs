@@ -181,7 +181,7 @@ pub(super) fn membership(cluster: &str, members: &[Member<'_>]) -> Vec<Step> {
             .extend([command("node add", [*name]), Step::Note(format!("on {name}: shimai cluster {verb}{addresses}"))]);
         steps.extend((*votes != "1").then(|| Step::Note(format!("then: shimai quorum votes {name} {votes}"))));
     }
-    let third = "two members take over only with a power switch, or a third vote: shimai cluster join --arbiter";
+    let third = "a two-node cluster fails over only with power fencing or a third vote: shimai cluster join --arbiter";
     steps.extend((members.len() == 2).then(|| Step::Note(third.into())));
     steps
 }

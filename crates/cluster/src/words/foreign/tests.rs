@@ -51,7 +51,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
         (bomb, "f: LEFT-OUT: line 1"),
         ("<cluster name='x'><clusternodes><clusternode name='a'/>", "f: LEFT-OUT"),
         (&"<cluster>".repeat(100_000), "f: LEFT-OUT"),
-        ("totem {\n}\nnodelist {\n node {\n name: a\n", "f:4: LEFT-OUT: this block has no end"),
+        ("totem {\n}\nnodelist {\n node {\n name: a\n", "f:4: LEFT-OUT: this block is not closed"),
         ("vrrp_instance A {\n}\n}", "f:3: LEFT-OUT: this brace"),
         (&"totem {\n".repeat(100_000), "f:17: LEFT-OUT"),
         ("ls\npcs resource create x 'Dummy", "f:2: LEFT-OUT: the quote"),
@@ -79,7 +79,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
 #[test]
 fn input_without_changes_is_reported() {
     for text in ["", "hello", "pcs status\npcs resource standards\ncrm configure show", "# pcs node standby a"] {
-        assert!(import(text).remarks.concat().contains("nothing in it configures a cluster"), "{text}");
+        assert!(import(text).remarks.concat().contains("contains no cluster configuration"), "{text}");
     }
 }
 

@@ -146,7 +146,7 @@ impl<'a> Builder<'a> {
         loop {
             match table::follow(&mut self.state.draft, words) {
                 Ok(Outcome::Wish(Wish::Leave { .. })) => {
-                    self.say([Step::Note(format!("when it runs: shimai {}", words.join(" ")))]);
+                    self.say([Step::Note(format!("once the cluster is running: shimai {}", words.join(" ")))]);
                 }
                 Ok(_) => {}
                 Err(WordError::Unknown { what: "node", word, .. })
