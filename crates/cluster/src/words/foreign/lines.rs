@@ -42,6 +42,7 @@ pub(super) struct Document {
     pub(super) is_literal: bool,
 }
 
+#[derive(Default)]
 struct Reader<'a> {
     lines: Vec<&'a str>,
     next: usize,
@@ -51,6 +52,8 @@ struct Reader<'a> {
     has_crm: bool,
     /// The variables that the text uses.
     variables: BTreeSet<&'a str>,
+    /// The words that may be IDs of resources.
+    ids: BTreeSet<&'a str>,
 }
 
 /// Returns the commands, and warnings about how `#` was read.
@@ -71,10 +74,13 @@ pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
         (*line, Step::Warning(warning.into()))
     });
     let has_crm =
-        lines.iter().any(|line| line.starts_with("crm(") || *line == "crm configure" || crm::is_listing(line));
+        lines.iter().any(|line| line.starts_with("crm(") || line.contains("crm configure") || crm::is_listing(line));
     let used = text.split('$').skip(1).map(|rest| rest.trim_start_matches('{'));
     let variables = used.map(|rest| &rest[..shell::name_length(rest)]).collect();
-    let mut reader = Reader { lines, next: 0, is_script, has_root_prompts, has_crm, variables };
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let defines = |keyword: &str| ["primitive", "create", "group", "clone", "ms"].contains(&keyword);
+    let ids = words.windows(2).filter(|pair| defines(pair[0])).map(|pair| pair[1]).collect();
+    let mut reader = Reader { lines, next: 0, is_script, has_root_prompts, has_crm, variables, ids };
     let mut entries = Vec::new();
     while reader.next < reader.lines.len() {
         reader.read(&mut entries);
@@ -85,8 +91,7 @@ pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
 /// Joins the continued lines of crmsh's input. Returns each statement with its line, counted from 0.
 pub(super) fn crm_statements(text: &str) -> Vec<(usize, String)> {
     let lines = text.lines().map(str::trim).collect();
-    let variables = BTreeSet::new();
-    let mut reader = Reader { lines, next: 0, is_script: false, has_root_prompts: false, has_crm: true, variables };
+    let mut reader = Reader { lines, ..Reader::default() };
     let mut found = Vec::new();
     while let Some(line) = reader.take() {
         if !line.starts_with('#') {
@@ -117,7 +122,7 @@ impl<'a> Reader<'a> {
             vec![Kind::Typed(level.to_owned(), self.joined(typed, true))]
         } else if text.starts_with('#') || text.is_empty() {
             return;
-        } else if prompted.is_none() && self.has_crm && crm::is_statement(text) {
+        } else if prompted.is_none() && self.has_crm && crm::is_statement(text) && !self.is_prose(text) {
             vec![Kind::Listed(self.joined(text, true))]
         } else {
             self.shell(text)
@@ -154,6 +159,13 @@ impl<'a> Reader<'a> {
                 whole.push('\\');
             }
         }
+    }
+
+    /// A sentence such as "order the resources so that" has only plain words, and names no resource.
+    fn is_prose(&self, line: &str) -> bool {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let is_plain = line.chars().all(|it| it.is_ascii_lowercase() || it == ' ');
+        is_plain && words.len() > 3 && words[2..].iter().all(|word| !self.ids.contains(word))
     }
 
     fn continues(&self, line: &str) -> bool {
@@ -200,6 +212,12 @@ impl<'a> Reader<'a> {
         };
         let mut kinds = Vec::new();
         for mut statement in statements {
+            // The body of a function may start on the line of its header.
+            let brace = statement.words.iter().take(4).position(|word| word == "{" || word.ends_with("(){"));
+            if let Some(brace) = brace.filter(|at| function_name(&statement.words[..=*at]).is_some()) {
+                let header = Statement { words: statement.words.drain(..=brace).collect(), ..Statement::default() };
+                kinds.push(Kind::Shell(header, None));
+            }
             let count = statement.words.iter().take_while(|word| KEYWORDS.contains(&word.as_str())).count();
             for keyword in statement.words.drain(..count) {
                 let keyword = Statement { operator: statement.operator, words: vec![keyword], ..Statement::default() };
@@ -230,4 +248,16 @@ impl<'a> Reader<'a> {
 /// crmsh prints these findings of `crm_verify` and of agents as errors, and keeps the change.
 fn is_advisory(line: &str) -> bool {
     ["unpack_resources", "Resource start-up disabled", "parameter", "Warnings found"].iter().any(|it| line.contains(it))
+}
+
+/// The name in the header of a function definition.
+pub(super) fn function_name(words: &[String]) -> Option<&str> {
+    let words: Vec<&str> = words.iter().take(5).map(String::as_str).collect();
+    let name = match words[..] {
+        ["function", name] | ["function", name, "{" | "()"] | ["function", name, "()", "{"] => name,
+        [name, "()" | "(){"] | [name, "()", "{"] => name,
+        [name] | [name, "{"] if name.ends_with("()") || name.ends_with("(){") => name,
+        _ => return None,
+    };
+    Some(name.trim_end_matches(['(', ')', '{']))
 }

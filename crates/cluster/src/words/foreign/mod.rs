@@ -5,8 +5,8 @@
 //!      ─▶ steps ─▶ builder ─▶ hazards ─▶ disks ─▶ the commands that create the configuration
 //! ```
 //!
-//! Invariants: every step passes the checks of a typed command. A step that fails is reported with its line, and changes
-//! nothing. The members of a group keep their order.
+//! Invariants: every step passes the checks of a typed command. A step that fails is reported with its line, and
+//! changes nothing. The members of a group keep their order.
 //!
 //! Not here: DRBD's own files, which need no conversion, and hazards that single lines show (`config`).
 
@@ -23,6 +23,7 @@ mod options;
 mod paste;
 mod pcs;
 mod rgmanager;
+mod script;
 mod shell;
 mod step;
 #[cfg(test)]
@@ -110,7 +111,11 @@ impl Importer {
         steps.retain(|(_, step)| !matches!(step, Step::Include(file) if files.contains(paste::program(file))));
         // An operation stores its timeout, so the default must be known before the first resource.
         let is_default = |words: &[String]| words.iter().take(3).eq(["resource", "op", "defaults"]);
-        steps.sort_by_key(|(_, step)| !matches!(step, Step::Command(words) if is_default(words)));
+        steps.sort_by_key(|(_, step)| match step {
+            Step::Fallback(_) => 0,
+            Step::Command(words) if is_default(words) => 1,
+            _ => 2,
+        });
         let mut builder = Builder::new(Agents::new(installed, describe));
         builder.run(&steps);
         let (id, fix) = FIXED_HAZARD;

@@ -109,10 +109,10 @@ fn property(written: &str, value: &str) -> Vec<Step> {
     let name = if written.contains('-') { written.to_owned() } else { written.replace('_', "-") };
     let value = normal(value);
     let step = match name.as_str() {
-        "default-resource-stickiness" => return meta_command(None, &[pair("resource-stickiness", &value)]),
-        "default-migration-threshold" => return meta_command(None, &[pair("migration-threshold", &value)]),
-        "is-managed-default" => return meta_command(None, &[pair("is-managed", &value)]),
-        "default-action-timeout" => return operation_defaults(&[pair("timeout", &value)]),
+        "default-resource-stickiness" => return fallback(meta_command(None, &[pair("resource-stickiness", &value)])),
+        "default-migration-threshold" => return fallback(meta_command(None, &[pair("migration-threshold", &value)])),
+        "is-managed-default" => return fallback(meta_command(None, &[pair("is-managed", &value)])),
+        "default-action-timeout" => return fallback(operation_defaults(&[pair("timeout", &value)])),
         "stonith-action" if value == "poweroff" => command("property set", ["stonith-action=off"]),
         name if INTERNAL_PROPERTIES.contains(&name) => return Vec::new(),
         name if find(PROPERTIES, name).is_some() => command("property set", [format!("{name}={value}")]),
@@ -128,6 +128,10 @@ fn property(written: &str, value: &str) -> Vec<Step> {
         },
     };
     vec![step]
+}
+
+fn fallback(steps: Vec<Step>) -> Vec<Step> {
+    steps.into_iter().map(|step| if let Step::Command(words) = step { Step::Fallback(words) } else { step }).collect()
 }
 
 /// Returns the meta attributes that shimai has, and adds a message for each of the others that matters.

@@ -133,7 +133,8 @@ pub(super) fn after_crm_prompt(line: &str) -> Option<(&str, &str)> {
     Some((level.trim(), command.trim_start()))
 }
 
-/// Returns what follows a shell prompt, a list marker or a key such as Ansible's `command:`. A lone `#` is none of these.
+/// Returns what follows a shell prompt, a list marker or a key such as Ansible's `command:`. A lone `#` is none of
+/// these.
 pub(super) fn after_prompt(line: &str) -> Option<&str> {
     let line = line.trim_start();
     if line.starts_with('#') || is_cluster_command(line) {

@@ -1,4 +1,5 @@
-//! cluster.conf of CMAN and rgmanager: nodes and votes, fencing methods, failover domains, and services with their trees.
+//! cluster.conf of CMAN and rgmanager: nodes and votes, fencing methods, failover domains, and services with their
+//! trees.
 
 use std::collections::BTreeSet;
 
@@ -135,7 +136,8 @@ pub(super) fn on_volume(group: &str, id: &str) -> [Step; 2] {
     ]
 }
 
-/// A method is a level. shimai switches all its devices off before it switches any on, so the `on` actions are not needed.
+/// A method is a level. shimai switches all its devices off before it switches any on, so the `on` actions are not
+/// needed.
 fn fencing(root: &Element, node: &Element, steps: &mut Steps) {
     let defined = root.child("fencedevices").map_or(&[][..], |it| &it.children);
     let mut level = 0;

@@ -17,7 +17,8 @@ const RULE_ATTRIBUTES: [&str; 8] =
 /// Names that crmsh writes after a `$`.
 const CRM_NAMES: [&str; 2] = ["id", "role"];
 
-/// The value of a variable that is set to something unknown. In a here-document, it replaces the `$` of such a variable.
+/// The value of a variable that is set to something unknown. In a here-document, it replaces the `$` of such a
+/// variable.
 pub(super) const UNKNOWN: &str = "{{$}}";
 
 /// The variables that a script has set, by name.

@@ -54,7 +54,7 @@ pub(super) enum Removal {
     Colocations(String, String),
     /// The orders that name a resource.
     Orders(String),
-    /// Everything but the nodes.
+    /// Everything but the nodes and the defaults.
     All,
 }
 
@@ -63,6 +63,8 @@ pub(super) enum Removal {
 pub(super) enum Step {
     /// A shimai command.
     Command(Words),
+    /// A command that sets a default through a property of Pacemaker 1. `rsc_defaults` and `op_defaults` override it.
+    Fallback(Words),
     Create(Box<Definition>),
     /// `pcs resource update`. The agent is empty.
     Update(Box<Definition>),

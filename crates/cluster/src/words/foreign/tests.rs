@@ -28,7 +28,8 @@ fn commands(imported: &Imported) -> String {
     imported.text.lines().filter(|line| !line.starts_with('#')).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// The input imports whole, the result loads, and it has the expected parts in order. `!` marks a part it must not have.
+/// The input imports whole, the result loads, and it has the expected parts in order. `!` marks a part it must not
+/// have.
 #[track_caller]
 fn check(text: &str, expected: &[&str]) {
     let imported = import(text);
@@ -127,6 +128,8 @@ fn transcripts_skip_output_and_failed_commands() {
 fn conditions_on_known_values_are_evaluated() {
     let text = "for n in a b c; do\nif [ $n = a ]; then pcs node standby $n\nelif [ $n = b ]; then :\nelse pcs node maintenance $n; fi\ndone";
     check(text, &["a standby=on", "c maintenance=on", "!add b"]);
+    check("f() { pcs node standby $1; }\nfunction g { f a; }\ng", &["a standby=on"]);
+    assert!(!import("for n in a b; do [ $n = a ] && continue; pcs node standby $n; done").left_out.is_empty());
     assert!(import("A=$(cat x)\npcs node standby ${A:-a}").left_out.concat().contains("is not known"));
 }
 
@@ -135,6 +138,22 @@ fn xml_in_a_quoted_mail_keeps_its_attributes() {
     check(
         "Hello\n> <rm><service name='s'\n> recovery='disable'><ip address='192.0.2.1'/></service>\n> </rm>",
         &["recovery=disable"],
+    );
+}
+
+#[test]
+fn statements_without_a_prompt_are_read_and_prose_is_not() {
+    check(
+        "crm configure primitive a Dummy\ngroup g a\norder the resources so that they start\nlocation l g 5: n",
+        &["--group g", "add l g n 5"],
+    );
+}
+
+#[test]
+fn resource_defaults_override_the_properties_of_pacemaker_1() {
+    check(
+        "pcs resource defaults resource-stickiness=5\npcs property set default-resource-stickiness=7",
+        &["stickiness=5"],
     );
 }
 

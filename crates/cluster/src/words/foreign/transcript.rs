@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::lines::{self, Document, Entry, Kind};
+use super::lines::{self, Document, Kind, function_name};
 use super::paste::{self, PROGRAMS, program};
+use super::script::Script;
 use super::shell::{self, Operator, Statement, UNKNOWN, Variables};
 use super::step::{Origin, Step, Steps, Words, at, unknown_value};
 use super::{crm, pcs, tools};
@@ -46,84 +47,6 @@ struct Interpreter {
     is_script: bool,
     depth: usize,
     statements: usize,
-}
-
-/// The commands of one text, and its block structure.
-struct Script {
-    entries: Vec<Entry>,
-    /// For the first entry of each block, the entry that closes it.
-    ends: BTreeMap<usize, usize>,
-    functions: BTreeMap<String, Range<usize>>,
-    /// Added to line numbers in a text that is part of another.
-    offset: usize,
-    is_script: bool,
-}
-
-impl Script {
-    fn new(entries: Vec<Entry>, offset: usize, is_script: bool) -> Self {
-        let mut script = Self { entries, ends: BTreeMap::new(), functions: BTreeMap::new(), offset, is_script };
-        // `if` or `for` opens a block only once `then` or `do` follows; prose has these words too.
-        let (mut open, mut pending) = (Vec::<(usize, &str)>::new(), None);
-        for index in 0..script.entries.len() {
-            let words = script.words(index);
-            match words.first().map_or("", String::as_str) {
-                "if" => pending = Some((index, "fi")),
-                "for" | "while" | "until" => pending = Some((index, "done")),
-                "then" | "do" => open.extend(pending.take()),
-                "case" if words.get(2).is_some_and(|word| word == "in") => open.push((index, "esac")),
-                "{" if index > 0 && function_name(script.words(index - 1)).is_some() => {}
-                _ if function_name(words).is_some() => open.push((index, "}")),
-                "{" => open.push((index, "}")),
-                word => {
-                    if let Some((start, _)) = open.pop_if(|(_, closer)| *closer == word) {
-                        let name = function_name(script.words(start)).map(str::to_owned);
-                        script.functions.extend(name.map(|name| (name, start + 1..index)));
-                        script.ends.insert(start, index);
-                    }
-                }
-            }
-        }
-        script
-    }
-
-    fn words(&self, index: usize) -> &[String] {
-        match &self.entries[index].kind {
-            Kind::Shell(statement, _) => &statement.words,
-            _ => &[],
-        }
-    }
-
-    fn line(&self, index: usize) -> usize {
-        self.entries[index].line + self.offset
-    }
-
-    /// The entries in the range that are one of these keywords, and are not inside a nested block.
-    fn keywords(&self, range: Range<usize>, wanted: &[&str]) -> Vec<usize> {
-        let (mut found, mut index) = (Vec::new(), range.start);
-        while index < range.end {
-            found
-                .extend(self.words(index).first().is_some_and(|word| wanted.contains(&word.as_str())).then_some(index));
-            index = self.ends.get(&index).unwrap_or(&index) + 1;
-        }
-        found
-    }
-
-    /// Whether a condition only selects the host, or queries the cluster.
-    fn is_guard(&self, condition: Range<usize>) -> bool {
-        let marks = ["hostname", "HOSTNAME", "uname", "pcs", "crm", "cibadmin"];
-        condition.flat_map(|index| self.words(index)).any(|word| marks.iter().any(|mark| word.contains(mark)))
-    }
-}
-
-fn function_name(words: &[String]) -> Option<&str> {
-    let words: Vec<&str> = words.iter().take(5).map(String::as_str).collect();
-    let name = match words[..] {
-        ["function", name] | ["function", name, "{" | "()"] | ["function", name, "()", "{"] => name,
-        [name, "()" | "(){"] | [name, "()", "{", ..] => name,
-        [name] | [name, "{", ..] if name.ends_with("()") || name.ends_with("(){") => name,
-        _ => return None,
-    };
-    Some(name.trim_end_matches(['(', ')', '{']))
 }
 
 fn unknown_condition() -> Step {
@@ -291,7 +214,7 @@ impl Interpreter {
         }
         match (words[0].as_str(), list) {
             ("{", _) => self.run(script, start + 1..end),
-            (_, Some(list)) if !list.iter().any(|word| word.contains(['*', '?'])) => {
+            (_, Some(list)) if !list.iter().any(|word| word.contains(['*', '?'])) && !script.jumps(body..end) => {
                 for value in list {
                     self.statements += 1;
                     self.variables.insert(words[1].clone(), value);
@@ -478,7 +401,6 @@ impl Interpreter {
         let (line, Kind::Shell(statement, _)) = (script.line(index), &script.entries[index].kind) else { return };
         let name = words.iter().map(|word| program(word)).find(|word| *word != "sudo" && !word.starts_with('-'));
         let name = name.unwrap_or_default();
-        let is_piped_on = matches!(script.entries.get(index + 1).map(|it| &it.kind), Some(Kind::Shell(next, _)) if next.operator == Operator::Pipe);
         let is_wrapped =
             WRAPPERS.contains(&program(&words[0])) && words.iter().any(|word| SHELLS.contains(&program(word)));
         if SHELLS.contains(&name) || is_wrapped || name == "eval" {
@@ -502,7 +424,7 @@ impl Interpreter {
                     self.files.insert(program(&target).to_owned(), text);
                 }
             }
-            _ if is_piped_on || ["echo", "printf", "logger", "man", "Usage:", "usage:"].contains(&name) => {}
+            _ if ["echo", "printf", "logger", "man", "Usage:", "usage:"].contains(&name) => {}
             _ if words[0].starts_with('$')
                 && script.is_script
                 && words.get(1).is_some_and(|it| pcs::is_noun(it) || it == "configure") =>

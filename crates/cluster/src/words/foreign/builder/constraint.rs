@@ -105,9 +105,9 @@ impl Builder<'_> {
                 configuration.order_sets.retain(|order| !order.sets.is_empty());
             }
             Removal::All => {
-                let (nodes, operation_defaults) =
-                    (configuration.nodes.clone(), configuration.operation_defaults.clone());
-                *configuration = Configuration { nodes, operation_defaults, ..Configuration::default() };
+                // Defaults may have been applied ahead of their line, so they stay.
+                let Configuration { nodes, defaults, operation_defaults, .. } = std::mem::take(configuration);
+                *configuration = Configuration { nodes, defaults, operation_defaults, ..Configuration::default() };
             }
         }
         Ok(())

@@ -90,7 +90,7 @@ impl<'a> Builder<'a> {
 
     fn apply(&mut self, step: &Step) -> Result<(), String> {
         match step {
-            Step::Command(words) => self.command(words),
+            Step::Command(words) | Step::Fallback(words) => self.command(words),
             Step::Create(definition) => self.create(definition),
             Step::Update(definition) => self.update(definition),
             Step::AddOperation(id, operation) => self.add_operation(id, operation),

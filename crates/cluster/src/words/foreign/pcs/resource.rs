@@ -203,7 +203,8 @@ fn create(id: &str, agent: String, words: &[&str], arguments: &Arguments<'_>) ->
     Ok(steps)
 }
 
-/// Reads parameters, `op`, `meta` and the clone keywords. With `is_future`, `meta` after a clone keyword is the clone's.
+/// Reads parameters, `op`, `meta` and the clone keywords. With `is_future`, `meta` after a clone keyword is the
+/// clone's.
 fn sections<'a>(words: &[&'a str], into: &mut Definition, is_future: bool) -> Result<Option<Wrapper<'a>>, String> {
     let (mut section, mut wrapper, mut is_master_flag) = ("", None::<Wrapper<'a>>, false);
     for &word in words {
