@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::draft::{all, for_each_primitive, parts, root, unused_name};
+use super::super::draft::{all, constraints, for_each_primitive, parts, root, unused_name};
 use super::agents::DRBD_AGENTS;
 use super::builder::{Builder, Placed};
 use super::step::{Step, command, identifier};
@@ -70,6 +70,7 @@ fn paths(value: &str) -> impl Iterator<Item = &str> {
 
 pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
     let replaced = replace_agents(builder);
+    warn_about_handler_constraints(builder);
     let mut users = direct_users(builder, devices);
     let known: BTreeSet<String> = volumes(builder.configuration()).into_values().collect();
     let missing: BTreeSet<String> =
@@ -117,6 +118,19 @@ pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
             builder.run(&[(holder, Step::Warning(warning))]);
         }
     }
+}
+
+/// DRBD's `fence-peer` handler adds such a constraint during an outage. Under shimai, no handler would remove it.
+fn warn_about_handler_constraints(builder: &mut Builder<'_>) {
+    let ids = constraints(builder.configuration()).filter(|id| id.starts_with("drbd-fence-by-handler"));
+    let warning = |id: &String| {
+        let text = format!(
+            "this constraint of DRBD's fence-peer handler prevents a failover; when both disks are UpToDate: shimai constraint remove {id}"
+        );
+        (id.clone(), Step::Warning(text))
+    };
+    let warnings: Vec<Placed> = ids.map(warning).collect();
+    builder.messages.extend(warnings);
 }
 
 /// Returns the resources that had DRBD's own agent.

@@ -176,6 +176,8 @@ impl<'a> Reader<'a> {
                 && name.chars().all(|it| it.is_ascii_alphanumeric() || "_-".contains(it))
         };
         SECTIONS.contains(&first) && (line.contains(['=', ':', '\\']) || line == first)
+            || ["clone", "master", "INFINITY", "-INFINITY"].contains(&first)
+                && line.split_whitespace().nth(1).is_some_and(|it| it.contains('='))
             || name.is_some_and(is_option)
             || first.strip_prefix("--").is_some_and(is_option)
     }
@@ -183,7 +185,19 @@ impl<'a> Reader<'a> {
     fn shell(&mut self, first: &str) -> Vec<Kind> {
         let is_command = is_cluster_command(first);
         // These commands take parameters. After others, a line with `=` is output.
-        let takes_pairs = [" create ", " primitive ", " update ", " master ", " ms ", " clone ", " promotable "];
+        let takes_pairs = [
+            " create ",
+            " primitive ",
+            " update ",
+            " master ",
+            " ms ",
+            " clone ",
+            " promotable ",
+            " colocation add ",
+            " constraint order ",
+            " property set ",
+            "configure property ",
+        ];
         let is_wrapped = is_command && !self.is_script && takes_pairs.iter().any(|verb| first.contains(verb));
         let mut whole = self.joined(first, is_wrapped);
         let first_word = first.split_whitespace().next().unwrap_or_default();

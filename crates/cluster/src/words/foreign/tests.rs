@@ -64,6 +64,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
         ("pcs resource create ip IPaddr2 ip={{ address }}", "ip={{"),
         ("f() {\npcs node standby a\n}", "the function f is never called"),
         ("Resource: a (class=ocf provider=heartbeat type=Dummy)", "pcs cluster cib"),
+        ("op monitor interval=5", "seems to continue a command"),
         ("retry 3 pcs property set stonith-enabled=false", "inside other text"),
         ("cibadmin --modify --xml-text '<a/>'", "cibadmin --query"),
         ("crm configure load update other.crm", "other.crm, which is not among"),
@@ -227,6 +228,7 @@ fn constraints_mean_what_their_tool_means() {
         ("crm configure order o : c a-clone", "order c then a-clone id=o"),
         ("cibadmin -C -X '<rsc_location id=\"l\" rsc=\"c\" node=\"n\" score=\"5\"/>'", "add l c n 5"),
         ("sudo -u root sh -c 'true; pcs constraint order c then a-clone'", "order c then a-clone"),
+        ("pcs constraint colocation add c a-clone\nINFINITY with-rsc-role=Master", "add c with Promoted a-clone"),
         ("crm resource move c n", "add cli-prefer-c c n INFINITY\n"),
         ("crm configure location l c 5: n\ncrm configure group g c", "add l g n 5"),
         ("crm configure delete a-clone", "!a-clone"),
@@ -293,6 +295,12 @@ fn one_disk_serves_all_users_of_a_device() {
         "resource r { volume 2 { device minor 7; } }\npcs resource create a Filesystem device=/dev/drbd7",
         &["volume=r/2"],
     );
+}
+
+#[test]
+fn constraint_of_the_fence_peer_handler_gets_a_warning() {
+    let text = "primitive d drbd\nms m d\nlocation drbd-fence-by-handler-r-m m rule $role=Master -inf: #uname ne a";
+    assert!(import(text).remarks.concat().contains("shimai constraint remove drbd-fence-by-handler-r-m"));
 }
 
 #[test]

@@ -425,6 +425,10 @@ impl Interpreter {
                 }
             }
             _ if ["echo", "printf", "logger", "man", "Usage:", "usage:"].contains(&name) => {}
+            _ if ["op", "meta", "params"].contains(&name) && words.iter().any(|word| word.contains('=')) => {
+                let why = "this line seems to continue a command; join it to that command with a backslash";
+                self.steps.push((line, Step::LeftOut(why.into())));
+            }
             _ if words[0].starts_with('$')
                 && script.is_script
                 && words.get(1).is_some_and(|it| pcs::is_noun(it) || it == "configure") =>
