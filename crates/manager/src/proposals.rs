@@ -16,6 +16,10 @@ use shimai_cluster::state::{Entry, Refusal, Revision};
 /// No new attempt begins after this time. It exceeds the 10 s that an attempt may wait for a leader that has died.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
+/// The same while a majority of the members is reachable, so that an election can succeed. With the last attempt, it stays
+/// below the 60 s after which `shimai` gives up.
+const ELECTION_WINDOW: Duration = Duration::from_secs(35);
+
 /// The pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -30,15 +34,19 @@ struct Attempts {
     is_repeated: bool,
 }
 
-async fn repeat<F>(mut propose: impl FnMut() -> F) -> Result<Attempts, ProposeError>
+async fn repeat<F>(mut propose: impl FnMut() -> F, has_majority: impl Fn() -> bool) -> Result<Attempts, ProposeError>
 where
     F: Future<Output = Result<Result<(), Refusal>, ProposeError>>,
 {
-    let (deadline, mut unknown) = (Instant::now() + RETRY_WINDOW, None);
+    let (begun, mut unknown) = (Instant::now(), None);
+    let may_elect = || begun.elapsed() < ELECTION_WINDOW && has_majority();
     loop {
         match propose().await {
             Ok(result) => return Ok(Attempts { result, is_repeated: unknown.is_some() }),
-            Err(error @ ProposeError::Unknown(_)) if Instant::now() < deadline => unknown = Some(error),
+            Err(error @ ProposeError::Unknown(_)) if begun.elapsed() < RETRY_WINDOW || may_elect() => {
+                unknown = Some(error)
+            }
+            Err(ProposeError::NoLeader) if may_elect() => {}
             // "No leader" would claim that nothing was written.
             Err(error) => return Err(unknown.unwrap_or(error)),
         }
@@ -47,9 +55,14 @@ where
 }
 
 impl Manager {
+    async fn propose_repeatedly(&self, entry: &Entry) -> Result<Attempts, ProposeError> {
+        let has_majority = || self.electorate(&self.consensus.latest()).has_majority();
+        repeat(|| self.consensus.propose(entry.clone()), has_majority).await
+    }
+
     /// Commits an entry that does no harm if it is applied twice.
     pub(super) async fn commit(&self, entry: Entry) -> Result<(), DeskError> {
-        Ok(repeat(|| self.consensus.propose(entry.clone())).await?.result?)
+        Ok(self.propose_repeatedly(&entry).await?.result?)
     }
 
     /// Commits a configuration, exactly once, as the revision after `from`.
@@ -58,7 +71,7 @@ impl Manager {
     pub(super) async fn commit_revision(&self, from: u64, revision: Revision) -> Result<(), DeskError> {
         let own = Revision { number: from + 1, ..revision.clone() };
         let entry = Entry::Configure { from, revision };
-        let Attempts { result, is_repeated } = repeat(|| self.consensus.propose(entry.clone())).await?;
+        let Attempts { result, is_repeated } = self.propose_repeatedly(&entry).await?;
         if !matches!(result, Ok(()) | Err(Refusal::Revision { .. })) {
             return Ok(result?);
         }
@@ -80,17 +93,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn proposal_is_repeated_only_while_its_outcome_is_unknown() {
+    async fn proposal_is_repeated_while_its_outcome_is_unknown_or_an_election_can_succeed() {
         let unknown = || ProposeError::Unknown("lost".into());
         let done = |is_repeated| Ok(Attempts { result: Ok(()), is_repeated });
-        for (replies, expected) in [
-            (vec![Ok(Ok(()))], done(false)),
-            (vec![Err(unknown()), Err(unknown()), Ok(Ok(()))], done(true)),
-            (vec![Err(ProposeError::NoLeader)], Err(ProposeError::NoLeader)),
-            (vec![Err(unknown()), Err(ProposeError::NoLeader)], Err(unknown())),
+        for (has_majority, replies, expected) in [
+            (true, vec![Ok(Ok(()))], done(false)),
+            (true, vec![Err(ProposeError::NoLeader), Ok(Ok(()))], done(false)),
+            (true, vec![Err(unknown()), Err(unknown()), Ok(Ok(()))], done(true)),
+            (false, vec![Err(ProposeError::NoLeader)], Err(ProposeError::NoLeader)),
+            (false, vec![Err(unknown()), Err(ProposeError::NoLeader)], Err(unknown())),
         ] {
             let mut replies = replies.into_iter();
-            assert_eq!(repeat(|| std::future::ready(replies.next().expect("no further attempt"))).await, expected);
+            let propose = || std::future::ready(replies.next().expect("no further attempt"));
+            assert_eq!(repeat(propose, || has_majority).await, expected);
             assert_eq!(replies.len(), 0);
         }
     }
