@@ -10,11 +10,11 @@ pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The names of the top-level resources. A promotable primitive has one of them.
 pub(super) const PROMOTABLE_NAMES: [&str; 3] = ["web", "db", "mail"];
 
-/// Agents with their parameters. They advise different timeouts.
+/// Agents with their parameters. They advise different timeouts. `ID` stands for the name of the resource.
 const AGENTS: [(&str, &str); 5] = [
     ("ocf:pacemaker:Dummy", ""),
     ("ocf:pacemaker:Dummy", "fake='two words'"),
-    ("ocf:heartbeat:Dummy", "state=/run/a.state"),
+    ("ocf:heartbeat:Dummy", "state=/run/ID.state"),
     ("ocf:heartbeat:Delay", "startdelay=1"),
     ("ocf:pacemaker:ping", "host_list=\"192.0.2.1 192.0.2.2\" multiplier=100"),
 ];
@@ -173,6 +173,7 @@ impl List {
     fn add_primitive(&mut self, id: &str, is_promotable: bool, suffix: &str) {
         let (agent, parameters) =
             if is_promotable { ("ocf:pacemaker:Stateful", "") } else { *self.random.pick(&AGENTS) };
+        let parameters = &parameters.replace("ID", id);
         let operations = match is_promotable {
             true => self.maybe(60, &["op monitor interval=29s role=Promoted op monitor interval=31s role=Unpromoted"]),
             false => self.pick(&OPERATIONS),
