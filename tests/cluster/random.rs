@@ -140,7 +140,7 @@ fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
         }
         lab.recover(&writer);
         wait_for_services(&mut lab, &service);
-        wait_for_votes(&lab, members);
+        wait_for_votes(&mut lab, members);
     }
     println!("{} writes were answered", writer.acknowledged());
     lab.end(writer, witnesses);

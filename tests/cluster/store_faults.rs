@@ -108,11 +108,15 @@ pub(crate) fn exhaust_reserve(lab: &Lab, side: usize) {
     }
 }
 
-/// Waits until every member has its vote, and its files would survive a restart.
-pub(crate) fn wait_for_votes(lab: &Lab, members: usize) {
+/// Waits until every member has its vote, and its files would survive a restart. Restarts a node that is fenced meanwhile.
+pub(crate) fn wait_for_votes(lab: &mut Lab, members: usize) {
     for side in 0..members {
-        lab.wait_to_read(side, "quorum status", &format!("{members} of {members}"));
-        until("the member's files are complete", PATIENCE, || {
+        until("the member has its vote and all its files", PATIENCE, || {
+            lab.revive();
+            let votes = lab.nodes[side].shimai(&["quorum", "status"]);
+            if !votes.out.contains(&format!("{members} of {members}")) {
+                return Err(votes.out + &votes.err);
+            }
             let read = |name: &str| fs::read_to_string(store_of(lab, side).join(name)).unwrap_or_default();
             let backup: serde_json::Value = serde_json::from_str(&read("identity-backup.json")).unwrap_or_default();
             let files = backup["files"].as_object().filter(|files| files.len() >= 4).ok_or("there is no backup")?;
@@ -120,7 +124,11 @@ pub(crate) fn wait_for_votes(lab: &Lab, members: usize) {
             let notes: serde_json::Value = serde_json::from_str(&read("listen.json")).unwrap_or_default();
             let knows_others = notes["others"].as_array().is_some_and(|others| others.len() == members - 1);
             let has_log = ["log", "log-end"].iter().all(|name| store_of(lab, side).join(name).exists());
-            if is_restored && knows_others && has_log { Ok(()) } else { Err("a file is missing or out of date") }
+            if is_restored && knows_others && has_log {
+                Ok(())
+            } else {
+                Err("a file is missing or out of date".to_owned())
+            }
         });
     }
 }

@@ -34,7 +34,7 @@ fn exhaust_until_failed(lab: &Lab, full: usize, other: usize) {
 fn primary_with_a_full_state_directory_is_replaced_and_returns_with_its_store() {
     let lab = Lab::apart();
     let directories = StateDirectories::mount(&lab);
-    let lab = lab.begun();
+    let mut lab = lab.begun();
     let (writer, witnesses) = (lab.writer(390), lab.witnesses());
     directories.fill(0);
     for value in 0..5 {
@@ -50,7 +50,7 @@ fn primary_with_a_full_state_directory_is_replaced_and_returns_with_its_store() 
     }
     lab.wait_to_read(0, "status", "Health: NO QUORUM");
     directories.free(0);
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     assert_eq!(number_of(&lab, 0), 1, "the store was intact");
     lab.end(writer, witnesses);
 }
@@ -65,7 +65,7 @@ fn member_that_starts_on_a_read_only_state_directory_votes_once_it_is_writable()
     lab.start(ARBITER);
     lab.wait_to_read(ARBITER, "quorum status", "Read-only file system");
     directories.set_read_only(ARBITER, false);
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     assert_eq!(number_of(&lab, ARBITER), 3);
 }
 
@@ -74,7 +74,7 @@ fn member_recovers_at_its_start_from_damage_to_any_file() {
     let (mut lab, mut dice) = (Lab::new(), Dice::new(391));
     let (writer, witnesses) = (lab.writer(391), lab.witnesses());
     for (side, damage) in [(1, Damage::CutShort), (ARBITER, Damage::Removed), (0, Damage::FlippedBit)] {
-        wait_for_votes(&lab, 3);
+        wait_for_votes(&mut lab, 3);
         lab.wait_in_sync();
         let before = number_of(&lab, side);
         lab.kill(side);
@@ -84,7 +84,7 @@ fn member_recovers_at_its_start_from_damage_to_any_file() {
         // A bit in a record's padding is not damage, so the log is also cut.
         Damage::CutShort.apply(&store_of(&lab, side).join("log"), &mut dice);
         lab.start(side);
-        wait_for_votes(&lab, 3);
+        wait_for_votes(&mut lab, 3);
         assert!(number_of(&lab, side) > before, "a member that has lost entries gets a new number");
     }
     lab.end(writer, witnesses);
@@ -93,17 +93,17 @@ fn member_recovers_at_its_start_from_damage_to_any_file() {
 #[test]
 fn store_that_is_removed_under_a_running_daemon_is_rewritten_and_survives_a_restart() {
     let mut lab = Lab::new();
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     let (writer, witnesses) = (lab.writer(392), lab.witnesses());
     for side in 0..3 {
         let moved = lab.nodes[side].folder.join("removed");
         fs::rename(store_of(&lab, side), &moved).and_then(|()| fs::remove_dir_all(moved)).expect("it is ours");
     }
     lab.types(0, "node attribute alpha after=removal");
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     (0..3).for_each(|side| lab.kill(side));
     lab.recover(&writer);
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     assert_eq!([0, 1, 2].map(|side| number_of(&lab, side)), [1, 2, 3]);
     lab.wait_to_read(ARBITER, "node attribute alpha", "after=removal");
     lab.end(writer, witnesses);
@@ -114,13 +114,13 @@ fn one_of_two_without_a_tie_breaker_rejoins_after_losing_its_log() {
     let (mut lab, mut dice) = (Lab::apart().begun_as_two(&[]), Dice::new(393));
     let (writer, witnesses) = (lab.writer(393), lab.witnesses());
     for (side, damage) in [(1, Damage::CutShort), (0, Damage::Removed)] {
-        wait_for_votes(&lab, 2);
+        wait_for_votes(&mut lab, 2);
         lab.wait_in_sync();
         lab.kill(side);
         damage.apply(&store_of(&lab, side).join("log"), &mut dice);
         lab.start(side);
     }
-    wait_for_votes(&lab, 2);
+    wait_for_votes(&mut lab, 2);
     lab.end(writer, witnesses);
 }
 
@@ -137,7 +137,7 @@ fn one_of_two_whose_store_fails_is_fenced_and_does_not_fence_its_peer() {
     lab.kill(0);
     fs::remove_file(&store).and_then(|()| fs::rename(moved, &store)).expect("the directory is ours");
     lab.recover(&writer);
-    wait_for_votes(&lab, 2);
+    wait_for_votes(&mut lab, 2);
     lab.end(writer, witnesses);
 }
 
@@ -166,7 +166,7 @@ fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_re
     lab.types(0, &format!("config load {saved} --replace"));
     lab.kill(ARBITER);
     lab.start(ARBITER);
-    wait_for_votes(&lab, 3);
+    wait_for_votes(&mut lab, 3);
     assert_eq!(number_of(&lab, ARBITER), 3);
 }
 

@@ -106,7 +106,7 @@ impl Rack {
         }
         faketime::sweep();
         self.lab.recover_while(|| held(&self.client).acknowledged);
-        wait_for_votes(&self.lab, 3);
+        wait_for_votes(&mut self.lab, 3);
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, VERIFYING));
         let mut client = held(&self.client);
@@ -174,7 +174,7 @@ fn torture(seed: u64, length: Duration, begun: &AtomicU64) {
     let of_store = [AnyFault::StateDirectoryFull, AnyFault::StoreDamagedWhileRunning, AnyFault::StoreDamagedAtStart];
     let all: Vec<AnyFault> = FAULTS.into_iter().map(AnyFault::Rack).chain(of_store).collect();
     let (mut rack, mut dice, started) = (Rack::new(seed), Dice::new(seed << 32), Instant::now());
-    wait_for_votes(&rack.lab, 3);
+    wait_for_votes(&mut rack.lab, 3);
     let goal = variable("SHIMAI_TORTURE_FAULTS", 0);
     let more = std::iter::repeat_with(|| all[dice.below(all.len() as u64) as usize]);
     let more = more.take_while(|_| started.elapsed() < length || begun.load(Ordering::Relaxed) < goal);
