@@ -179,8 +179,11 @@ fn check_agents(builder: &mut Builder<'_>) {
 }
 
 fn steps(text: &str) -> Steps {
-    let is_markup = ["<pre", "<code", "<p>", "<div"].iter().any(|tag| text.trim_start().starts_with(tag));
-    if text.trim_start().starts_with('<') && !is_markup {
+    let is_command = |line: &str| {
+        let line = paste::after_prompt(line).unwrap_or(line);
+        paste::is_cluster_command(line) || crm::is_listing(line)
+    };
+    if text.trim_start().starts_with('<') && !paste::without_markup(text).lines().any(is_command) {
         return xml::steps(text);
     }
     if heartbeat::is_haresources(text) {
@@ -198,7 +201,11 @@ fn steps(text: &str) -> Steps {
         steps.push((0, Step::LeftOut(hint.into())));
     }
     match xml::embedded(text) {
-        Some(document) if !has_commands => steps.extend(xml::steps(&document)),
+        Some(_) if !has_commands => steps.extend(xml::steps(text)),
+        // With Pacemaker on CMAN, cluster.conf has the nodes and commands define the rest.
+        Some((document, _)) if document.trim_start().starts_with("<cluster") => {
+            drop(steps.splice(0..0, xml::steps(text)))
+        }
         Some(_) => steps.push((0, Step::Warning("only the commands are imported, not the XML between them".into()))),
         None => {}
     }

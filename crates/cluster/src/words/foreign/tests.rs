@@ -159,6 +159,23 @@ fn resource_defaults_override_the_properties_of_pacemaker_1() {
 }
 
 #[test]
+fn text_around_an_xml_document_is_not_lost() {
+    let nodes = "<cluster name='c'><clusternodes><clusternode name='n'/></clusternodes></cluster>";
+    check(&format!("{nodes}\n$ pcs resource create a db"), &["node add n", "create a"]);
+    assert!(import(&nodes.repeat(2)).left_out.concat().contains("only the first XML document"));
+    let resources = "<resources><primitive id='a' class='lsb' type='x'/></resources>";
+    check(
+        &format!("<cib><configuration>{resources}</configuration><status><x inter val='0'/></status></cib>"),
+        &["create a lsb:x"],
+    );
+}
+
+#[test]
+fn unknown_node_names_in_cluster_setup_are_only_a_warning() {
+    check("pcs cluster setup lab $NODES\npcs resource create a db", &["create a", "!node add"]);
+}
+
+#[test]
 fn listing_replaces_what_was_typed_before_it() {
     let text = "$ crm configure primitive a Dummy x=1\n$ crm configure location l a 5: n\n$ crm configure show\n\
                 primitive a Dummy \\\n\tparams x=2\nlocation l a 7: n";

@@ -49,6 +49,14 @@ struct Interpreter {
     statements: usize,
 }
 
+/// Nodes join by hand in any case, so unknown node names do not stop the import.
+fn unknown_argument(part: &str, words: &[String]) -> Step {
+    match unknown_value(part) {
+        Step::LeftOut(why) if words.windows(2).any(|pair| pair == ["cluster", "setup"]) => Step::Warning(why),
+        step => step,
+    }
+}
+
 fn unknown_condition() -> Step {
     Step::LeftOut(
         "this condition or loop cannot be evaluated, because no shell is run; keep only the commands that apply".into(),
@@ -306,7 +314,7 @@ impl Interpreter {
             None => this.other_command(script, index, &words, input),
         });
         match unknown.filter(|_| start.is_some() && steps.iter().any(|(_, step)| !matches!(step, Step::Warning(_)))) {
-            Some(part) => self.steps.push((line, unknown_value(&part))),
+            Some(part) => self.steps.push((line, unknown_argument(&part, &words))),
             None => self.steps.extend(steps),
         }
     }
@@ -392,7 +400,7 @@ impl Interpreter {
         match shell::placeholder(words)
             .filter(|_| steps.iter().any(|step| !matches!(step, Step::Warning(_))) && !words[0].ends_with("cibadmin"))
         {
-            Some(word) => self.steps.push((line, unknown_value(word))),
+            Some(word) => self.steps.push((line, unknown_argument(word, words))),
             None => self.steps.extend(at(line, steps)),
         }
     }

@@ -20,25 +20,37 @@ const SECTIONS: [(&str, &[&str]); 8] = [
 ];
 
 pub(super) fn steps(text: &str) -> Steps {
-    // A prompt or output may follow the document.
-    let text = embedded(text).unwrap_or_else(|| text.to_owned());
-    match Element::parse(&text) {
+    let (document, rest) = embedded(text).unwrap_or_else(|| (text.to_owned(), ""));
+    let mut steps = match Element::parse(&document) {
         Ok(root) if root.name == "cluster" => rgmanager::steps(&root),
         Ok(root) if root.name == "rm" => rgmanager::steps(&Element { children: vec![root], ..Element::default() }),
-        _ => fragment(&text).unwrap_or_else(|| cib::steps(&text)),
+        _ => fragment(&document).unwrap_or_else(|| cib::steps(&document)),
+    };
+    if embedded(rest).is_some() {
+        let why = "only the first XML document is read; put each into a file of its own";
+        steps.push((0, Step::LeftOut(why.into())));
     }
+    steps
 }
 
-/// The first whole CIB or cluster.conf in a text, with its line numbers kept.
-pub(super) fn embedded(text: &str) -> Option<String> {
+/// The first whole CIB or cluster.conf in a text, with its line numbers kept, and the text after it.
+pub(super) fn embedded(text: &str) -> Option<(String, &str)> {
     ["cib", "cluster", "configuration", "rm"].into_iter().find_map(|name| {
         let start = [" ", ">", "\n"].iter().filter_map(|after| text.find(&format!("<{name}{after}"))).min()?;
         let closing = format!("</{name}>");
         let end = start + text[start..].find(&closing)? + closing.len();
+        let mut document = text[start..end].to_owned();
+        // The status is not imported, and its long lines often break when they are pasted.
+        if let Some(status) =
+            document.find("<status>").filter(|at| name == "cib" && document[..*at].contains("</configuration>"))
+        {
+            document.replace_range(status.., &closing);
+        }
         // In a quoted mail, each line starts with `>`, which would end a tag that spans lines.
-        let is_quoted = text[..start].rsplit('\n').next().is_some_and(|before| before.trim() == ">");
-        let document = if is_quoted { text[start..end].replace("\n>", "\n") } else { text[start..end].to_owned() };
-        Some("\n".repeat(text[..start].matches('\n').count()) + &document)
+        if text[..start].rsplit('\n').next().is_some_and(|before| before.trim() == ">") {
+            document = document.replace("\n>", "\n");
+        }
+        Some(("\n".repeat(text[..start].matches('\n').count()) + &document, &text[end..]))
     })
 }
 
