@@ -53,7 +53,7 @@ fn invalid_input_is_reported_and_changes_nothing() {
         ("<cluster name='x'><clusternodes><clusternode name='a'/>", "f: LEFT-OUT"),
         (&"<cluster>".repeat(100_000), "f: LEFT-OUT"),
         ("totem {\n}\nnodelist {\n node {\n name: a\n", "f:4: LEFT-OUT: this block is not closed"),
-        ("vrrp_instance A {\n}\n}", "f:3: LEFT-OUT: this brace"),
+        ("vrrp_instance A {\n}\n}", "f:3: LEFT-OUT: unmatched closing brace"),
         (&"totem {\n".repeat(100_000), "f:17: LEFT-OUT"),
         ("ls\npcs resource create x 'Dummy", "f:2: LEFT-OUT: the quote"),
         ("pcs constraint location nothing prefers a", "f:1: LEFT-OUT: \"nothing\""),

@@ -198,7 +198,7 @@ impl Interpreter {
             Kind::Typed(level, text) => this.steps.extend(at(line, crm::Session::at(level, Origin::Crm).line(text))),
             Kind::Listed(text) => this.steps.extend(at(line, crm::Session::at("", Origin::Listing).line(text))),
             Kind::Unclosed(text, quote) if paste::is_cluster_command(text) => {
-                this.steps.push((line, Step::LeftOut(format!("the quote {quote} has no end"))));
+                this.steps.push((line, Step::LeftOut(format!("the quote {quote} is not closed"))));
             }
             Kind::Unclosed(text, _) => this.mention(line, text),
         });

@@ -10,6 +10,7 @@ use super::step::{
     Origin, Removal, Step, Steps, at, command, no_equivalent, owned, pair, unknown_value, unsupported, words,
 };
 use super::{lines, options, shell};
+use crate::score::Score;
 pub(super) use constraint::score;
 
 const LEVELS: [&str; 14] = [
@@ -109,11 +110,13 @@ pub(super) fn is_listing(line: &str) -> bool {
             is_name(id)
                 && (has_mark
                     || agent.trim_end_matches(':').contains(':')
-                    || words.len() == 3 && is_name(agent) && agent.contains(char::is_uppercase))
+                    || words.len() == 3 && is_name(agent) && !agent.ends_with('.'))
         }
         ["property" | "rsc_defaults" | "op_defaults" | "primitive" | "ms", ..] => has_mark && is_statement(line),
-        ["colocation" | "order" | "location", _, score, _, ..] => {
-            score.eq_ignore_ascii_case("inf:") || score == "Mandatory:"
+        ["colocation" | "order" | "location", id, ref rest @ ..] => {
+            let is_score =
+                |word: &&str| word.ends_with(':') && (score(word).parse::<Score>().is_ok() || *word == "Optional:");
+            is_name(id) && rest.iter().rev().skip(1).any(is_score)
         }
         _ => false,
     }
@@ -205,7 +208,7 @@ impl Session {
                 Some(word) => vec![unknown_value(word)],
                 None => self.command(&words.iter().map(String::as_str).collect::<Vec<_>>()),
             },
-            Err(quote) => vec![Step::LeftOut(format!("the quote {quote} has no end"))],
+            Err(quote) => vec![Step::LeftOut(format!("the quote {quote} is not closed"))],
         }
     }
 
