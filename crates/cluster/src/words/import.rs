@@ -187,7 +187,7 @@ mod tests {
             let change = import(&cluster(), &text, true).unwrap();
             let expected = Configuration { nodes: cluster().nodes, ..saved.clone() };
             assert_eq!(difference(&expected, &change.configuration), [""; 0]);
-            assert_eq!(change.hints[0], "old is removed");
+            assert_eq!(change.hints[0], "old was removed");
         }
     }
 
@@ -239,9 +239,9 @@ mod tests {
     fn what_no_command_can_say_is_not_lost_in_silence() {
         let loose = "<meta_attributes id='m'><nvpair id='n' name='collocated' value='false'/></meta_attributes>";
         for (meta, tie, why) in [
-            (loose, "", "g has `collocated`"),
-            ("", "node-attribute='rack'", "t has `node-attribute`"),
-            ("", "influence='false'", "t has `influence`"),
+            (loose, "", "g has the unsupported option `collocated`"),
+            ("", "node-attribute='rack'", "t has the unsupported option `node-attribute`"),
+            ("", "influence='false'", "t has the unsupported option `influence`"),
         ] {
             let agent = "class='ocf' provider='heartbeat' type='Dummy'";
             let text = format!(
