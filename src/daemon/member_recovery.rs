@@ -14,6 +14,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -30,7 +31,11 @@ const RETRY: Duration = Duration::from_secs(2);
 /// How often the credentials are compared with their copy while the manager runs.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Free space that a rejoin needs: enough for a new store and its first entries.
+/// The pause doubles up to this while the store fails again within [`STABLE_AFTER`] of each start.
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// Free space that a rejoin or a restart after a failed write needs: enough for a new store and its first entries.
 const PROBE_BYTES: usize = 128 << 10;
 
 /// The result of an attempt to start the manager.
@@ -101,13 +106,22 @@ pub(super) fn repair_files(node: &Node, turn: u64, are_accepted: bool) -> io::Re
 /// Restarts the manager as often as necessary. Ends when the manager is stopped on request.
 pub(super) async fn supervise(node: Arc<Node>, turn: u64, mut stage: Stage) {
     let is_wanted = || held(&node.recovery.supervisor).turn == turn && *node.ending.borrow() == Ending::No;
+    let mut pause = RETRY / 2;
     while is_wanted() {
         match stage {
             Stage::Running(manager) => {
                 *held(&node.recovery.trouble) = None;
+                let started = tokio::time::Instant::now();
                 let Some(manager) = watch(&node, turn, &manager).await else { return };
                 let is_superseded = withdraw(&node, manager).await;
                 while is_superseded && is_wanted() && !rejoin(&node, "the cluster has gone on without it").await {}
+                if !is_superseded {
+                    // A disk with too little room for the next entry passes the probe, and the store fails again at once.
+                    pause = if started.elapsed() < STABLE_AFTER { (2 * pause).min(PAUSE_MAX) } else { RETRY };
+                    while is_wanted() && !is_writable_after(&node, turn, pause).await {
+                        pause = RETRY;
+                    }
+                }
             }
             Stage::Unusable(why) => {
                 node.recovery.report(unusable(&why));
@@ -123,6 +137,21 @@ pub(super) async fn supervise(node: Arc<Node>, turn: u64, mut stage: Stage) {
         }
         stage = member::start(&node).await.unwrap_or_else(|problem| Stage::Unusable(problem.to_string()));
     }
+}
+
+/// Waits, and then checks the directory. The log's reserve can be enough for a start but not for the entry that failed, so opening
+/// the store proves nothing.
+async fn is_writable_after(node: &Arc<Node>, turn: u64, pause: Duration) -> bool {
+    tokio::time::sleep(pause).await;
+    let node = Arc::clone(node);
+    let check = move || repair_files(&node, turn, false).and_then(|()| probe(&folder(&node)));
+    matches!(tokio::task::spawn_blocking(check).await, Ok(Ok(())))
+}
+
+/// Writes and removes a file.
+fn probe(folder: &Path) -> io::Result<()> {
+    let path = folder.join("probe");
+    files::replace_privately(&path, &vec![0; PROBE_BYTES]).and_then(|()| std::fs::remove_file(&path))
 }
 
 fn unusable(why: &str) -> String {
@@ -156,10 +185,7 @@ async fn rejoin(node: &Node, reason: &str) -> bool {
             );
         }
         // Each rejoin changes the voters, so none is requested before the new store can be written.
-        let probe = folder.join("probe");
-        let writable =
-            files::replace_privately(&probe, &vec![0; PROBE_BYTES]).and_then(|()| std::fs::remove_file(&probe));
-        writable.map_err(|error| format!("{}: {error}", folder.display()))?;
+        probe(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
         joining::rejoin(&folder, &others, None).await.map_err(|error| error.to_string())
     };
     let Err(error) = attempt.await else {
