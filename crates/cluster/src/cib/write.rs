@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::rules::KINDS;
+use super::rules::{KINDS, usual_kind};
 use super::tag::Tag;
 use crate::configuration::{
     Alert, AlertKind, Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, Operation,
@@ -13,7 +13,7 @@ use crate::configuration::{
 };
 use crate::domain::compile;
 use crate::fencing::topology::{Level, Target};
-use crate::rule::Rule;
+use crate::rule::{Rule, ValueKind};
 use crate::status::Moment;
 use crate::template::Template;
 use crate::words::draft::{all, find_mut};
@@ -285,7 +285,9 @@ fn rule(rule: &Rule, id: &str) -> Tag {
             expression(attribute, if *is_defined { "defined" } else { "not_defined" })
         }
         Rule::Attribute { attribute, relation, value, kind } => {
-            let kind = KINDS.iter().find(|(_, known)| known == kind).map(|(name, _)| *name);
+            // Without a type, Pacemaker compares a node's value that has a fraction as a number. `integer` would drop it.
+            let is_default = *kind == ValueKind::Integer && *kind == usual_kind(*relation, value);
+            let kind = KINDS.iter().find(|(_, known)| known == kind && !is_default).map(|(name, _)| *name);
             expression(attribute, relation_name(*relation)).with_some("type", kind).with("value", value)
         }
         // What has no end is after the moment before its beginning.
