@@ -91,9 +91,10 @@ mod tests {
             assert_eq!(alarm.patience(begin, Some(begin + Duration::from_millis(millis)), &mut ring), None);
         }
         assert_eq!(ring.len(), 3);
-        for millis in [40, 80] {
+        for (millis, timers_left) in [(40, 2), (80, 1)] {
             let deadline = begin + Duration::from_millis(millis);
-            while clock::now() < deadline {
+            // On a busy machine the deadline can pass before its timer's completion arrives.
+            while clock::now() < deadline || ring.len() > timers_left {
                 let patience = alarm.patience(clock::now(), Some(deadline), &mut ring);
                 ring.submit_and_wait(patience).unwrap();
                 ring.completions(&mut completions);
@@ -104,7 +105,7 @@ mod tests {
             }
             assert!(clock::now() < deadline + SECOND * 10, "not the timer of an hour");
         }
-        assert_eq!(ring.len(), 1, "no timer was begun again for a deadline that had one");
+        assert_eq!((ring.len(), alarm.next_number), (1, 3), "a deadline that has a timer gets no second one");
     }
 
     #[test]
