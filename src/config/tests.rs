@@ -360,7 +360,7 @@ fn lint_passes_over_nothing() {
             two("net { csums-alg foo; }"),
             "csums-alg foo is not supported, so the resource stays down; supported are crc32c, sha1",
         ),
-        (two("net { data-integrity-alg bar; }"), "data-integrity-alg bar is not served"),
+        (two("net { data-integrity-alg bar; }"), "data-integrity-alg bar is not supported"),
         (two("net { csums-alg sha1; }"), ""),
         (two("options { quorum majority; }"), "quorum majority is not supported, so the resource stays down"),
         (two("options { quorum off; }"), ""),
@@ -515,7 +515,7 @@ fn lint_names_options_that_do_not_go_together() {
             &[
                 "1: degr-wfc-timeout 120 is longer than wfc-timeout 60, and is limited to wfc-timeout; wfc-timeout is \
              written at main.conf:1:20",
-                "1: outdated-wfc-timeout 0 (for ever) is longer than degr-wfc-timeout 120, and is limited to \
+                "1: outdated-wfc-timeout 0 (forever) is longer than degr-wfc-timeout 120, and is limited to \
                  wfc-timeout; degr-wfc-timeout is written at main.conf:1:36; wfc-timeout is written at \
                  main.conf:1:20",
             ],

@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn an_error_names_the_field() {
         assert_eq!(error("{}"), "field `verb` is missing");
-        assert_eq!(error(r#"{"verb":"fly"}"#), "field `verb`: \"fly\" is no verb");
+        assert_eq!(error(r#"{"verb":"fly"}"#), "field `verb`: \"fly\" is not a valid verb");
         assert_eq!(error(r#"{"verb":"up","forse":true}"#), "unknown field `forse`");
         assert!(error(r#"{"verb":"up","volume":65536}"#).starts_with("field `volume`: "));
         assert!(error(r#"{"verb":"up","options":{"force":"yes"}}"#).starts_with("field `options.force`: "));

@@ -213,7 +213,7 @@ mod tests {
             "split brain; StandAlone",
             "alpha changed 3 MiB without bravo since day 7",
             "bravo changed 5 MiB without alpha since day 7",
-            "    4096 +8192 (8 KiB)\n    and 2 ranges more (bravo shows them)",
+            "    4096 +8192 (8 KiB)\n    and 2 more ranges (bravo shows them)",
             "--keep",
         ] {
             assert!(text.contains(words), "{words}: {text}");

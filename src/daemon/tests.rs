@@ -192,13 +192,13 @@ async fn a_thread_that_panicked_is_told_of_by_every_look_and_up_starts_it_again(
     world.node.find("data").unwrap().panic();
     let all = world.ask(Verb::Status, "all").await;
     assert_eq!((all.exit(), all.status()), (20, vec![]));
-    assert!(all.sentence().contains("the thread of data has ended"), "{all:?}");
+    assert!(all.sentence().contains("the thread of data exited"), "{all:?}");
     for verb in [Verb::Status, Verb::Role, Verb::Primary] {
         let told = world.ask(verb, "data").await;
         assert_eq!((told.exit(), told.next()), (20, "up data"), "{told:?}");
     }
     let why = world.ok(Verb::Why, "data").await.text();
-    assert!(why.contains("the thread of data has ended") && why.contains("next: shimai up data"), "{why}");
+    assert!(why.contains("the thread of data exited") && why.contains("next: shimai up data"), "{why}");
     world.ok(Verb::Up, "data").await;
     assert_eq!(world.ok(Verb::Status, "data").await.status()[0].volumes.len(), 2);
 }

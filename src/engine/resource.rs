@@ -655,7 +655,7 @@ impl ResourceLoop {
             let Some((name, _)) = names.iter().find(|(_, volume)| *volume == index) else { continue };
             if matches!(volume.disk, DiskState::Diskless | DiskState::Failed) {
                 volume.reason = match self.opening[index] {
-                    Some(_) => Some("opening the disk has not completed yet".to_owned()),
+                    Some(_) => Some("the disk is still being opened".to_owned()),
                     None => self.reasons.of(index).map(str::to_owned).or(volume.reason.take()),
                 };
             }

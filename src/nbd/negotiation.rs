@@ -42,7 +42,7 @@ pub enum NameError {
 /// Why the data of an option make no sense.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum OptionError {
-    #[error("the lengths inside the option do not match the option's length")]
+    #[error("the lengths inside the option do not match its total length")]
     Lengths,
     #[error(transparent)]
     Name(#[from] NameError),

@@ -129,7 +129,7 @@ fn a_primary_that_is_back_before_the_takeover_leaves_the_other_copy_whole() {
     lab.wait_to_read(1, "status", "OFFLINE");
     lab.types(1, "resource meta data-clone is-managed=true target-role=Unpromoted");
     lab.start(0);
-    lab.wait_to_read(1, "why data", "when the cluster has promoted one of them");
+    lab.wait_to_read(1, "why data", "after the cluster has promoted one of them");
     assert!(lab.types(1, "dstate data").starts_with("UpToDate"));
     lab.types(1, "resource meta data-clone target-role=");
     lab.wait_served_by(1);

@@ -149,7 +149,7 @@ fn a_configuration_is_checked_changed_saved_and_had_back() {
     let hands = shop.lab.scratch().join("hands");
     install(&hands, "#!/bin/sh\necho kill-service\n");
     let drill = "drill --client nbd://10.77.0.1/data --only shop: --patience 5 --confirm lab --hands";
-    shop.refuses(&format!("{drill} {}", hands.display()), "no failure of shop was noticed");
+    shop.refuses(&format!("{drill} {}", hands.display()), "no failure of shop was detected");
     shop.types(&format!("config rollback {}", revisions + 1));
     shop.does(&["stop alpha"]);
     a_template_reaches_all_that_use_it(&shop);
@@ -178,7 +178,7 @@ fn a_service_is_moved_left_alone_and_given_up_as_operators_say() {
     shop.types("service update shop domain=both");
     shop.types("service relocate shop");
     shop.does(&["stop alpha", "start bravo"]);
-    shop.refuses("resource restart shop alpha", "does not run on alpha");
+    shop.refuses("resource restart shop alpha", "is not running on alpha");
     shop.types("resource restart shop bravo");
     shop.does(&["stop bravo", "start bravo"]);
     shop.says("service leftovers shop", "alpha: nothing was found\nbravo: shop: its agent reports that it is running");

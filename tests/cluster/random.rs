@@ -131,7 +131,7 @@ fn suffer(begin: fn(Lab) -> Lab, story: u64, misfortunes: u64) {
                 let is_current =
                     lab.nodes[0].shimai(&["node", "attribute", "alpha", &format!("round={round}")]).exit == Some(0);
                 let answer = lab.nodes[0].shimai(&["service", "unfreeze", "data-clone", "--force"]);
-                if is_current && (answer.exit == Some(0) || answer.err.contains("unfreeze is not possible")) {
+                if is_current && (answer.exit == Some(0) || answer.err.contains("cannot unfreeze")) {
                     Ok(())
                 } else {
                     Err(answer.err)

@@ -142,7 +142,7 @@ fn a_resource_that_is_not_served_does_not_keep_the_others_from_their_metadata() 
     let output = place.run(&["create-md", "all"]);
     assert_eq!(output.status.code(), Some(0), "{}", said(&output));
     assert!(
-        said(&output).contains("resource \"u\" is stacked on \"r\", and stacking is not supported; left out"),
+        said(&output).contains("resource \"u\" is stacked on \"r\", and stacking is not supported; skipped"),
         "{}",
         said(&output)
     );
@@ -211,7 +211,7 @@ fn metadata_of_a_newer_version_is_not_to_be_replaced() {
     let sentence = place.refused(&["dump-md", "r"], 1);
     let expected = "r/0: r.img: metadata of a newer version (magic 0x8374026e); only v08 and v09 are supported\n";
     assert_eq!(sentence, expected);
-    assert!(place.refused(&["create-md", "r"], 1).contains("there is DRBD metadata of another version"));
+    assert!(place.refused(&["create-md", "r"], 1).contains("found DRBD metadata of another version"));
 }
 
 #[test]

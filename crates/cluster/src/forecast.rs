@@ -353,14 +353,14 @@ constraint order promote data-clone then start vip
                 "vip: Started on a -> Started on b",
             ],
         );
-        check("b", "", "", &["data: a continues to serve it; no second copy", "a and c decide"]);
-        check("c", "", "", &["a and b decide", "data: a continues to serve it; b follows", "no service moves"]);
+        check("b", "", "", &["data: a continues to serve it; there is no second copy", "a and c have quorum"]);
+        check("c", "", "", &["a and b have quorum", "data: a continues to serve it; b follows", "no service moves"]);
         check("a c", "", "", &["NO partition has quorum", "data: writes block until quorum is restored"]);
         check(
             "",
             "a-b a-c",
             "",
-            &["b and c decide", "a is cut off from the majority: its writes block immediately", takes_over],
+            &["b and c have quorum", "a is cut off from the majority: its writes block immediately", takes_over],
         );
         check("", "", "a", &["data: b takes over with every acknowledged write", "promote data on b"]);
         check("b", "", "a", &["no node can serve it: only a and b has all acknowledged writes"]);

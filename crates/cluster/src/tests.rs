@@ -94,7 +94,7 @@ fn a_service_is_started_anew_when_it_was_told_something_else() {
 fn what_has_left_the_configuration_is_stopped_and_forgotten() {
     let text = plan(DATABASE, "", &(up(1, &record("web", "start", 0)) + &up(2, &record("db", "start", 0))));
     assert!(text.contains("web: Started on a -> Stopped (it was deleted from the configuration)"), "{text}");
-    assert!(text.contains("stop web on a\n") && text.ends_with("forget web on a\n"), "{text}");
+    assert!(text.contains("stop web on a\n") && text.ends_with("clear the history of web on a\n"), "{text}");
 }
 
 #[test]

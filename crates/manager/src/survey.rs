@@ -145,7 +145,7 @@ impl Manager {
 
     async fn survey<T: DeserializeOwned>(&self, node: &str, question: &Question) -> Result<T, String> {
         if !self.consensus.members().get(node).is_some_and(|member| is_heard(clock::now(), member)) {
-            return Err(format!("{node} is unreachable"));
+            return Err(format!("member {node} is unreachable"));
         }
         let answer = self.consensus.call(node, message::SURVEY, message::encode(question), PATIENCE).await;
         message::decode(&answer.map_err(|error| format!("{node} did not reply: {error}"))?)

@@ -220,7 +220,7 @@ drill of cluster lab, volume data
      result    scenario                                                  gap  observation
   1  pass      serving node (alpha): loses its power                  2.34 s  bravo serves
   2  FAIL      serving node (alpha): loses its power                 60.00 s  no answer for <60 s>
-  3  left out  serving node: loses its power                               -  no hands
+  3  skipped   serving node: loses its power                               -  no hands
 
 1 passed, 1 failed, 1 skipped; 1200 writes acknowledged, 0 lost; longest gap 60.00 s
 ";

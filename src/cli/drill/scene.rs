@@ -155,7 +155,7 @@ impl Normal {
             return Some(format!("{} has no quorum", overview.seen_by));
         }
         if let Some(name) = self.members.iter().find(|name| !is_heard(overview, name)) {
-            return Some(format!("{name} is unreachable"));
+            return Some(format!("member {name} is unreachable"));
         }
         if let Some(node) = overview.nodes.iter().find(|node| node.state != "online") {
             return Some(format!("{} is {}", node.name, node.state));
@@ -275,11 +275,11 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
             normal.lacks(&overview, "data").unwrap_or_default()
         };
         assert_eq!(lacks(|_| ()), "");
-        assert_eq!(lacks(|seen| seen.members[2].is_heard = false), "c is unreachable");
+        assert_eq!(lacks(|seen| seen.members[2].is_heard = false), "member c is unreachable");
         assert_eq!(lacks(|seen| seen.nodes[1].state = "standby".into()), "b is standby");
         assert_eq!(lacks(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not in sync");
         assert_eq!(lacks(|seen| seen.volumes[0].granted_to = None), "no node serves data");
-        assert_eq!(lacks(|seen| seen.services[1].nodes.clear()), "web does not run");
+        assert_eq!(lacks(|seen| seen.services[1].nodes.clear()), "web is not running");
     }
 
     #[test]

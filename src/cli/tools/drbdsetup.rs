@@ -268,10 +268,10 @@ mod tests {
     fn what_cannot_be_is_refused_in_words() {
         for (line, complaint) in [
             ("", "a command is missing"),
-            ("cstate data", "cstate is about RESOURCE PEER_NODE_ID, or a minor number"),
-            ("dstate data", "dstate is about a minor number"),
-            ("role", "role is about RESOURCE, or a minor number"),
-            ("status data logs", "status is about [RESOURCE|all]"),
+            ("cstate data", "cstate needs RESOURCE PEER_NODE_ID, or a minor number"),
+            ("dstate data", "dstate needs a minor number"),
+            ("role", "role needs RESOURCE, or a minor number"),
+            ("status data logs", "status needs [RESOURCE|all]"),
             ("cstate data bravo", "invalid node id \"bravo\": expected 0 to 31"),
             ("status -x", "invalid option -x"),
             ("status --color=blue", "invalid colour mode \"blue\": expected always, auto or never"),

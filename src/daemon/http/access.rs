@@ -79,9 +79,11 @@ mod tests {
 
     #[test]
     fn a_bad_line_is_named_and_its_password_is_not() {
-        for (text, why) in
-            [("# all\n\nadmin a:hush", "line 3: `viewer"), ("viewer hush", "line 1: `viewer"), ("viewer a:hush", "16")]
-        {
+        for (text, why) in [
+            ("# all\n\nadmin a:hush", "line 3: expected `viewer"),
+            ("viewer hush", "line 1: expected `viewer"),
+            ("viewer a:hush", "16"),
+        ] {
             let error = Users::parse(text).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("hush"), "{error}");
         }

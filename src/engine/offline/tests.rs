@@ -72,7 +72,7 @@ fn not_even_force_cuts_off_the_end_of_a_file_system() {
     poke(&place, 0, &xfs_of(usable_bytes + 4096));
     for new in [forced, new(Format::V09, 1)] {
         let error = create_md(&place, &new).unwrap_err();
-        let expected = "there is an XFS file system of 65500 KiB; internal metadata would leave 65496 KiB";
+        let expected = "found an XFS file system of 65500 KiB; internal metadata would leave 65496 KiB";
         assert_eq!((error.exit_code(), error.to_string().contains(expected)), (40, true), "{error}");
         assert_eq!(get_gi(&place, 1).unwrap_err().exit_code(), 1, "nothing was written");
     }
@@ -177,7 +177,7 @@ fn nothing_that_would_be_overwritten_is_overlooked() {
     let at = (1 << 40) - (16 << 20);
     poke(&place, at, &[7; 65536]);
     let error = create_md(&place, &new(Format::V09, 1)).unwrap_err();
-    let expected = format!("there is unrecognised data at byte {at}");
+    let expected = format!("found unrecognised data at byte {at}");
     assert_eq!((error.exit_code(), error.to_string().contains(&expected)), (40, true), "{error}");
     create_md(&place, &NewMetadata { force: true, ..new(Format::V09, 1) }).unwrap();
 }

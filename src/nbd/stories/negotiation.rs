@@ -23,7 +23,7 @@ fn transcripts_of_negotiation() {
         (
             "a list with data is invalid",
             "'IHAVEOPT' 00000003 00000001 00",
-            "0003e889045565a9 00000003 80000003 00000016 'the option takes no data'",
+            "0003e889045565a9 00000003 80000003 00000018 'the option takes no data'",
         ),
         (
             "structured replies are granted",
@@ -38,7 +38,7 @@ fn transcripts_of_negotiation() {
         (
             "an option of the future",
             "'IHAVEOPT' 00000063 00000002 0102",
-            "0003e889045565a9 00000063 80000001 00000024 'this server does not support the option'",
+            "0003e889045565a9 00000063 80000001 00000027 'this server does not support the option'",
         ),
         (
             "all facts, when all are asked for",
@@ -76,36 +76,33 @@ fn transcripts_of_negotiation() {
         (
             "a count of facts that lies is invalid, and the session goes on",
             "'IHAVEOPT' 00000007 0000000a 00000004 'data' 0007 'IHAVEOPT' 00000008 00000000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's length'
+            "0003e889045565a9 00000007 80000003 0000003b 'the lengths inside the option do not match its total length'
           0003e889045565a9 00000008 00000001 00000000",
         ),
         (
             "and one that is too small",
             "'IHAVEOPT' 00000007 0000000c 00000004 'data' 0000 0003",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
-             length'",
+            "0003e889045565a9 00000007 80000003 0000003b 'the lengths inside the option do not match its total length'",
         ),
         (
             "so is a name that is longer than its option",
             "'IHAVEOPT' 00000007 0000000a ffffffff 'data' 0000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
-             length'",
+            "0003e889045565a9 00000007 80000003 0000003b 'the lengths inside the option do not match its total length'",
         ),
         (
             "and no data at all",
             "'IHAVEOPT' 00000007 00000000",
-            "0003e889045565a9 00000007 80000003 00000036 'the lengths inside the option do not match the option's \
-             length'",
+            "0003e889045565a9 00000007 80000003 0000003b 'the lengths inside the option do not match its total length'",
         ),
         (
             "a name with NUL",
             "'IHAVEOPT' 00000006 0000000a 00000004 'da' 00 'a' 0000",
-            "0003e889045565a9 00000006 80000003 00000017 'a name must not contain NUL'",
+            "0003e889045565a9 00000006 80000003 0000001b 'a name must not contain NUL'",
         ),
         (
             "a name that is no text",
             "'IHAVEOPT' 00000006 0000000a 00000004 ff 'ata' 0000",
-            "0003e889045565a9 00000006 80000003 0000000f 'a name is UTF-8'",
+            "0003e889045565a9 00000006 80000003 00000014 'a name must be UTF-8'",
         ),
         ("abort is granted", "'IHAVEOPT' 00000002 00000000", "0003e889045565a9 00000002 00000001 00000000"),
     ];

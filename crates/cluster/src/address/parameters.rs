@@ -210,7 +210,7 @@ impl<'a> Said<'a> {
                 return Err(fault("the prefix of an IPv4 address is 1 to 32 bits long"));
             }
             if addresses.iter().any(|(other, _)| *other == address) {
-                return Err(fault("the address is listed twice"));
+                return Err(fault("it is named twice"));
             }
             addresses.push((address, length));
         }

@@ -149,7 +149,8 @@ fn what_is_held_for_good_stays_so() {
 
 #[test]
 fn an_address_that_somebody_has_is_refused_by_the_name_of_his_card() {
-    for (is_holder, words) in [(true, "02:00:00:00:00:09 has it"), (false, "02:00:00:00:00:09 is also probing for it")]
+    for (is_holder, words) in
+        [(true, "02:00:00:00:00:09 already uses it"), (false, "02:00:00:00:00:09 is also probing for it")]
     {
         let mut story = Story::start(0, Lease::Permanent, Link::Up, false);
         story.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));

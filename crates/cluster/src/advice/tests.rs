@@ -145,7 +145,10 @@ fn copy_that_is_out_of_date_is_explained_without_a_score() {
     let mut sample = with(&[]);
     sample.grant(Some("a"), &["a"]);
     let text = why(&sample, "data");
-    assert!(text.contains("it is not promotable there: its copy is not up to date") && !text.contains("INF"), "{text}");
+    assert!(
+        text.contains("it cannot be promoted there: its copy is not up to date") && !text.contains("INF"),
+        "{text}"
+    );
 }
 
 #[test]

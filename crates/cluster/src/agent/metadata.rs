@@ -398,9 +398,9 @@ mod tests {
         assert_eq!(
             judged(&[("port", "http"), ("side", "c"), ("loud", "2")]),
             [
-                "loud=\"2\": true or false is expected",
+                "invalid loud=\"2\": expected true or false",
                 "invalid port=\"http\": expected a whole number",
-                "side=\"c\": one of a, b is expected"
+                "invalid side=\"c\": expected one of a, b"
             ]
         );
         assert_eq!(

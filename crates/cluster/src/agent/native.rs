@@ -103,7 +103,7 @@ mod tests {
             describe(kind).unwrap().judge(&parameters).iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         assert_eq!(judged(Native::Tcp, &[("port", "80")]), [""; 0]);
-        assert_eq!(judged(Native::Tcp, &[("port", "http")]), ["port=\"http\": a whole number is expected"]);
+        assert_eq!(judged(Native::Tcp, &[("port", "http")]), ["invalid port=\"http\": expected a whole number"]);
         assert_eq!(
             judged(Native::Mount, &[("device", "/dev/sda1")]),
             ["mount needs the parameter \"directory\" (where)"]

@@ -192,7 +192,7 @@ impl fmt::Display for Refusal {
         match self {
             Self::Name(typed) => write!(f, "type the node's name to confirm that it is off; you typed {typed:?}"),
             Self::OldStart(latest) => {
-                write!(f, "its incarnation {latest} is being fenced, and the request was for a later one")
+                write!(f, "its incarnation {latest} is being fenced, which is later than the one in the request")
             }
             Self::TooLate => f.write_str("a device is already fencing it"),
         }

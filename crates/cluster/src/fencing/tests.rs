@@ -195,7 +195,7 @@ fn a_node_is_off_before_anybody_says_so_and_on_again_afterwards() {
     let lines = world.fencing.history_lines(world.now).join("\n");
     assert_eq!(
         lines,
-        "n2: reboot 3 s ago, requested by n1: fenced, as a says (3.0 s)\n  level 1, a off: done (1.0 s)\n  \
+        "n2: reboot 3 s ago, requested by n1: fenced, confirmed by a (3.0 s)\n  level 1, a off: done (1.0 s)\n  \
          level 1, a status: done (1.0 s)\n  a on: done (1.0 s)"
     );
 }
@@ -203,17 +203,21 @@ fn a_node_is_off_before_anybody_says_so_and_on_again_afterwards() {
 #[test]
 fn two_power_supplies_are_off_together() {
     let (a, b) = (("a", Manner::Works), ("b", Manner::Works));
-    check(&[a, b], "a+b", "a off, a status, b off, b status, a on, b on", "as a and b says");
+    check(&[a, b], "a+b", "a off, a status, b off, b status, a on, b on", "confirmed by a and b");
 }
 
 #[test]
 fn the_next_level_has_its_turn_when_one_fails_lies_or_hangs() {
     let b = ("b", Manner::Works);
-    check(&[("a", Manner::Fails), b], "a,b", "a off, a off, b off, b status, b on, a on, a on", "as b says");
-    check(&[("a", Manner::Hangs), b], "", "a off, b off, b status, b on, a on", "as b says");
-    check(&[("a", Manner::Stutters), b], "", "a off, a off, a status, a status, a on, a on", "as a says");
-    let world =
-        check(&[("a", Manner::Lies), b], "a,b", "a off, a status, a status, b off, b status, b on, a on", "as b says");
+    check(&[("a", Manner::Fails), b], "a,b", "a off, a off, b off, b status, b on, a on, a on", "confirmed by b");
+    check(&[("a", Manner::Hangs), b], "", "a off, b off, b status, b on, a on", "confirmed by b");
+    check(&[("a", Manner::Stutters), b], "", "a off, a off, a status, a status, a on, a on", "confirmed by a");
+    let world = check(
+        &[("a", Manner::Lies), b],
+        "a,b",
+        "a off, a status, a status, b off, b status, b on, a on",
+        "confirmed by b",
+    );
     assert!(matches!(&world.reports[0], Report::Lied { device, .. } if device == "a"), "{:?}", world.reports);
 }
 
@@ -221,7 +225,7 @@ fn the_next_level_has_its_turn_when_one_fails_lies_or_hangs() {
 fn all_levels_are_tried_again_until_it_is_hopeless() {
     let calls = "a off, a off, a off, a off";
     let world =
-        check(&[("a", Manner::Fails)], "", calls, "round 2, the last one): level 1, a off: exit code 1: it hurts");
+        check(&[("a", Manner::Fails)], "", calls, "attempt 2, the last one): level 1, a off: exit code 1: it hurts");
     assert_eq!(world.reports.len(), 2);
     let world = check(&[], "", "", "cannot be fenced (attempt 2, the last one): no device can fence it");
     assert!(world.confirmations().is_empty());
@@ -302,7 +306,7 @@ fn an_operator_types_the_name_of_a_node_that_is_off() {
         by: "eve".into(),
     };
     world.tell(confirm("n1"));
-    assert!(world.reports.last().unwrap().to_string().contains("\"n1\" was"));
+    assert!(world.reports.last().unwrap().to_string().contains("you typed \"n1\""));
     assert!(world.fencing.is_busy_with("n2"));
     world.tell(confirm("n2"));
     let confirmation = world.fencing.confirmation("n2").unwrap();

@@ -115,7 +115,7 @@ pub enum Unfit {
     #[error("it is not a group")]
     IsNoGroup,
     /// It is the same thing.
-    #[error("the address is listed twice")]
+    #[error("it is named twice")]
     IsItself,
     /// Promotion is for promotable clones.
     #[error("it is not promotable")]

@@ -171,8 +171,8 @@ resource create other Dummy";
     fn what_makes_no_sense_is_refused() {
         for (line, expected) in [
             ("resource create x @sight", "\"sight\" is not a valid template"),
-            ("resource create site Dummy", "there is a template \"site\" already"),
-            ("resource template create one Dummy", "there is a resource \"one\" already"),
+            ("resource create site Dummy", "a template \"site\" already exists"),
+            ("resource template create one Dummy", "a resource \"one\" already exists"),
             ("resource template create x @site", "@site: a template must name an agent, not another template"),
             ("resource template create x fence_ipmilan", "fence_ipmilan: fencing devices cannot use templates"),
             ("stonith create x @site", "@site: fencing devices cannot use templates"),

@@ -117,7 +117,7 @@ fn a_resource_is_made_with_what_it_needs() {
         "resource defaults globally-unique=true",
         "globally-unique=true is not supported; create a separate resource for each instance",
     );
-    refused("resource create x systemd:x --group shop --with files", "files: the address is listed twice");
+    refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn conditions_are_said_as_pcs_says_them() {
     );
     refused(
         "constraint location web rule pingd less 1",
-        "\"less\" is no comparison; there is lt, lte, eq, ne, gte, gt",
+        "\"less\" is not a valid comparison; the choices are lt, lte, eq, ne, gte, gt",
     );
     refused(
         "constraint location web rule a eq 1 b",
@@ -262,7 +262,7 @@ fn many_resources_are_bound_at_once() {
         "constraint order web then shop kind=Serialize",
         &["+ constraint order set web set shop setoptions kind=Serialize id=order-web-shop-optional"],
     );
-    refused("constraint order set web set web", "web: the address is listed twice");
+    refused("constraint order set web set web", "web: it is named twice");
 }
 
 #[test]
@@ -275,9 +275,9 @@ fn levels_of_fencing_name_nodes_and_devices() {
             "- stonith level add 1 b switch",
         ],
     );
-    refused("stonith level add 10 a switch", "the level cannot be \"10\", only a number from 1 to 9");
+    refused("stonith level add 10 a switch", "the level cannot be \"10\"; expected a number from 1 to 9");
     refused("stonith level add 1 a web", "web: it is not a fencing device; use the `resource` commands");
-    refused("stonith level add 1 b switch", "there is fencing level of this node \"1\" already");
+    refused("stonith level add 1 b switch", "fencing level of this node \"1\" already exists");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn who_never_leaves_by_itself_is_moved_by_bans() {
 #[test]
 fn a_ban_says_how_long_it_lasts() {
     let change = edit(&sample(), &words("resource ban web a")).unwrap();
-    assert_eq!(change.hints, ["cli-ban-web-on-a stays until `shimai resource clear web`"]);
+    assert_eq!(change.hints, ["the constraint cli-ban-web-on-a stays until `shimai resource clear web`"]);
     assert_eq!(edit(&change.configuration, &words("resource clear web")).unwrap().configuration, sample());
 }
 
@@ -349,7 +349,7 @@ fn what_is_to_be_done_is_a_wish() {
 fn several_lines_are_one_change_or_none() {
     let text = "pcs property set stonith-enabled=false\n\nresource create x Dummy \\\n  op monitor interval=5s\nresource delete y\n";
     let error = load(&Configuration::default(), text).unwrap_err();
-    assert_eq!(error.to_string(), "line 5: \"y\" is no resource; there is x");
+    assert_eq!(error.to_string(), "line 5: \"y\" is not a valid resource; the choices are x");
     assert_eq!(load(&sample(), "status").unwrap_err().source, LineFault::NoChange);
     let circle = "constraint order web then shop\nconstraint order shop then web\n";
     assert_eq!(
@@ -374,10 +374,10 @@ fn errors_name_the_word_and_what_could_stand_there() {
     let cases = [
         ("resuorce create x y", "\"resuorce\" is not a valid command; did you mean \"resource\"?"),
         ("resource craete x y", "\"craete\" is not a valid command; did you mean \"create\"?"),
-        ("resource delete wbe", "\"wbe\" is no resource; did you mean \"web\"?"),
-        ("resource create x Dummy clone x", "x: the address is listed twice"),
-        ("resource create x Dummy --group x", "x: the address is listed twice"),
-        ("resource create web Dummy", "there is a resource \"web\" already"),
+        ("resource delete wbe", "\"wbe\" is not a valid resource; did you mean \"web\"?"),
+        ("resource create x Dummy clone x", "x: it is named twice"),
+        ("resource create x Dummy --group x", "x: it is named twice"),
+        ("resource create web Dummy", "a resource \"web\" already exists"),
         (
             "resource create x foo:y",
             "\"foo\" is not a valid agent class; the choices are ocf, systemd, lsb, service, nagios, stonith, exec, shimai",
@@ -385,7 +385,7 @@ fn errors_name_the_word_and_what_could_stand_there() {
         ("resource create x fence_ipmilan", "fence_ipmilan: it is a fencing device; use the `stonith` commands"),
         (
             "resource create x Dummy op monitor interval=soon",
-            "interval cannot be \"soon\", only a time (30, 30s, 5min, 500ms)",
+            "interval cannot be \"soon\"; expected a time (30, 30s, 5min, 500ms)",
         ),
         ("resource meta web interleav=1", "\"interleav\" is not a valid resource option; did you mean \"interleave\"?"),
         ("resource move data-clone nowhere", "\"nowhere\" is not a valid node; the choices are a, b, c"),
@@ -397,13 +397,13 @@ fn errors_name_the_word_and_what_could_stand_there() {
         ("service unlock now", "unexpected argument \"now\"; usage: service unlock "),
         (
             "property set no-quorum-policy=none",
-            "no-quorum-policy cannot be \"none\", only stop, freeze, ignore, demote or suicide",
+            "no-quorum-policy cannot be \"none\"; expected stop, freeze, ignore, demote or suicide",
         ),
         ("property set dc-version=7", "dc-version: the cluster sets it automatically"),
-        ("constraint colocation add web with web", "web: the address is listed twice"),
+        ("constraint colocation add web with web", "web: it is named twice"),
         ("service recovery web restart max-restarts=3", "max-restarts: it also needs per=TIME"),
         ("service recovery web relocate per=3", "per: it also needs the recovery `restart`"),
-        ("domain create d a:0", "a cannot be \"0\", only a priority from 1 (the highest) to 100"),
+        ("domain create d a:0", "a cannot be \"0\"; expected a priority from 1 (the highest) to 100"),
         ("service update files exclusive=true", "files: it is already in shop"),
         ("resource op add web monitor interval=10s", "web has two operations monitor with the interval 10s"),
     ];

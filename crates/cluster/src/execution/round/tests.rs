@@ -139,7 +139,7 @@ fn steps_begin_in_their_order_and_all_that_can() {
     story.now = at(3);
     let status = story.round.status(story.now).to_string();
     assert!(
-        status.contains("start db on a: for 3 s") && status.contains("web on a: waits for start db on a"),
+        status.contains("start db on a: for 3 s") && status.contains("web on a: waiting for start db on a"),
         "{status}"
     );
     story.ends(0, 0);
