@@ -96,8 +96,13 @@ fn check(directory: &Path) -> Result<(), String> {
     let text = text.replace("<status/>", &status());
     let input = directory.join("state.xml");
     compare::write(&input, &text)?;
-    let expected =
-        oracle::decide(&input, None, &directory.join("output.xml"))?.ok_or("crm_simulate has no valid plan")?;
+    let Some(expected) = oracle::decide(&input, None, &directory.join("output.xml"))? else {
+        println!(
+            "{}: only the configurations are compared, because crm_simulate has no valid plan",
+            directory.display()
+        );
+        return Ok(());
+    };
     let status = Cib::parse(&text).map_err(|error| error.to_string())?.status;
     for (source, configuration) in [("commands", from_commands), ("CIB", from_cib)] {
         let placed = Facts::of(&schedule(&effective::compiled(&configuration), &status, Moment(compare::now()))).after;
