@@ -28,7 +28,9 @@ fn shut_down_file_system_fails_the_monitor_and_is_mounted_again() {
         ));
         site.wait_started(kind);
         // This process blocks the unmount, and `stat` cannot find it on a file system that has shut down.
-        site.script(&format!("cd /srv/{kind}; echo kept >file; sync file .; sleep 999 >&- 2>&- & xfs_io -x -c shutdown ."));
+        site.script(&format!(
+            "cd /srv/{kind}; echo kept >file; sync file .; sleep 999 >&- 2>&- & xfs_io -x -c shutdown ."
+        ));
         site.wait_for(&format!("shimai timeline -1 | grep '{kind} failed on alpha'"));
         site.wait_for(&format!("touch /srv/{kind}/other && grep kept /srv/{kind}/file"));
     }
@@ -69,6 +71,21 @@ fn stop_spares_a_process_that_has_another_file_system_at_the_same_path() {
     site.script("shimai resource disable files");
     site.wait_for("! findmnt /srv/files");
     site.script("pgrep -r S -x stranger && ! pgrep -r S -x user");
+}
+
+#[test]
+fn file_system_that_was_already_on_the_directory_stays_mounted_with_its_users() {
+    let site = Site::build(PAGE, "Node", &["alpha"]);
+    site.script(
+        "mkdir -p /srv/home /srv/parent/inner && mount -t tmpfs home /srv/home && mount -t tmpfs inner /srv/parent/inner
+        cp /bin/sleep /srv/home/user; /srv/home/user 999 >&- 2>&- & until pgrep -x user; do sleep 0.1; done
+        shimai resource create files mount device=own directory=/srv/home fstype=tmpfs",
+    );
+    site.wait_for("shimai status | grep 'home is mounted at /srv/home'");
+    site.script("shimai resource debug-stop files");
+    site.script("shimai resource create parent mount device=own directory=/srv/parent --disabled");
+    site.script("shimai resource debug-stop parent");
+    site.script("findmnt /srv/home && findmnt /srv/parent/inner && pgrep -r S -x user");
 }
 
 /// In another mount namespace, sets up a loop device for another file with the path of ours.

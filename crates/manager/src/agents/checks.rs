@@ -46,7 +46,7 @@ impl Host {
     }
 
     /// Where it is noted that a service was started.
-    fn note(&self, service: &str) -> PathBuf {
+    pub(super) fn note(&self, service: &str) -> PathBuf {
         self.run.join("started").join(service.replace('/', "_"))
     }
 }
@@ -276,7 +276,7 @@ fn not_yet(answer: Answer) -> Answer {
     }
 }
 
-fn write_note(path: &Path) -> io::Result<()> {
+pub(super) fn write_note(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     std::fs::write(path, "")
 }

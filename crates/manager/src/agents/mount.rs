@@ -18,6 +18,7 @@ use nix::sys::stat::{major, minor};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::checks::write_note;
 use super::disk::Disk;
 use super::mount_probe::probe;
 use super::mount_table::{Mounted, mounts};
@@ -46,15 +47,18 @@ struct Wanted<'a> {
     makes: bool,
     /// Whom a new file system belongs to.
     owner: Option<&'a str>,
+    /// A file that exists from this agent's mount until its unmount.
+    note: &'a Path,
 }
 
 impl Host {
     pub(super) async fn run_mount(&self, call: &Call) -> Answer {
         let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        let note = self.note(&call.service);
         match (said("device"), said("volume")) {
-            (Some(device), None) => run(call, device).await,
+            (Some(device), None) => run(call, device, &note).await,
             (None, Some(volume)) => match self.disk(volume, call.meta.get(TENURE)) {
-                Ok(disk) => run_on(call, &disk).await,
+                Ok(disk) => run_on(call, &disk, &note).await,
                 Err(why) => why,
             },
             _ => Answer::because(code::NOT_CONFIGURED, "mount needs one of the parameters \"device\" and \"volume\""),
@@ -63,7 +67,7 @@ impl Host {
 }
 
 /// The disk is there before the file system, and goes after it.
-async fn run_on(call: &Call, disk: &Disk) -> Answer {
+async fn run_on(call: &Call, disk: &Disk, note: &Path) -> Answer {
     let begun = Instant::now();
     let left = || call.timeout.saturating_sub(begun.elapsed()).max(PAUSE);
     let device = match call.operation.as_str() {
@@ -75,14 +79,14 @@ async fn run_on(call: &Call, disk: &Disk) -> Answer {
         Ok(device) => device.to_string_lossy().into_owned(),
         Err(why) => return why,
     };
-    let done = run(&Call { timeout: left(), ..call.clone() }, &device).await;
+    let done = run(&Call { timeout: left(), ..call.clone() }, &device, note).await;
     if call.operation != "stop" || done.code != Some(code::OK) {
         return done;
     }
     disk.detach(left()).await.map_or_else(|why| why, |()| done)
 }
 
-async fn run(call: &Call, device: &str) -> Answer {
+async fn run(call: &Call, device: &str, note: &Path) -> Answer {
     let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let Some(directory) = said("directory") else {
         return Answer::because(code::NOT_CONFIGURED, "mount needs the parameter \"directory\"");
@@ -98,9 +102,12 @@ async fn run(call: &Call, device: &str) -> Answer {
     if makes && kind.is_none() {
         return Answer::because(code::NOT_CONFIGURED, "mkfs=true needs the parameter \"fstype\"");
     }
-    let wanted = Wanted { device, directory, kind, options, makes, owner };
+    let wanted = Wanted { device, directory, kind, options, makes, owner, note };
     match call.operation.as_str() {
         "start" => wanted.start(call.timeout).await,
+        // A mistyped directory such as /home must not get its file system unmounted and its users killed.
+        "stop" if wanted.is_foreign() => Answer::of(code::OK),
+        "monitor" if wanted.is_foreign() => Answer::of(code::NOT_RUNNING),
         "stop" => wanted.stop(call.timeout).await,
         "monitor" => wanted.monitor(call).await,
         other => Answer::because(code::UNIMPLEMENTED, format!("the mount agent does not support {other}")),
@@ -116,6 +123,9 @@ impl Wanted<'_> {
         }
         if let Err(error) = fs::create_dir_all(&self.directory) {
             return Answer::because(code::NOT_INSTALLED, format!("{}: {error}", self.directory.display()));
+        }
+        if let Err(error) = write_note(self.note) {
+            return Answer::because(code::FAILED, format!("{}: {error}", self.note.display()));
         }
         let is_new = match self.make(limit).await {
             Ok(is_new) => is_new,
@@ -193,6 +203,7 @@ impl Wanted<'_> {
                 reason = answer(Path::new("/usr/bin/env"), &words, plain_environment(), left).await.reason;
             }
             if self.found().is_none() {
+                let _ = fs::remove_file(self.note);
                 return Answer::of(code::OK);
             }
             let directory = self.directory.clone();
@@ -217,6 +228,11 @@ impl Wanted<'_> {
     /// What is mounted there; of several things the last one, which is on top.
     fn found(&self) -> Option<Mounted> {
         mounts().into_iter().rfind(|mounted| mounted.directory == self.directory)
+    }
+
+    /// Whether this agent has mounted nothing on the directory, and the configured device is not mounted there either.
+    fn is_foreign(&self) -> bool {
+        !self.note.exists() && !mounts().iter().any(|it| it.directory == self.directory && self.is_ours(it))
     }
 
     fn is_ours(&self, mounted: &Mounted) -> bool {
