@@ -180,7 +180,7 @@ fn rules_in_defaults(cib: &mut Element, random: &mut Random) {
 }
 
 fn node_health(cib: &mut Element, random: &mut Random) {
-    add_property(cib, "node-health-strategy", *random.pick(&["migrate-on-red", "only-green"]));
+    add_property(cib, "node-health-strategy", random.pick::<&str>(&["migrate-on-red", "only-green"]));
     add_node_attribute(cib, "#health-disk", &["green", "green", "yellow", "red"], random);
 }
 

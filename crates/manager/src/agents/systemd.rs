@@ -168,7 +168,7 @@ impl Systemd<'_> {
         let reply =
             self.connection.call_method(Some(SYSTEMD), &path, properties, "Get", &(UNIT, "ActiveState")).await?;
         let state: OwnedVariant = reply.body().deserialize()?;
-        Ok(String::try_from(state)?)
+        String::try_from(state)
     }
 
     async fn manager<B, T>(&self, method: &str, body: &B) -> zbus::Result<T>

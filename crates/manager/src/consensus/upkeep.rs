@@ -47,9 +47,9 @@ impl Inner {
     async fn raft_failure(&self) -> Option<String> {
         let mut metrics = self.raft.metrics();
         let ended = metrics.wait_for(|metrics| metrics.running_state.is_err()).await;
-        match ended.map_or(Err(Fatal::Panicked), |metrics| metrics.running_state.clone()) {
-            Ok(()) | Err(Fatal::Stopped) => None,
-            Err(fatal) => Some(fatal.to_string()),
+        match ended.map_or(Some(Fatal::Panicked), |metrics| metrics.running_state.clone().err()) {
+            None | Some(Fatal::Stopped) => None,
+            Some(fatal) => Some(fatal.to_string()),
         }
     }
 
