@@ -131,7 +131,7 @@ fn a_disk_that_is_still_being_opened_says_so_and_can_be_let_go() {
     assert!(sentence().ends_with("is still being opened for an attach that was cancelled"), "{}", sentence());
     drop(disk);
     node.wait("the helper is back", |status| {
-        !status.volumes[0].reason.as_deref().unwrap().contains("has not answered")
+        !status.volumes[0].reason.as_deref().unwrap().contains("still being opened")
     });
     assert_eq!(node.status().volumes[0].reason.as_deref(), Some("detached while it was being opened"));
     node.attach().unwrap();

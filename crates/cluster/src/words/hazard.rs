@@ -299,7 +299,7 @@ fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
             let (service, node) = (&location.service, &location.node);
             found.push(hazard(
                 "PINNED",
-                format!("{service} was moved manually and still has the constraint {} on {node}", location.score),
+                format!("{service} was moved manually and still has a location score of {} on {node}", location.score),
                 format!("resource clear {service}"),
             ));
         }

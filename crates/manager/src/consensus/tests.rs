@@ -390,7 +390,7 @@ fn a_stranger_has_nobody_fenced_and_gets_no_weaker_channel() {
             question(topic).write(&mut stream).await.unwrap();
             let answer = Frame::read(&mut stream, 1 << 10).await.unwrap();
             let said = (answer.kind, String::from_utf8(answer.body).unwrap());
-            assert_eq!(said, (Kind::Failure, format!("{topic:?} is not for Newcomer")));
+            assert_eq!(said, (Kind::Failure, format!("Newcomer is not allowed to call {topic:?}")));
         }
 
         let mut plain = TcpStream::connect(address).await.unwrap();
