@@ -1,4 +1,4 @@
-//! All that a resource may ask of the world. Order is the order of beginning.
+//! The actions that the replication state machine returns to the I/O layer, which starts them in the order given.
 
 use bytes::Bytes;
 
@@ -10,20 +10,20 @@ use super::tenure::LostCopy;
 use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CommandId, HandlerId, RequestId, SocketId, Ticket};
 
-/// One thing to do.
+/// One action for the I/O layer to perform.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Do this on a volume's disk and report with `Event::Disk`.
+    /// Runs an operation on a volume's disk. Completes with `Event::Disk`.
     Disk {
         /// Index of the volume.
         volume: usize,
         /// Returned in the event.
         ticket: Ticket,
-        /// What to do.
+        /// The operation to run.
         operation: DiskOperation,
     },
-    /// Do this with the store of a volume's snapshot and report with `Event::Stored`. Operations on one store take effect in
-    /// the order of beginning.
+    /// Runs an operation on the store of a volume's undo snapshot. Completes with `Event::Stored`. Operations on one
+    /// store take effect in the order they were started.
     Store {
         /// Index of the volume.
         volume: usize,
@@ -31,122 +31,126 @@ pub enum Action {
         ticket: Ticket,
         /// The snapshot's number.
         snapshot: u64,
-        /// What to do.
+        /// The operation to run.
         operation: StoreOperation,
     },
-    /// Our data goes on alone under a new generation: remember when that was, for people. Ends in `GenerationsNoted`.
+    /// Records, for display to operators, when the local data started a new generation without the peer. Completes with
+    /// `GenerationsNoted`.
     NoteGeneration {
         /// Index of the volume.
         volume: usize,
-        /// Its name.
+        /// The new generation's UUID.
         generation: GenerationId,
-        /// When it began under another name, seconds since 1970; `None`: now.
+        /// The start time in seconds since 1970, if the generation began under another UUID. `None` means now.
         began: Option<u64>,
     },
-    /// No operation is in flight on the volume's disk: close it and drop its lock.
+    /// Closes the volume's disk and drops its lock. No operation is in flight on it.
     ReleaseDisk {
         /// Index of the volume.
         volume: usize,
     },
-    /// Keep outside the disk, stable, where its metadata is: `DeviceFacts` of the next attach have it. Reported with
-    /// `Event::Disk`.
+    /// Durably records the location of the disk's metadata outside the disk, for the `DeviceFacts` of the next attach.
+    /// Completes with `Event::Disk`.
     Remember {
         /// Index of the volume.
         volume: usize,
         /// Returned in the event.
         ticket: Ticket,
-        /// What to keep instead of what is kept.
+        /// The device sizes that replace the recorded ones.
         sizes: RememberedSizes,
     },
-    /// Look how large a volume's devices are now; ends in `Measured`.
+    /// Measures the current size of a volume's devices. Completes with `Measured`.
     Measure {
         /// Index of the volume.
         volume: usize,
     },
-    /// Connect from our address to the peer's; ends in `Dialled` or `DialFailed`.
+    /// Connects from the local address to the peer's. Completes with `Dialled` or `DialFailed`.
     Dial {
         /// Index of the peer.
         peer: usize,
     },
     /// Queue bytes on a socket.
     Send {
-        /// Which socket.
+        /// The socket to send on.
         socket: SocketId,
-        /// Header and fixed part.
+        /// The packet's header and fixed-size part.
         head: Bytes,
-        /// What follows, by reference.
+        /// The payload that follows `head`, shared rather than copied.
         payload: Option<Bytes>,
     },
-    /// Stop (or go on) taking bytes from a socket.
+    /// Pauses or resumes reading from a socket.
     Throttle {
-        /// Which socket.
+        /// The socket to pause or resume.
         socket: SocketId,
-        /// Whether to stop.
+        /// True to pause, false to resume.
         stop: bool,
     },
     /// Close a socket.
     Close {
-        /// Which socket.
+        /// The socket to close.
         socket: SocketId,
-        /// When.
+        /// When to close the socket.
         how: Closing,
     },
-    /// Answer an application.
+    /// Replies to an application's I/O request.
     Reply {
-        /// From the request.
+        /// The ID of the request.
         id: RequestId,
-        /// The data of a read in order (empty for everything else), or what went wrong.
+        /// The data of a read, in order (empty for other requests), or the error.
         result: Result<Vec<Bytes>, RequestError>,
     },
-    /// Answer an operator.
+    /// Replies to an admin command.
     Answer {
-        /// From the command.
+        /// The ID of the command.
         id: CommandId,
-        /// Done, or why not.
+        /// Success, or the reason for the refusal.
         result: Result<(), Refusal>,
     },
-    /// Run a handler that is configured; ends in `HandlerEnded`. Nothing may wait for it but what the machine lets wait.
+    /// Runs a configured handler. Completes with `HandlerEnded`. The I/O layer must not block on it: the state machine
+    /// decides which work waits.
     RunHandler {
         /// Returned in the event.
         id: HandlerId,
-        /// Which.
+        /// The handler to run.
         handler: Handler,
-        /// Index of the volume it is about; `None`: the whole resource.
+        /// Index of the affected volume, or `None` for the whole resource.
         volume: Option<usize>,
-        /// Index of the peer it is about, if it is about one.
+        /// Index of the affected peer, if any.
         peer: Option<usize>,
     },
-    /// A handler would have run here, and none is configured: those who watch events hear of it all the same.
+    /// Notifies event subscribers that a handler would have run here, but none is configured.
     MissHandler {
-        /// Which.
+        /// The handler that is not configured.
         handler: Handler,
         /// As in `RunHandler`.
         volume: Option<usize>,
         /// As in `RunHandler`.
         peer: Option<usize>,
     },
-    /// Tell the cluster manager that a copy lacks what is written from now on. Replies wait until it does not count any more.
+    /// Notifies the cluster manager that a replica misses all writes from now on. Replies wait until the replica has
+    /// left the in-sync set.
     TellLoss(LostCopy),
-    /// Tell it that a peer whose loss was told is back, and gets all that it has missed. Replies do not wait any more.
+    /// Notifies the cluster manager that a peer reported by `TellLoss` is back and receives every write it missed.
+    /// Replies no longer wait.
     TellReturn {
-        /// Which.
+        /// Index of the peer.
         peer: usize,
     },
-    /// Tell the cluster manager that a peer takes nothing under our grant any more: somebody has followed us.
+    /// Notifies the cluster manager that a peer refuses data under this node's grant, because a newer grant exists.
     TellOvertaken {
-        /// The smallest grant whose data it takes.
+        /// The lowest grant epoch whose data the peer accepts.
         floor: u64,
     },
-    /// Tell people, once: a state change or an incident.
+    /// Logs a state change or an incident, once.
     Log {
-        /// How loud.
+        /// The severity.
         level: LogLevel,
-        /// One sentence.
+        /// The message, one sentence.
         sentence: String,
     },
 }
 
-/// How loud a log line is.
+/// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     /// For developers.
@@ -159,7 +163,8 @@ pub enum LogLevel {
     Error,
 }
 
-/// Which of a volume's devices. With internal metadata both are the same file; offsets are absolute on it.
+/// Selects a volume's data or metadata device. With internal metadata both are the same file, and offsets are absolute
+/// in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Area {
     /// The device with the data.
@@ -168,51 +173,52 @@ pub enum Area {
     Metadata,
 }
 
-/// One operation on a disk. Operations in flight at the same time may take effect in any order; the machine never has two
-/// in flight that overlap.
+/// One operation on a disk. Concurrent operations may take effect in any order, so the state machine never has two
+/// overlapping ones in flight.
 #[derive(Clone, Debug)]
 pub enum DiskOperation {
     /// Read `bytes` bytes from byte `offset`.
     Read {
-        /// Which device.
+        /// The device to read.
         area: Area,
         /// First byte.
         offset: u64,
-        /// How many.
+        /// Length in bytes.
         bytes: u64,
     },
-    /// Write.
+    /// Write `payload` at byte `offset`.
     Write {
-        /// Which device.
+        /// The device to write.
         area: Area,
         /// First byte.
         offset: u64,
-        /// What.
+        /// The data to write.
         payload: Bytes,
-        /// Everything completed before, on both devices of the volume, is stable before this write begins.
+        /// Makes all completed writes on both devices of the volume durable before this write begins.
         preflush: bool,
-        /// This write is stable before the operation ends.
+        /// Makes this write durable before it completes.
         fua: bool,
     },
-    /// Make the range read as zeroes; `unmap`: give the space back where possible.
+    /// Make the range read as zeroes.
     Zero {
-        /// Which device.
+        /// The device to zero a range of.
         area: Area,
         /// First byte.
         offset: u64,
-        /// How many.
+        /// Length in bytes.
         bytes: u64,
-        /// Space may be given back.
+        /// Deallocates the range where possible.
         unmap: bool,
-        /// Stable before the operation ends.
+        /// Makes the zeroes durable before the operation completes.
         fua: bool,
     },
-    /// Everything completed before is stable before the operation ends.
+    /// Make all completed writes durable.
     ///
-    /// If it fails, any of that may be lost; so it is with the flushes of `preflush` and `fua`. Then all but the reads fail, too,
-    /// that were asked of the volume before the machine has heard of it.
+    /// If a flush fails, any of those writes may be lost. This includes the flushes for `preflush` and `fua`. All
+    /// operations except reads that were issued on the volume before the state machine received the failure then fail
+    /// too.
     Flush {
-        /// Which device.
+        /// The device to flush.
         area: Area,
     },
 }
@@ -220,10 +226,10 @@ pub enum DiskOperation {
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// We are not Primary.
+    /// This node is not Primary.
     #[error("this node is Secondary")]
     NotPrimary,
-    /// No copy of the data can be reached.
+    /// No UpToDate replica is reachable.
     #[error("no UpToDate data can be reached")]
     NoData,
     /// Every copy that was tried failed.
@@ -237,13 +243,14 @@ pub enum RequestError {
     GoingDown,
 }
 
-/// When a socket is closed whose owner wants to hear nothing of it any more.
+/// When to close a socket. The state machine wants no further events from it in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closing {
-    /// At once; what is queued is lost.
+    /// Immediately, discarding queued data.
     AtOnce,
-    /// After what is queued has left.
+    /// After the queued data has been sent.
     Drained,
-    /// After that, and not within the next second: the other end has time to act on what it was told.
+    /// After the queued data has been sent, and no sooner than in one second, so that the remote end has time to act on
+    /// it.
     Lingering,
 }

@@ -1,6 +1,6 @@
-//! The activity log's part in a write: who asks for hot extents, and who is told when they are.
+//! Connects writes to the activity log: a write requests its extents and resumes once they are hot.
 //!
-//! Tokens name the askers: writes of applications, and the peer's writes while the peer has no disk of its own.
+//! A token identifies each waiting write. It is an application write, or a write from a diskless peer.
 
 use super::{Resource, mutant};
 use crate::activity_log::Begin;
@@ -19,7 +19,7 @@ pub(super) const fn token_of_peer_write(write: usize) -> u64 {
 }
 
 impl Resource {
-    /// Whether every extent of the range is hot (and pinned now). If not, the token is admitted later.
+    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
     pub(super) fn begin_activity(&mut self, volume: usize, token: u64, range: SectorRange) -> bool {
         let (first, last) = range.extents();
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
@@ -29,7 +29,7 @@ impl Resource {
         disk.log.begin(token, first, last) == Begin::Hot
     }
 
-    /// The range's extents are pinned once less.
+    /// Releases one pin on each activity log extent of the range.
     pub(super) fn end_activity(&mut self, volume: usize, incarnation: u64, range: SectorRange) {
         let (first, last) = range.extents();
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.incarnation == incarnation) {
@@ -37,7 +37,7 @@ impl Resource {
         }
     }
 
-    /// A record is durable: these tokens' extents are hot and pinned.
+    /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
     pub(super) fn run_admitted(&mut self, volume: usize, admitted: &[u64]) {
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         for token in admitted {
@@ -52,7 +52,8 @@ impl Resource {
         }
     }
 
-    /// The disk is gone: whoever waited for its log goes on without it.
+    /// Handles writes that waited for the activity log of a disk that is gone. Application writes continue without it;
+    /// peer writes fail.
     pub(super) fn abandon_activity(&mut self, volume: usize) {
         let waiting: Vec<usize> = self
             .writes

@@ -1,12 +1,12 @@
-//! Options that change while the resource runs.
+//! Changes options while the resource runs.
 //!
-//! The peer need not be left for it. What both nodes compare when they meet is told on the data stream, as P_PROTOCOL_UPDATE, and
-//! holds for what follows there: the peer reads our writes by it and compares nothing. Its operator changes his side when he comes
-//! to it. If the two meet anew before that, they do not fit; whoever knows that something was changed goes on looking for the peer
-//! then, instead of being StandAlone when the other has followed. Authentication is proved once a connection, so what it
-//! needs counts from the next one on.
+//! No disconnect is needed. Options that the handshake compares are sent on the data stream as P_PROTOCOL_UPDATE and
+//! apply to the packets after it. The peer decodes this node's writes accordingly and does not compare the options, so
+//! its operator can adjust it later. A reconnect before then finds a mismatch. A node that knows of a recent change
+//! keeps retrying, so that it is not StandAlone once the peer is adjusted too. Authentication happens once per
+//! connection, so its options apply from the next connection.
 //!
-//! A change is made whole or refused whole.
+//! A change is applied or refused as a whole.
 
 use std::time::Duration;
 
@@ -22,10 +22,11 @@ use crate::wire::auth::Hash;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, Protocol, ReplicationProtocol};
 
-/// The first version in which the peer can be told of another protocol, digest of the data or number of Primaries.
+/// The first protocol version that allows an online change of the replication protocol, data integrity digest or
+/// `allow-two-primaries`.
 const VERSION_MIN: u32 = 100;
 
-/// Whether a handshake finds the same with both.
+/// True if the current and the wanted settings are equal in everything that a handshake compares.
 fn agree(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
     let compared = |settings: &PeerSettings| {
         (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.verify_alg.clone())
@@ -34,7 +35,7 @@ fn agree(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
 }
 
 impl Resource {
-    /// Uses these settings from now on, or changes nothing.
+    /// Applies new peer and volume settings, or refuses and changes nothing.
     pub(super) fn adjust(
         &mut self,
         peers: Vec<(PeerSettings, Digests)>,
@@ -44,7 +45,7 @@ impl Resource {
         for (peer, (wanted, digests)) in peers.iter().enumerate().take(self.peers.len()) {
             self.refuse_net_options(peer, wanted, digests)?;
         }
-        // What is frozen for want of data stays so until data comes, or an operator resumes.
+        // // I/O that is suspended for lack of data stays so until data is reachable or an operator resumes it.
         self.settings.suspend_without_data = suspend_without_data;
         let paces: Vec<_> = self.volumes.iter().map(|volume| volume.settings.resync).collect();
         for (state, settings) in self.volumes.iter_mut().zip(volumes) {
@@ -62,7 +63,7 @@ impl Resource {
         Ok(())
     }
 
-    /// True if what a handshake compares has changed.
+    /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
     fn take_net_options(&mut self, peer: usize, wanted: PeerSettings, digests: Digests) -> bool {
         let before = self.own_protocol(peer);
         let is_same = agree(&self.peers[peer], &wanted, &digests);
@@ -77,7 +78,7 @@ impl Resource {
             Connection::Linked(_) if before != after && self.version(peer) >= VERSION_MIN => {
                 self.send_connection(peer, Stream::Data, &Packet::ProtocolUpdate(after));
             }
-            // The last attempt may have failed for what is right now.
+            // Retry now: the last attempt may have failed on an option that was just corrected.
             Connection::Establishing(_) => {
                 self.end_link(peer, ConnectionState::Unconnected);
                 self.start_connecting(peer, Duration::ZERO);
@@ -136,13 +137,13 @@ impl Resource {
         }
     }
 
-    /// The peer's operator has changed what the two compare when they meet: it holds for what the peer sends from here on.
+    /// Handles P_PROTOCOL_UPDATE: the peer's new options apply to everything it sends from here on.
     pub(super) fn on_protocol_update(&mut self, peer: usize, theirs: Protocol) {
         let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
         self.peers[peer].has_new_terms = true;
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.data_reader.set_digest_bytes(digest);
-        // What was said for the handshake alone stays as it was said there.
+        // Fields that only matter during the handshake keep their original values.
         let said = link.peer_protocol.take();
         link.peer_protocol = Some(match said {
             Some(Protocol { discard_my_data, dry_run, word, .. }) => {
@@ -152,7 +153,8 @@ impl Resource {
         });
     }
 
-    /// What must be the same on both nodes is not. Where an operator has just changed it, the other one is about to.
+    /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
+    /// other node is probably about to be adjusted.
     pub(super) fn refuse_terms(&mut self, peer: usize, reason: &str) {
         self.stand_alone(peer, reason);
         if !self.peers[peer].has_new_terms || self.going_down {

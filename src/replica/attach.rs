@@ -1,18 +1,18 @@
-//! Taking a backing device, and giving it back.
+//! Attaches and detaches a backing device.
 //!
 //! ```text
 //! attach: superblock ─ read ─▶ activity log ─ read ─▶ bitmap ─ read, in pieces ─▶ replay ─▶ pages ─▶ superblock ─▶ log := empty
 //! close:  wait for I/O ─▶ pages ─▶ log := empty ─▶ superblock (clean) ─▶ release
 //! ```
 //!
-//! After a crash every extent that the activity log names is marked out of sync. The order of the three writes matters: the
-//! bits first, then the superblock, by which the log counts no more, then the log. While attached the superblock says
-//! "unclean"; a disk closed here can be attached by a kernel without `apply-al`.
+//! After a crash, every extent in the activity log is marked out of sync. The order of the three writes matters: the
+//! bitmap, then the superblock, which makes the log obsolete, then the log. While attached, the superblock is marked
+//! unclean. Kernel DRBD can attach a cleanly closed disk without `apply-al`.
 //!
-//! Internal metadata is at the end of its device. If the device has grown since, it is where the end was, and the sizes that
-//! were remembered say where to look; before the disk comes in its metadata moves to the new end (`metadata_move`).
+//! Internal metadata is at the end of its device. If the device has grown, the recorded sizes locate the metadata at
+//! the old end, and it moves to the new end before the attach completes (`metadata_move`).
 //!
-//! Not here: opening and locking the device (the engine did), what the bytes mean (`metadata`).
+//! The engine opens and locks the device, and `metadata` decodes the bytes.
 
 use bytes::Bytes;
 
@@ -40,7 +40,7 @@ use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 /// Bitmap bytes read by one operation.
 const BITMAP_READ_BYTES: u64 = 1 << 20;
 
-/// An attach under way.
+/// An attach in progress.
 #[derive(Debug)]
 pub(super) struct Attach {
     command: CommandId,
@@ -49,7 +49,7 @@ pub(super) struct Attach {
 }
 
 impl Attach {
-    /// Who asked.
+    /// The command that requested the attach.
     pub(super) fn command(&self) -> CommandId {
         self.command
     }
@@ -57,8 +57,8 @@ impl Attach {
 
 #[derive(Debug)]
 enum Stage {
-    /// Of a device that may have grown there are several places to look at: the sizes of the device that are still to be
-    /// looked at, the first of them now, and what was found.
+    /// Searching for the superblock, which has several possible locations if the device has grown. `sizes` holds the
+    /// device sizes still to try, the current one first, and `found` the results so far.
     Superblock {
         sizes: Vec<u64>,
         found: Vec<(u64, Judged)>,
@@ -70,14 +70,15 @@ enum Stage {
     },
     Replayed,
     LogEmptied,
-    /// Ready; the peer is comparing what it was told before, its writes for the disk before are not refused yet, or the manager has yet to say that this disk does not count.
+    /// The disk is ready, but waits until a running handshake ends, peer writes for the previous disk are refused, and
+    /// the manager has confirmed that this disk left the in-sync set.
     HandshakeEnds,
 }
 
-/// What a superblock says, if it is one of this disk.
+/// A decoded superblock and its layout, or why it is not valid for this disk.
 type Judged = Result<(Superblock, Layout), SuperblockError>;
 
-/// A clean close under way.
+/// The stage of a clean close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
     Draining,
@@ -188,7 +189,7 @@ impl Resource {
             Err(refusal) => return self.fail_attach(volume, command, refusal),
         };
         self.load_disk_record(volume, size);
-        // The rest of the device is as if it were not there, until the metadata has moved.
+        // Ignore the added part of the device until the metadata has moved.
         let facts = match placement {
             Placement::Internal => DeviceFacts { data_bytes: size, metadata_bytes: size, ..facts },
             Placement::FlexibleExternal | Placement::Indexed(_) => facts,
@@ -212,7 +213,7 @@ impl Resource {
             }
             Err(error) => {
                 let refusal = Refusal::configuration(ConfigurationRefusal::NoMetadata, error.to_string());
-                // New metadata over what is there would be the end of it.
+                // Suggest `create-md` only if there is no metadata: it would destroy existing metadata.
                 let refusal = if error.is_absence() { refusal.next(format!("create-md {resource}")) } else { refusal };
                 self.fail_attach(volume, command, refusal);
             }
@@ -297,7 +298,7 @@ impl Resource {
         self.read_bitmap(volume, command, facts, page, replay);
     }
 
-    /// Marks what a crash may have left different, then makes it durable in order.
+    /// Marks blocks that a crash may have left different as out of sync, then starts the ordered metadata writes.
     fn apply_replay(&mut self, volume: usize, command: CommandId, facts: DeviceFacts, replay: Replay) {
         let disk = self.volumes[volume].disk.as_mut().expect("made before its log is applied");
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
@@ -331,7 +332,7 @@ impl Resource {
         }
     }
 
-    /// Bitmap pages are out, for an attach or for a clean close.
+    /// Continues an attach or a clean close after the bitmap pages are written.
     pub(super) fn close_with_superblock(&mut self, volume: usize) {
         if self.volumes[volume].attach.is_some() {
             return self.claim_disk(volume);
@@ -353,7 +354,8 @@ impl Resource {
         self.actions.push(Action::Disk { volume, ticket, operation });
     }
 
-    /// Says that the disk is in use, and that its log counts no more: one that is torn as it is emptied would mark everything.
+    /// Writes a superblock that marks the disk as in use and its activity log as obsolete. Otherwise a log torn while
+    /// being emptied would mark everything out of sync.
     fn claim_disk(&mut self, volume: usize) {
         let state = &mut self.volumes[volume];
         let disk = state.disk.as_mut().expect("the disk whose log was applied");
@@ -373,7 +375,8 @@ impl Resource {
         }
     }
 
-    /// The superblock says that the disk is in use. Its metadata goes where it belongs before it comes in.
+    /// Moves the metadata to the end of the device if necessary, then finishes the attach. The superblock already marks
+    /// the disk as in use.
     pub(super) fn settle_place(&mut self, volume: usize) {
         let (Some(found), Some(disk)) = (self.volumes[volume].measured, self.volumes[volume].disk.as_ref()) else {
             return self.finish_attach(volume);
@@ -399,7 +402,7 @@ impl Resource {
         if found.remembered == here {
             return self.finish_attach(volume);
         }
-        // Where the metadata was before is known to be of no use, and may still look as if it were.
+        // The metadata at the previous location is obsolete, but may still look valid.
         let agreed_bytes = disk.superblock.effective_size_sectors * SECTOR_BYTES;
         let older = found.remembered.and_then(|sizes| sizes.older.filter(|older| *older < used));
         let old = older.and_then(|older| superblock_offset(Placement::Internal, older));
@@ -412,7 +415,7 @@ impl Resource {
         }
     }
 
-    /// The metadata cannot follow the end of its device.
+    /// Fails the attach because the metadata cannot move to the end of its device.
     pub(super) fn refuse_place(&mut self, volume: usize, refusal: Refusal) {
         if let Some(attach) = self.volumes[volume].attach.take() {
             self.fail_attach(volume, attach.command, refusal);
@@ -420,9 +423,9 @@ impl Resource {
     }
 
     pub(super) fn finish_attach(&mut self, volume: usize) {
-        // It may have failed while the superblock was being written.
+        // The attach may have failed while the superblock was being written.
         let Some(mut attach) = self.volumes[volume].attach.take() else { return };
-        // What was meant for the disk before is refused first: the peer has to mark it before the two are compared.
+        // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
         let has_stragglers = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
         if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_stragglers {
             attach.stage = Stage::HandshakeEnds;
@@ -436,13 +439,14 @@ impl Resource {
         {
             (false, _) => DiskState::Inconsistent,
             (true, false) => DiskState::Outdated,
-            // Beside a Primary without a disk nothing is compared, and it would go on from its old data.
+            // A diskless Primary compares no generations, and would continue from this disk's old data.
             (true, true) if self.is_counted == Some(false) && self.role == Role::Secondary => DiskState::Outdated,
             (true, true) if self.role == Role::Secondary && self.is_known_stale(volume) => {
                 self.log_stale_disk(volume);
                 DiskState::Outdated
             }
-            // With fencing somebody else is asked whether this copy is current, unless the peer's is known to be old.
+            // With fencing, the fence handler decides whether this disk is current, unless the peer's is known to be
+            // outdated.
             (true, true) if self.needs_fence(volume) => DiskState::Consistent,
             (true, true) => DiskState::UpToDate,
         };
@@ -469,10 +473,10 @@ impl Resource {
             at.target_may_be_done |= may_be_done;
             at.may_be_read_there |= is_alone && !self.door.is_managed();
         }
-        // The handshake compares what the peer sends in answer to our offer, not what it sent before.
+        // The handshake must compare the UUIDs that the peer sends in reply to the attach, not earlier ones.
         (0..self.peers.len()).for_each(|peer| self.peers[peer].volumes[volume].forget_uuids());
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
-        // A peer without a disk compares nothing, and would take what negotiates for current.
+        // A diskless peer compares no generations, and would treat a Negotiating disk as current.
         let is_compared = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
         let negotiates = connected && (is_compared || from_metadata != DiskState::Outdated);
         let new = if negotiates { DiskState::Negotiating } else { from_metadata };
@@ -484,14 +488,14 @@ impl Resource {
         self.answer(attach.command, Ok(()));
     }
 
-    /// Called at the end of each event: a disk that waited for a handshake comes in.
+    /// Retries an attach that waits in `Stage::HandshakeEnds`. Called at the end of each event.
     pub(super) fn settle_attach(&mut self, volume: usize) {
         if self.volumes[volume].attach.as_ref().is_some_and(|attach| matches!(attach.stage, Stage::HandshakeEnds)) {
             self.finish_attach(volume);
         }
     }
 
-    /// A diskless Primary shows its applications one generation; only that one may be attached.
+    /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
     pub(super) fn may_show(&self, volume: usize) -> Result<(), Refusal> {
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if connected || !self.is_passed_by(volume) || self.may_compare_with_stale_peer(volume) {
@@ -508,8 +512,8 @@ impl Resource {
         Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
     }
 
-    /// Whether our applications have seen what the disk, which was away, lacks: it serves nobody before it has been compared
-    /// with a disk that has it.
+    /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
+    /// I/O until it is compared with a disk that has that data.
     pub(super) fn is_passed_by(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
@@ -548,15 +552,15 @@ impl Resource {
         })
     }
 
-    /// The size of the device that others see, and that does not change because a disk comes.
+    /// The device size already visible to applications or the peer, if any. An attach must not change it.
     fn shown_sectors(&self, volume: usize) -> Option<u64> {
         let current = self.volumes[volume].device_sectors;
         let connected = (0..self.peers.len()).any(|peer| self.view(volume, peer).conn >= ConnectionState::Connected);
         (current > 0 && (connected || self.role == Role::Primary)).then_some(current)
     }
 
-    /// The disk is about to come in: it and the device get one size. Others may have come to see the device, or another
-    /// one, while it was being attached.
+    /// Gives the attaching disk and the replicated device the same size. The device may have become visible, or changed
+    /// its visible size, during the attach.
     fn settle_size(&mut self, volume: usize, data_is_reachable: bool) -> Result<(), Refusal> {
         let shown = self.shown_sectors(volume);
         let is_primary = self.role == Role::Primary;
@@ -571,7 +575,7 @@ impl Resource {
                 self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
                 return self.settle_size(volume, false);
             }
-            // Only the peer's disk is smaller, and nothing is on it that would count.
+            // The peer's disk is the smaller one, and holds no usable data.
             let sentence = format!("this disk holds a device of {own} sectors, but the peer has room for {sectors}");
             return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
         }
@@ -588,8 +592,8 @@ impl Resource {
         sizes.is_some_and(|sizes| super::resize::stricter(sizes.d_size, sizes.u_size) >= sectors)
     }
 
-    /// v09 tables name nodes; a fresh one learns them here. A peer without a slot of the bitmap gets one that nobody has:
-    /// [`Superblock::check_node`] has seen that there is one.
+    /// Enters the node IDs in v09 metadata, which lacks them when new. A peer without a bitmap slot gets a free one;
+    /// [`Superblock::check_node`] has verified that one exists.
     fn assign_node_ids(&self, superblock: &mut Superblock) {
         if superblock.format == Format::V08 {
             return;
@@ -614,10 +618,10 @@ impl Resource {
         self.answer(command, Err(refusal));
     }
 
-    /// Gives a good disk back: everything in order, so that anybody can attach it.
+    /// Starts a clean close of a healthy disk, so that shimai or kernel DRBD can attach it again.
     pub(super) fn begin_close(&mut self, volume: usize) {
-        // One that is still being attached, or has failed already, goes as it is: its log may name extents that are not in
-        // the bitmap yet, and metadata that it lost on the way cannot be waited for.
+        // A disk that is still attaching or has failed is released as is. Its log may name extents that are not in the
+        // bitmap yet, and failed metadata writes cannot be waited for.
         let unfinished = self.volumes[volume].attach.take();
         let works = self.volumes[volume].disk_state > DiskState::Failed;
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| works && disk.closing.is_none()) {
@@ -633,7 +637,8 @@ impl Resource {
         self.release_if_drained(volume);
     }
 
-    /// Called whenever an operation has ended on a disk that is going away.
+    /// Advances the close or release of a Failed disk once no I/O is in flight. Called after each completion on such a
+    /// disk.
     pub(super) fn release_if_drained(&mut self, volume: usize) {
         let state = &mut self.volumes[volume];
         if state.disk_state != DiskState::Failed || state.in_flight > 0 {
@@ -659,16 +664,16 @@ impl Resource {
         }
     }
 
-    /// The log that vouches for writes which the peer has not confirmed is about to be emptied: their bits take over. Should
-    /// the peer's disk fail before it has begun a generation of its own, the disks meet again as equals: then ours is the
-    /// one of a Primary that went.
+    /// Marks writes that the peer has not confirmed as out of sync, before the activity log that covers them is
+    /// emptied. If the peer's disk fails before it starts a new generation, both disks later have the same generation,
+    /// so this one is flagged as a crashed Primary.
     fn mark_unconfirmed(&mut self, volume: usize) {
         let unconfirmed = self.writes.iter().filter(|(_, write)| write.volume == volume);
         let ranges: Vec<_> = unconfirmed.map(|(_, write)| write.range).collect();
         for range in ranges {
             self.mark_out_of_sync(volume, range);
         }
-        // Those of a connection that has ended meanwhile are marked already.
+        // Writes from a connection that has already ended are marked already.
         let differs = (0..self.peers.len()).any(|peer| self.bits_left(volume, peer) > 0);
         let leaves_as_primary = self.role == Role::Primary && differs;
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -676,7 +681,7 @@ impl Resource {
         }
     }
 
-    /// Bits may still be set while a disk is closed: they go out before it does.
+    /// Writes bitmap pages that were dirtied during the close. Returns true if the close must wait for them.
     fn writes_late_bits(&mut self, volume: usize) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
         let late = disk.restores_pages() || disk.bitmap.dirty_pages().next().is_some();
@@ -686,7 +691,8 @@ impl Resource {
         late
     }
 
-    /// The clean superblock is out. A newer one may be on its way: a connection that ends takes back an unheard resync.
+    /// Finishes the close after the clean superblock is written. A newer one may be in flight, because a disconnect
+    /// reverts a resync completion that the source may not have processed.
     pub(super) fn disk_is_closed(&mut self, volume: usize) {
         if self.writes_late_bits(volume) {
             return;
@@ -706,12 +712,12 @@ impl Resource {
         superblock.flags.remove(DeviceFlags::PRIMARY_IND);
         superblock.flags.set(DeviceFlags::CRASHED_PRIMARY, disk.crashed_primary);
         if primary {
-            // The Primary goes on through its peer: this copy is old from now on.
+            // The Primary continues on the peer's disk, so this disk is outdated from now on.
             superblock.flags.remove(DeviceFlags::WAS_UP_TO_DATE);
         }
         superblock.generations.current = superblock.generations.current.with_primary_flag(false);
         superblock.set_clean(true);
-        // The pages are out.
+        // The bitmap pages are on disk.
         (0..32).for_each(|index| superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false));
         disk.writer.superblock_changed();
         disk.writer.after_superblock(Then::Closed);
@@ -739,7 +745,7 @@ impl Resource {
         }
     }
 
-    /// An operator's detach that has been agreed to.
+    /// Refuses with `IsDiskless` if the volume has no disk.
     pub(super) fn refuse_without_disk(&self, volume: usize) -> Result<(), Refusal> {
         if self.volumes[volume].disk.is_none() {
             return Err(StateRefusal::IsDiskless.into());
@@ -748,7 +754,7 @@ impl Resource {
     }
 }
 
-/// Sizes of the device at whose ends its metadata may be, what was remembered first.
+/// The device sizes at whose ends the metadata may be, recorded sizes first.
 fn places_to_look(placement: Placement, facts: DeviceFacts) -> Vec<u64> {
     let remembered = facts.remembered.filter(|_| placement == Placement::Internal);
     let known = remembered.into_iter().flat_map(|sizes| [Some(sizes.newest), sizes.older]).flatten();
@@ -761,7 +767,8 @@ fn places_to_look(placement: Placement, facts: DeviceFacts) -> Vec<u64> {
     sizes
 }
 
-/// Which of the places counts: the first that holds metadata of this disk. If there is none, the end of the device says why.
+/// Selects the first location with valid metadata for this disk. If there is none, returns the error found at the end
+/// of the device.
 fn choose(found: Vec<(u64, Judged)>, facts: DeviceFacts) -> Result<(u64, Judged), Refusal> {
     let sound: Vec<u64> = found.iter().filter(|(_, judged)| judged.is_ok()).map(|(size, _)| *size).collect();
     let is_moving = facts.remembered.is_some_and(|sizes| sizes.older.is_some());
@@ -780,7 +787,7 @@ fn choose(found: Vec<(u64, Judged)>, facts: DeviceFacts) -> Result<(u64, Judged)
     Ok(found.into_iter().find(|(size, _)| *size == chosen).expect("the end is always looked at"))
 }
 
-/// Whether a device of that size has room on a disk.
+/// Checks that a device of `sectors` fits on a disk with room for `most` sectors.
 fn fits(sectors: u64, most: u64) -> Result<(), Refusal> {
     if sectors <= most {
         return Ok(());

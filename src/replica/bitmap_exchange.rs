@@ -1,11 +1,12 @@
-//! The two bitmaps become one: the union, on both nodes, before a resync by bitmap begins.
+//! Bitmap exchange: before a bitmap-based resync, both nodes get the union of their bitmaps.
 //!
-//! The source sends its bitmap as soon as it has decided, and the target answers with its own. A bitmap is long, so it is sent
-//! piece by piece as the socket takes it; to a kernel in one go, since that takes nothing else between the pieces, of no volume.
+//! The source sends its bitmap as soon as the direction is decided, and the target replies with its own. A bitmap is
+//! sent in pieces as the socket drains. For kernel DRBD it is queued at once, because the kernel accepts no other
+//! packet, for any volume, between the pieces.
 //!
-//! The target keeps what the source has changed apart from its own changes until the resync has its name. Should the connection
-//! or the process end before, the nodes decide again who is to be the source; where they decide by who has changed more, the
-//! target must not count what it has never written.
+//! The target keeps the source's bits separate from its own until the resync has its UUID. If the connection or the
+//! process ends earlier, the nodes choose the source again. If they choose by the number of changes, the target must
+//! not count blocks that it never wrote.
 
 use super::Resource;
 use super::handler::Handler;
@@ -20,19 +21,20 @@ use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSo
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
-/// Bytes of bitmap packets queued on the socket before we wait for it to take some.
+/// The most bytes queued on the socket before sending of bitmap packets pauses.
 const QUEUED_BYTES_MAX: u64 = 1 << 20;
 
-/// An exchange under way.
+/// A bitmap exchange in progress.
 #[derive(Debug)]
 pub(super) struct Exchange {
     sender: Option<BitmapSender>,
     receiver: Option<BitmapReceiver>,
-    /// The source's is here, and of this volume nothing is left to be kept: ours may go.
+    /// True if the source's bitmap has arrived and this volume needs no further undo snapshot work, so the local bitmap
+    /// may be sent.
     may_answer: bool,
 }
 
-/// One slot of the bitmap, to be read.
+/// A bitmap slot as the source of an outgoing bitmap.
 struct Slot<'a> {
     bitmap: &'a Bitmap,
     slot: usize,
@@ -58,7 +60,7 @@ impl WordSource for Slot<'_> {
     }
 }
 
-/// One slot of the bitmap, to be merged into.
+/// A bitmap slot into which received bits are merged.
 struct Merge<'a> {
     bitmap: &'a mut Bitmap,
     slot: usize,
@@ -79,7 +81,7 @@ impl BitSink for Merge<'_> {
 }
 
 impl Resource {
-    /// A state that exchanges bitmaps has just been entered.
+    /// Starts the bitmap exchange on entering `WfBitMapS` or `WfBitMapT`.
     pub(super) fn begin_exchange(&mut self, volume: usize, peer: usize, old: ConnectionState) {
         let conn = self.view(volume, peer).conn;
         if conn >= ConnectionState::Connected
@@ -101,7 +103,7 @@ impl Resource {
         if conn == ConnectionState::WfBitMapS {
             self.send_bitmap(volume, peer);
         } else if !mutant(12) {
-            // The source may begin to send writes before we have made Inconsistent durable.
+            // The source may send writes before Inconsistent is durable here.
             self.hold_peer_writes(volume, peer);
         }
     }
@@ -116,7 +118,7 @@ impl Resource {
         self.pump_bitmap(volume, peer);
     }
 
-    /// Sends pieces while the socket takes them.
+    /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
     pub(super) fn pump_bitmap(&mut self, volume: usize, peer: usize) {
         let node = self.peers[peer].settings.node_id.index();
         let most = if self.has_feature(peer, Features::WORDS) { QUEUED_BYTES_MAX } else { u64::MAX };
@@ -142,7 +144,7 @@ impl Resource {
         self.peers[peer].volumes[volume].exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
     }
 
-    /// Our bitmap is on its way: a target now waits for the resync's id.
+    /// Moves a target to `WfSyncUuid` after its whole bitmap is queued.
     fn on_bitmap_sent(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
         if view.conn == ConnectionState::WfBitMapT {
@@ -151,17 +153,17 @@ impl Resource {
         }
     }
 
-    /// A piece of the peer's bitmap.
+    /// Merges one packet of the peer's bitmap.
     pub(super) fn on_bitmap(&mut self, volume: usize, peer: usize, packet: &Packet) {
         let node = self.peers[peer].settings.node_id.index();
         self.peers[peer].volumes[volume].exchange_progress = self.now;
         let at = &self.peers[peer].volumes[volume];
-        // A peer whose attach is not answered yet has decided by an older word, and would not send it again.
+        // A peer whose attach has no reply yet decided from an older state packet, and would not send the bitmap again.
         let is_late = (at.gave_up_resync && at.deferred_state.is_none()) || !self.volumes[volume].has_disk();
         let super::link::PeerVolume { exchange, their_bits, .. } = &mut self.peers[peer].volumes[volume];
         let Some(exchange) = exchange.as_mut() else {
             if is_late {
-                // It was on its way when our disk went.
+                // The packet was in flight when the local disk was lost.
                 return;
             }
             return self.lose_connection(peer, ConnectionState::ProtocolError, "unexpected bitmap packet");
@@ -187,7 +189,7 @@ impl Resource {
         }
     }
 
-    /// The source says that it writes a range which we do not get.
+    /// Records a range that the source writes without replicating it to this node.
     pub(super) fn note_their_change(&mut self, volume: usize, peer: usize, range: SectorRange) {
         match self.peers[peer].volumes[volume].their_bits.as_mut() {
             Some(bitmap) => {
@@ -198,8 +200,8 @@ impl Resource {
         }
     }
 
-    /// What the source has changed is what we lack from here on. These bits need not be on our disk before we call ourselves its
-    /// target: the source has them on its own, and tells them again whenever the two meet.
+    /// Merges the source's bits, held separately so far, into the local bitmap. They need not be durable before this
+    /// node becomes the target: the source has them on disk and resends them on every connect.
     pub(super) fn take_their_bits(&mut self, volume: usize, peer: usize) {
         let node = self.peers[peer].settings.node_id.index();
         let theirs = self.peers[peer].volumes[volume].their_bits.take();
@@ -209,8 +211,9 @@ impl Resource {
         }
     }
 
-    /// The source's bitmap is here. Until it has ours it only marks what it writes, and nothing is overwritten here: so whoever
-    /// wants to keep what there is does it now, and may take his time.
+    /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
+    /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take
+    /// long.
     pub(super) fn answer_bitmap(&mut self, volume: usize, peer: usize) {
         if !self.lets_resync_begin(volume, peer, Handler::BeforeResyncTarget) {
             return;
@@ -221,7 +224,7 @@ impl Resource {
         }
     }
 
-    /// What this volume loses is kept, or need not be.
+    /// Allows the bitmap reply for a volume whose undo snapshot is complete or not needed.
     pub(super) fn has_kept(&mut self, volume: usize, peer: usize) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
@@ -230,8 +233,8 @@ impl Resource {
         self.answer_bitmaps(peer);
     }
 
-    /// No volume is overwritten before all have kept what they lose: should there be no room for one of them, the others would
-    /// be of another history than it.
+    /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
+    /// the other volumes would be overwritten and belong to a different history.
     pub(super) fn answer_bitmaps(&mut self, peer: usize) {
         let keeps = |volume: usize| {
             self.peers[peer].volumes[volume].keeps_first && self.view(volume, peer).conn == ConnectionState::WfBitMapT

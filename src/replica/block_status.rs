@@ -1,10 +1,10 @@
-//! What an application may be told about a range besides its contents: where the holes are, and what the peer lacks.
+//! Block status for applications: which ranges are holes, and which are out of sync with the peer.
 //!
-//! "A hole" says "this reads as zeroes", and who copies a volume believes it without reading. So it has to be as true as a read: it is
-//! said only of a disk that a read would have been answered from, before it was looked at and after, and not where a write is unanswered.
-//! "Data" promises nothing, so nobody waits here and nothing fails.
+//! A hole promises zeroes, and copy tools trust it without reading, so it must be as accurate as a read. A hole is
+//! reported only if the local disk could serve reads both before and after the lookup, and no write to the range is in
+//! flight. Reporting "data" promises nothing, so no query waits or fails.
 //!
-//! Not here: looking for holes (`engine`). Nothing here changes the machine.
+//! `engine` finds the holes. This module does not change any state.
 
 use super::Resource;
 use super::conflicts::Kind;
@@ -12,7 +12,8 @@ use crate::model::state::{DiskState, Role};
 use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, Sector, SectorRange};
 
-/// Names a stretch of time in which the local disk is the volume. One that has been away or behind since has another.
+/// Identifies a period in which the local disk holds the volume's current data. It changes after a reattach, a resync
+/// or a new tenure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskStamp {
     incarnation: u64,
@@ -21,7 +22,8 @@ pub struct DiskStamp {
 }
 
 impl Resource {
-    /// To be taken before the disk is looked at; `None`: its holes say nothing about the volume now.
+    /// The stamp to take before searching the disk for holes. `None` if the disk's holes do not currently describe the
+    /// volume.
     #[must_use]
     pub fn disk_stamp(&self, now: Instant, volume: usize) -> Option<DiskStamp> {
         let state = &self.volumes[volume];
@@ -31,15 +33,15 @@ impl Resource {
         Some(DiskStamp { incarnation: disk.incarnation, resyncs: self.resyncs, tenure: self.door.tenure() })
     }
 
-    /// Whether a hole that was found after `stamp` was taken may be told of.
+    /// True if a hole that was found after `stamp` was taken may be reported to the client.
     #[must_use]
     pub fn may_show_hole(&self, now: Instant, volume: usize, stamp: DiskStamp, hole: SectorRange) -> bool {
         self.disk_stamp(now, volume) == Some(stamp)
             && self.volumes[volume].conflicts.holders(hole, Kind::LocalWrite).is_empty()
     }
 
-    /// The runs of blocks in which the first peer's copy may differ, from the block of that sector on; `None` without a disk, which has the
-    /// bitmap.
+    /// The ranges that are out of sync with the first peer, from the block that contains `start`. `None` without a
+    /// disk, because the bitmap is on the disk.
     pub fn out_of_sync_from(&self, volume: usize, start: Sector) -> Option<impl Iterator<Item = SectorRange>> {
         let state = &self.volumes[volume];
         let disk = state.disk.as_ref().filter(|_| state.has_disk())?;

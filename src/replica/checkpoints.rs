@@ -1,19 +1,21 @@
-//! Checkpoints: for a few moments of the past, what may have changed on this disk since. Incremental backups go by them.
+//! Checkpoints: changed-block tracking since a few points in time, for incremental backups.
 //!
-//! A checkpoint stands for an *image*: what one disk held when all that had been asked of it until then was done. Each node marks what
-//! it writes, for whatever reason. One that lacks a checkpoint, because the other has made it or after a crash, fetches it:
+//! A checkpoint stands for an *image*: the contents of one disk once all operations issued until then had completed.
+//! Each node marks every range that it writes, for any reason. A node that lacks a checkpoint, because the peer created
+//! it or after a crash, fetches it:
 //!
 //! ```text
 //!   both UpToDate and Connected ─▶ Has ─▶ mark from now on ─▶ Wants ⇄ Page ─▶ End ─▶ whole
-//!                                                └ either is not so any more: begin anew when it is
+//!                                                └ no longer the case: restart when it is again
 //! ```
 //!
-//! Two such disks differ only where a write is under way or a bit of the resync is set, and both nodes mark those too.
+//! Two such disks differ only where a write is in flight or an out-of-sync bit is set, and both nodes mark those ranges
+//! too.
 //!
-//! Invariants: the disk differs from the image of a whole checkpoint only where that is marked; a disk that has failed anything, or was
-//! not closed in order, has none.
+//! Invariants: the disk differs from the image of a complete checkpoint only in marked ranges. A disk that had an I/O
+//! error or was not closed cleanly has no checkpoints.
 //!
-//! Not here: keeping the image itself while it is read (`engine`).
+//! `engine` preserves the image itself while a backup reads it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -36,33 +38,35 @@ use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{CheckpointWord, Packet, Says};
 
-/// Of a volume; with one more the oldest goes. A chain of backups needs one, and each costs every write a look-up.
+/// The most checkpoints per volume; one more deletes the oldest. A backup chain needs one, and each costs every write a
+/// lookup.
 pub const CHECKPOINTS_MAX: usize = 16;
 
-/// Names that are remembered as forgotten, or as the peer's. One that falls out may come back from the peer, and is true all the same.
+/// The most checkpoint IDs remembered as deleted, or as held by the peer. A dropped ID may come back from the peer, and
+/// that checkpoint is still valid.
 const NAMES_MAX: usize = 256;
 
-/// Begins what is kept while a disk is closed.
+/// The magic number of the checkpoint data that is saved while a disk is closed.
 const MAGIC: u64 = u64::from_be_bytes(*b"shimaiC1");
 
-/// The upper bytes of a device UUID that was drawn when the disk was closed with checkpoints.
+/// The upper bytes of the random device UUID that a disk gets when it is closed with checkpoints.
 const SEAL: u64 = 0x73_68_6d << 40;
 const SEAL_MASK: u64 = u64::MAX << 40;
 
-/// Of one volume.
+/// The checkpoints of one volume.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
     whole: BTreeMap<CheckpointId, Changes>,
     fetching: Option<(CheckpointId, Changes)>,
     round: u32,
-    /// The last one last.
+    /// IDs of deleted checkpoints, most recently deleted last.
     forgotten: VecDeque<CheckpointId>,
     theirs: BTreeSet<CheckpointId>,
-    /// The disks were in step when it was last looked.
+    /// True if both disks were UpToDate and Connected at the last check.
     was_in_step: bool,
-    /// There may be something to fetch.
+    /// True if the peer may have a checkpoint to fetch.
     has_news: bool,
-    /// From the close of the disk until its next attach.
+    /// The encoded checkpoints, held from the close of the disk until its next attach.
     pub(super) kept: Option<Bytes>,
 }
 
@@ -75,12 +79,12 @@ impl Checkpoints {
         self.all().for_each(|changes| changes.mark(bytes.clone()));
     }
 
-    /// The volume has that size now.
+    /// Limits all checkpoints to the volume's new size.
     pub(super) fn limit(&mut self, sectors: u64) {
         self.all().for_each(|changes| changes.limit(sectors * SECTOR_BYTES));
     }
 
-    /// Nobody knows any more what is on the disk.
+    /// Drops all checkpoints, because the disk's contents are no longer known.
     pub(super) fn lose(&mut self) {
         (self.whole, self.fetching, self.has_news) = (BTreeMap::new(), None, true);
     }
@@ -95,19 +99,20 @@ impl Checkpoints {
         }
     }
 
-    /// The last superblock is about to be written: what is kept fits no earlier state of this disk, and no later one.
+    /// Sets a new random device UUID before the final superblock write, so that the saved checkpoints match no earlier
+    /// or later state of this disk.
     pub(super) fn seal(&self, disk: &mut Disk, random: &mut Random) {
         if !self.whole.is_empty() {
             disk.superblock.device_uuid = SEAL | random.next_u64() & !SEAL_MASK;
         }
     }
 
-    /// The disk is closed in order.
+    /// Encodes the checkpoints into `kept` after a clean close.
     pub(super) fn keep(&mut self, disk: &Disk) {
         self.kept = (is_sealed(disk) && !self.whole.is_empty()).then(|| encode(stamp(disk), &self.whole));
     }
 
-    /// A disk is being attached, and nothing was written to it yet.
+    /// Restores the saved checkpoints if they match the attaching disk. Must run before any write to it.
     pub(super) fn recall(&mut self, disk: &mut Disk) {
         let kept = self.kept.take().and_then(|bytes| decode(&bytes));
         self.whole = kept.filter(|(of, _)| *of == stamp(disk)).map(|(_, whole)| whole).unwrap_or_default();
@@ -122,14 +127,15 @@ fn is_sealed(disk: &Disk) -> bool {
     disk.superblock.device_uuid & SEAL_MASK == SEAL
 }
 
-/// Tells a disk from another, and from itself after it was in use elsewhere.
+/// Distinguishes a disk from other disks, and from itself after it was used elsewhere.
 type Stamp = [u64; 3];
 
 fn stamp(Disk { superblock, .. }: &Disk) -> Stamp {
     [superblock.device_uuid, superblock.generations.current.masked(), superblock.generations.history[0].masked()]
 }
 
-/// Magic and stamp; for each checkpoint its name, known bytes, how many pages, and each behind its number; CRC-32C of all that.
+/// Encodes checkpoints: magic and stamp; per checkpoint its ID, known bytes, page count and numbered pages; then a
+/// CRC-32C of all that.
 fn encode(stamp: Stamp, whole: &BTreeMap<CheckpointId, Changes>) -> Bytes {
     let mut out: Vec<u8> = [MAGIC].into_iter().chain(stamp).flat_map(u64::to_be_bytes).collect();
     for (id, changes) in whole {
@@ -143,7 +149,7 @@ fn encode(stamp: Stamp, whole: &BTreeMap<CheckpointId, Changes>) -> Bytes {
     out.into()
 }
 
-/// What was kept, and of which disk; `None` if it is damaged.
+/// Decodes saved checkpoints and the stamp of their disk. `None` if the data is damaged.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> {
     let (mut rest, _) = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_be_bytes() == **sum)?;
@@ -170,20 +176,21 @@ impl Resource {
         &self.volumes[volume].checkpoints.whole
     }
 
-    /// Whether the peer has said that it has a checkpoint, too.
+    /// True if the peer has announced that it also has the checkpoint.
     #[must_use]
     pub fn peer_has_checkpoint(&self, volume: usize, id: CheckpointId) -> bool {
         let checkpoints = &self.volumes[volume].checkpoints;
         checkpoints.was_in_step && checkpoints.theirs.contains(&id)
     }
 
-    /// After `ReleaseDisk`: what to keep for `Event::CheckpointsFound`.
+    /// The encoded checkpoints to save after `ReleaseDisk` and pass back in `Event::CheckpointsFound`.
     #[must_use]
     pub fn kept_checkpoints(&self, volume: usize) -> Option<Bytes> {
         self.volumes[volume].checkpoints.kept.clone()
     }
 
-    /// The one way to the disk for all that changes data.
+    /// Issues a disk operation and records the range that it changes. Every operation that changes data must go through
+    /// here.
     pub(super) fn ask_disk(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         if let Some(bytes) = operation.changed_data() {
             self.volumes[volume].checkpoints.mark(&bytes);
@@ -193,7 +200,8 @@ impl Resource {
         self.actions.push(Action::Disk { volume, ticket, operation });
     }
 
-    /// The disks may differ there (`None`: anywhere) though nobody has written, and the last backup may be of the bad one.
+    /// Marks a range (`None`: everything) as changed in all checkpoints. The disks may differ there without any write,
+    /// and the last backup may be from the bad disk.
     pub(super) fn doubt_backups(&mut self, volume: usize, range: Option<SectorRange>) {
         let state = &mut self.volumes[volume];
         let all = 0..state.device_sectors * SECTOR_BYTES;
@@ -230,7 +238,7 @@ impl Resource {
         }
     }
 
-    /// The peer whose disk is ours but for what is under way.
+    /// The peer whose disk equals the local one except for writes in flight, if it supports checkpoints.
     fn peer_in_step(&self, volume: usize) -> Option<usize> {
         (0..self.peers.len()).find(|peer| {
             let view = self.view(volume, *peer);
@@ -239,14 +247,15 @@ impl Resource {
         })
     }
 
-    /// What is not said now is when the two are in step again.
+    /// Sends a checkpoint message if the peer is in sync. Otherwise `settle_checkpoints` announces the checkpoints once
+    /// it is.
     fn say_of_checkpoint(&mut self, volume: usize, id: CheckpointId, round: u32, says: Says) {
         if let Some(peer) = self.peer_in_step(volume) {
             self.send(peer, Stream::Data, volume, &Packet::Checkpoint(CheckpointWord { id, round, says }));
         }
     }
 
-    /// Called after each event.
+    /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one. Called after each event.
     pub(super) fn settle_checkpoints(&mut self, volume: usize) {
         let Checkpoints { whole, theirs, forgotten, was_in_step, .. } = &self.volumes[volume].checkpoints;
         if whole.is_empty() && theirs.is_empty() && forgotten.is_empty() && !was_in_step {
@@ -279,7 +288,7 @@ impl Resource {
         if !self.has_feature(peer, Features::WORDS) {
             return;
         }
-        // The packet before this one may have changed a state.
+        // The previous packet may have changed a state.
         self.settle_checkpoints(volume);
         let CheckpointWord { id, round, says } = word;
         let own = &mut self.volumes[volume].checkpoints;
@@ -334,12 +343,12 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Checkpoint(CheckpointWord { id, round, says }));
     }
 
-    /// Marks where this disk may not be as the peer's.
+    /// Marks, in all checkpoints, the ranges where this disk may differ from the peer's.
     fn mark_differences(&mut self, volume: usize) {
         if mutant(36) || self.peer_in_step(volume).is_none() {
             return;
         }
-        // One that is on this disk may be refused by another Primary, and sent again later.
+        // A write that is already on this disk may be refused by another Primary and resent later.
         let own =
             self.writes.iter().filter(|(_, it)| it.volume == volume && (it.local == Local::Running || !it.completed));
         let received = self.peer_writes.iter().filter(|(_, it)| it.volume == volume);
@@ -353,7 +362,7 @@ impl Resource {
 }
 
 impl DiskOperation {
-    /// The bytes of a volume's data that it changes, if any.
+    /// The byte range of volume data that this operation changes, if any.
     #[must_use]
     pub fn changed_data(&self) -> Option<Range<u64>> {
         match self {

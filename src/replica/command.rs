@@ -1,4 +1,4 @@
-//! What operators ask for: one function a verb, and the commands that wait for something.
+//! Admin commands: one function per command, and the state of commands that wait for a condition.
 
 use std::collections::BTreeMap;
 
@@ -21,37 +21,38 @@ use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::packet::UuidFlags;
 
-/// Commands that have not been answered.
+/// Admin commands that still await their reply.
 #[derive(Debug, Default)]
 pub(super) struct Commands {
     pub(super) promotion: Option<Promotion>,
     pub(super) rejudge_promotion: bool,
-    /// Waits until nothing is under way.
+    /// The demotion that waits for I/O in flight to finish.
     pub(super) demotion: Option<CommandId>,
-    /// The demotion that does not mind who has the volumes open: their sessions end with the tenure.
+    /// The demotion that proceeds even if clients have the volumes open: their sessions end with the tenure.
     pub(super) leaving_clients: Option<CommandId>,
-    /// Demoted; superblocks that are not durable yet. A disk may take so long that the node is demoted once more meanwhile.
+    /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
+    /// demoted again meanwhile.
     pub(super) demoted: Vec<(CommandId, usize)>,
     detaching: Vec<(usize, CommandId)>,
     /// `invalidate` commands that wait for the resync of the next connection, by volume.
     pub(super) invalidating: Vec<(usize, CommandId)>,
     wait_connect: Vec<CommandId>,
     wait_sync: Vec<(usize, CommandId)>,
-    /// The operator who solves a split brain.
+    /// The command that is resolving a split brain.
     pub(super) resolving: Option<CommandId>,
     down: Option<CommandId>,
-    /// Those who wait for the last writes of a connection that has ended.
+    /// Commands that wait for the last writes of a closed connection to finish.
     pub(super) parting: Vec<CommandId>,
-    /// A Primary with a fencing policy has been asked to let us go.
+    /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
     parting_asked: bool,
-    /// Connections to leave at the end of this event.
+    /// Peers to disconnect at the end of this event.
     pub(super) disconnect_now: Vec<usize>,
     /// Digests for `Adjust` commands that have not arrived yet.
     pub(super) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
 
 impl Commands {
-    /// Nobody waits for this answer any more.
+    /// Abandons a command whose caller no longer waits for the reply.
     pub(super) fn give_up(&mut self, id: CommandId) {
         self.wait_connect.retain(|waiting| *waiting != id);
         self.wait_sync.retain(|(_, waiting)| *waiting != id);
@@ -64,8 +65,8 @@ impl Commands {
         }
     }
 
-    /// Whether the detach still waits. When a disk goes by itself the detach is answered, and what is attached next is not
-    /// the disk it was about.
+    /// True if this detach command is still pending. If the disk is dropped for another reason, the command gets its
+    /// reply and must not affect the next disk attached.
     pub(super) fn is_detaching(&self, id: CommandId) -> bool {
         self.detaching.iter().any(|(_, waiting)| *waiting == id)
     }
@@ -74,7 +75,7 @@ impl Commands {
         self.detaching.iter().any(|(meant, _)| *meant == volume)
     }
 
-    /// True if it was still waiting for its answer.
+    /// Removes a pending detach command. Returns true if it was still pending.
     pub(super) fn forget_detach(&mut self, id: CommandId) -> bool {
         let before = self.detaching.len();
         self.detaching.retain(|(_, waiting)| *waiting != id);
@@ -193,12 +194,13 @@ impl Resource {
         }
     }
 
-    /// Whether the peer's disk must be old when we leave: a Primary with a fencing policy does not go on alone otherwise.
+    /// True if a disconnect must outdate the peer's disk. A Primary with a fencing policy cannot continue alone
+    /// otherwise.
     fn outdates_on_leaving(&self, peer: usize) -> bool {
         self.role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare
     }
 
-    /// A Primary that needs the peer's data keeps the peer.
+    /// The refusal for a disconnect that the state rules forbid, as when a Primary needs the peer's data.
     fn refuse_to_disconnect(&self, peer: usize) -> Option<Refusal> {
         (0..self.volumes.len()).find_map(|volume| {
             let view = self.view(volume, peer);
@@ -288,7 +290,8 @@ impl Resource {
         Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence))
     }
 
-    /// Without a connection only what concerns nobody else is allowed.
+    /// Runs `invalidate` or `invalidate-remote` without a connection. Allowed only when StandAlone, and only against
+    /// the Secondary's data.
     fn invalidate_alone(&mut self, id: CommandId, volume: usize, peer: usize, remote: bool) {
         let stand_alone = self.peers[peer].conn == ConnectionState::StandAlone;
         let was_good = self.volumes[volume].disk_state > DiskState::Inconsistent;
@@ -305,7 +308,7 @@ impl Resource {
         }
         if !remote {
             let node = self.peers[peer].settings.node_id.index();
-            // Who says it twice has not written in between.
+            // A repeated `invalidate` skips this: nothing was written since the first.
             if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| was_good) {
                 let slot = disk.slot(node);
                 disk.invalidate(slot);
@@ -321,7 +324,7 @@ impl Resource {
         };
         self.change_fact(volume, peer, new);
         if !remote {
-            // It says that every bit counts; the pages may follow.
+            // The superblock's full-sync flag stands for all bits, so the bitmap pages can be written later.
             return self.after_superblock(volume, Then::Answer(id));
         }
         self.superblock_changed(volume);
@@ -337,12 +340,12 @@ impl Resource {
         for peer in 0..self.peers.len() {
             let view = self.view(volume, peer);
             if view.disk < DiskState::Outdated {
-                // What was never whole does not become it by a word.
+                // An Inconsistent disk must not become Outdated, which claims that the data is intact.
                 let number = self.volumes[volume].settings.number;
                 let sentence = format!("{}; volume {number} is {}", StateRefusal::LowerThanOutdated.text(), view.disk);
                 return self.answer(id, Err(Refusal::state(StateRefusal::LowerThanOutdated, sentence)));
             }
-            // While connected the rules would quietly make UpToDate of it again.
+            // While connected, the state rules would silently make the disk UpToDate again.
             if view.conn >= ConnectionState::Connected && view.disk > DiskState::Outdated {
                 let refusal = Refusal::from(StateRefusal::ConnectedOutdates);
                 return self.answer(id, Err(refusal.next(format!("disconnect {}", self.settings.name))));
@@ -381,7 +384,7 @@ impl Resource {
         Ok(())
     }
 
-    /// Another resync that this volume's is to come after is under way, or is not any more.
+    /// Sets or clears the `resync-after` pause. `held` is true while a resync that must finish first is running.
     pub(super) fn on_resync_order(&mut self, volume: usize, held: bool) {
         for peer in 0..self.peers.len() {
             let view = self.view(volume, peer);
@@ -389,8 +392,8 @@ impl Resource {
         }
     }
 
-    /// Whether resyncs that are to come after this volume's wait: it is resynchronised or compared, or held itself. A volume
-    /// without a disk holds up nobody.
+    /// True if resyncs ordered after this volume must wait, because it is in a resync or verify, or is paused. Always
+    /// false without a disk.
     #[must_use]
     pub fn holds_up_resyncs(&self, volume: usize) -> bool {
         self.volumes[volume].has_disk()
@@ -410,7 +413,7 @@ impl Resource {
         if !suspended && self.door.is_frozen() {
             (0..self.peers.len()).for_each(|peer| self.end_silent_handshake(peer));
             if (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer)) {
-                // A new generation would be due, and generations are being compared.
+                // Resuming would start a new generation while the handshake is comparing generations.
                 let sentence = "a handshake is in progress; try again";
                 return Err(Refusal::state(StateRefusal::InTransientState, sentence));
             }
@@ -453,7 +456,7 @@ impl Resource {
             if clear_bitmap {
                 (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.clear_all(slot));
                 self.forget_peer_disk(volume);
-                // Whoever copies the disk after the answer may copy these blocks before they are written.
+                // A copy of the disk taken after the reply may read these blocks before they are written.
                 let running = self
                     .writes
                     .iter()
@@ -473,7 +476,7 @@ impl Resource {
     }
 
     fn begin_down(&mut self, id: CommandId) {
-        // The manager has had this node step down before. Whoever is not gone yet belongs to a tenure that is over.
+        // The manager has already demoted this node. Any remaining client belongs to a tenure that has ended.
         let has_stepped_down =
             self.door.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
         if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
@@ -482,7 +485,7 @@ impl Resource {
         self.commands.down = Some(id);
     }
 
-    /// Applications at work are a reason against taking their volume away.
+    /// The `DeviceInUse` refusal, if a client has any volume open.
     pub(super) fn refuse_while_open(&self) -> Option<Refusal> {
         let volume = self.volumes.iter().find(|volume| volume.openers > 0)?;
         let who = if volume.openers == 1 { "1 client has".into() } else { format!("{} clients have", volume.openers) };
@@ -490,7 +493,7 @@ impl Resource {
         Some(Refusal::state(StateRefusal::DeviceInUse, sentence))
     }
 
-    /// Commands that wait for a state are answered when it holds.
+    /// Advances the pending commands, and replies to those whose condition now holds.
     pub(super) fn settle_commands(&mut self) {
         for peer in std::mem::take(&mut self.commands.disconnect_now) {
             self.leave(peer);
@@ -543,8 +546,8 @@ impl Resource {
         }
     }
 
-    /// Connected, and not only without a resync but without need of one: a resync that was given up leaves a target that
-    /// is Inconsistent and Connected. A volume that is to have no disk here has nothing to be synced.
+    /// True if the volume is Connected and needs no resync. Connected alone is not enough: an aborted resync leaves the
+    /// target Connected and Inconsistent. An intentionally diskless volume needs no local disk.
     fn is_in_sync(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
         // After a resize the source stays Connected until the resync of the added part has begun.
@@ -554,13 +557,13 @@ impl Resource {
             && (view.disk == DiskState::UpToDate || self.is_client(volume))
     }
 
-    /// A Primary with a fencing policy would fence a peer that just goes: it is told, once, that our disks are old from then
-    /// on. True while its answer is waited for.
+    /// Asks a Primary with a fencing policy, once, to agree to a disconnect that outdates the local disks. It would
+    /// fence a peer that just disappears. Returns true while the reply is pending.
     fn parts_from_primary(&mut self, peer: usize) -> bool {
         let is_connected =
             (0..self.volumes.len()).any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         let concerns = self.peers[peer].role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare;
-        // Without a good disk it fences nobody, and ours is the one to go on with.
+        // A Primary without an UpToDate disk does not fence, and the local disk must stay usable.
         let has_data = (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if !is_connected || !concerns || !has_data {
             return false;
@@ -571,7 +574,7 @@ impl Resource {
         self.peers[peer].request.is_some()
     }
 
-    /// Down: demote, leave, detach, in this order, as each becomes possible.
+    /// Advances `down`: demotes, disconnects, then detaches, as each step becomes possible.
     fn settle_down(&mut self) {
         let Some(id) = self.commands.down else { return };
         if self.role == Role::Primary {
@@ -579,7 +582,7 @@ impl Resource {
                 return;
             }
             if let Some(refusal) = self.refuse_while_open() {
-                // Somebody came while it waited to step down.
+                // A client opened a volume while the command waited to demote.
                 return self.end_down(id, Err(refusal));
             }
             self.commands.demotion = Some(CommandId::OF_THE_MACHINE);

@@ -1,4 +1,5 @@
-//! One block on its way through a verify: held, asked for, read, compared. The same at both ends, but for the asking.
+//! The online verify of one block: lock the range, request the peer's digest, read, compare. Source and target share
+//! this code; only the source sends requests.
 
 use bytes::Bytes;
 
@@ -14,7 +15,7 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet};
 
-/// A block, or at the target what was asked for.
+/// One block being verified or, on the target, one requested range.
 #[derive(Debug)]
 pub(super) struct Comparison {
     volume: usize,
@@ -22,42 +23,42 @@ pub(super) struct Comparison {
     range: SectorRange,
     held: Option<Held>,
     stage: Stage,
-    /// We are the target: our digest goes to the peer.
+    /// True on the verify target, which sends its digest to the peer.
     is_answer: bool,
     /// The peer's digest, once the source has it.
     theirs: Bytes,
-    /// The verify that wanted it is over.
+    /// True if the verify that started this comparison has ended.
     abandoned: bool,
 }
 
-/// How far it has come.
+/// The progress of a `Comparison`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The source waits for writes of its own before it asks.
+    /// The source waits for overlapping local writes before it sends the request.
     Waiting,
-    /// The source waits for the peer's digest, since then.
+    /// The source has waited for the peer's digest since this time.
     Asked(Instant),
-    /// Our own is to be read when nothing is in the way.
+    /// The local block will be read once no conflicting I/O remains.
     Due,
-    /// Our own is being read.
+    /// The local block is being read.
     Reading,
 }
 
 impl Comparison {
-    /// Whether it waits for a write of our own.
+    /// True if the request is not sent yet because it waits for a local write.
     pub(super) fn is_unasked(&self) -> bool {
         self.stage == Stage::Waiting
     }
 }
 
 impl Resource {
-    /// The source wants to compare a block. Writes of applications here wait from now on; when none is in the way, the peer
-    /// is asked. Returns its key.
+    /// Starts verifying a block on the source and returns the comparison's key. New application writes to the range
+    /// wait. The request is sent once earlier ones finish.
     pub(super) fn begin_comparison(&mut self, volume: usize, peer: usize, range: SectorRange) -> usize {
         self.insert_comparison(volume, peer, range, false)
     }
 
-    /// The target has been asked for a digest.
+    /// Starts serving a digest request on the verify target.
     pub(super) fn begin_answer(&mut self, volume: usize, peer: usize, range: SectorRange) {
         self.peers[peer].serving_bytes += range.bytes();
         self.insert_comparison(volume, peer, range, true);
@@ -77,7 +78,7 @@ impl Resource {
         key
     }
 
-    /// The peer's digest has come. What it wrote before is written before ours is read; what it writes now waits.
+    /// Handles the peer's digest. The local read runs after the peer's earlier writes and before its later ones.
     pub(super) fn compare_with(&mut self, key: usize, theirs: Bytes) {
         let state = &mut self.comparisons[key];
         (state.stage, state.theirs) = (Stage::Due, theirs);
@@ -87,13 +88,13 @@ impl Resource {
         }
     }
 
-    /// The range that the peer has been asked about, and has not answered.
+    /// The comparison's range, if its request is sent and awaits the peer's digest.
     pub(super) fn asked_range(&self, key: usize) -> Option<SectorRange> {
         let state = &self.comparisons[key];
         matches!(state.stage, Stage::Asked(_)).then_some(state.range)
     }
 
-    /// Since when that peer owes us its digest.
+    /// The time since which this comparison has waited for `peer`'s digest, if it does.
     pub(super) fn compared_since(&self, key: usize, peer: usize) -> Option<Instant> {
         match &self.comparisons[key] {
             Comparison { stage: Stage::Asked(since), peer: asked, .. } if *asked == peer => Some(*since),
@@ -101,7 +102,7 @@ impl Resource {
         }
     }
 
-    /// Nothing is in the way any more.
+    /// Sends the request or starts the local read, once no conflicting I/O remains.
     pub(super) fn continue_comparison(&mut self, key: usize) {
         let state = &mut self.comparisons[key];
         let (volume, peer, range) = (state.volume, state.peer, state.range);
@@ -119,7 +120,8 @@ impl Resource {
         self.disk_operation(volume, Pending::Comparison(key), operation);
     }
 
-    /// Our own has been read. What cannot be read differs, as far as anybody can tell.
+    /// Handles the local read: the target sends its digest, the source compares. An unreadable block counts as
+    /// different.
     pub(super) fn on_comparison_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
         let state = &mut self.comparisons[key];
         let (volume, peer, range, theirs) = (state.volume, state.peer, state.range, std::mem::take(&mut state.theirs));
@@ -128,7 +130,7 @@ impl Resource {
         if !abandoned && let Some(algorithm) = self.verify_algorithm(peer) {
             let own = result.as_ref().ok().map(|own| algorithm.digest(own));
             if is_answer {
-                // No data has zeroes for a digest.
+                // After a read error, send an all-zero digest, which matches no real data.
                 let digest = own.unwrap_or_else(|| Bytes::from(vec![0; algorithm.bytes()]));
                 let packet = Packet::OnlineVerifyReply { request: request_for(range), digest };
                 self.send(peer, Stream::Data, volume, &packet);
@@ -146,7 +148,7 @@ impl Resource {
         self.comparisons[key].volume
     }
 
-    /// Blocks that the peer has been asked about, and those that it has asked about.
+    /// The number of open verify requests: those sent to the peer, and those received from it.
     pub(super) fn open_comparisons(&self, volume: usize, peer: usize) -> (u64, u64) {
         let ours = self.comparisons.iter().map(|(_, state)| state);
         let ours = ours.filter(|state| state.volume == volume && state.peer == peer && !state.abandoned);
@@ -155,7 +157,7 @@ impl Resource {
         })
     }
 
-    /// It is over, or nobody wants to know any more.
+    /// Removes a finished or abandoned comparison and releases its range.
     pub(super) fn forget_comparison(&mut self, key: usize) {
         let state = self.comparisons.remove(key);
         if let Some(held) = state.held {
@@ -166,7 +168,7 @@ impl Resource {
         }
     }
 
-    /// The verify is over: what is under way for it is nobody's.
+    /// Abandons the volume's open comparisons and queued verify requests when the verify ends.
     pub(super) fn give_up_comparisons(&mut self, volume: usize, peer: usize) {
         self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_verify());
         let is_mine = |state: &Comparison| state.volume == volume && state.peer == peer && !state.abandoned;
@@ -178,7 +180,7 @@ impl Resource {
                 self.forget_comparison(key);
                 continue;
             }
-            // The disk, or the queue of those that may run, still has its key.
+            // A disk read or the ready queue still refers to this key.
             let state = &mut self.comparisons[key];
             state.abandoned = true;
             if state.is_answer {

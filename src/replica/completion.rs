@@ -1,12 +1,11 @@
-//! When a write is answered, and when it is forgotten.
+//! Write completion: when a write is acknowledged to the client, and when its state is freed.
 //!
-//! A piece has a local part and one part per peer. It is *completed* when all parts have reached the point that the protocol
-//! names (A: handed to the socket, B: received, C: written); where our own copy does not have it, every protocol waits until
-//! it is written. It succeeds if at least one copy has it. It is *retired* (its
-//! extent cools) when its epoch is confirmed as well.
+//! A piece of a write has a local part and one part per peer. It is *completed* when all parts have reached the point
+//! that the protocol requires (A: handed to the socket, B: received, C: written). If the local disk lacks it, every
+//! protocol waits until the peer has written it. It succeeds if at least one replica has it. It is *retired*, which
+//! unpins its activity log extents, when its epoch is also confirmed.
 //!
-//! A reply leaves only through the gate: while a new generation is not durable, or the door is closed, completed pieces wait
-//! in `frozen`, in order.
+//! While a new generation is not durable or the reply gate is closed, completed pieces wait in `frozen`, in order.
 
 use super::Resource;
 use super::action::{LogLevel, RequestError};
@@ -18,17 +17,17 @@ use crate::model::state::DiskState;
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
-/// Something whose reply waits for the gate.
+/// A request whose reply is held back until the reply gate opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frozen {
     Write(usize),
     Flush(usize),
-    /// A piece of a read that no copy could answer, by its key.
+    /// A piece of a read that no replica could serve, by its key.
     Read(usize),
 }
 
 impl Resource {
-    /// The disk has answered a piece.
+    /// Handles the local disk's completion of a piece of a write.
     pub(super) fn on_local_write(&mut self, write: usize, result: Result<(), super::event::DiskError>) {
         let volume = self.writes[write].volume;
         let failed = result.is_err();
@@ -42,7 +41,7 @@ impl Resource {
             self.mark_out_of_sync(volume, range);
             self.on_data_error(volume, &error, Attempt::write(self.writes[write].fua));
         }
-        // Only now: the connection may have gone with the disk, and must not have taken the write with it.
+        // Set this only now: the error may also have closed the connection, which must not retire the write.
         self.writes[write].local = if failed { Local::Failed } else { Local::Done };
         self.judge_contenders(write);
         if self.do_anew(write) {
@@ -52,7 +51,7 @@ impl Resource {
         self.retire(write);
     }
 
-    /// A peer's part has moved.
+    /// Records a write's new replication state for one peer, and completes the write if possible.
     pub(super) fn on_net(&mut self, write: usize, peer: usize, net: Net) {
         let (volume, range) = (self.writes[write].volume, self.writes[write].range);
         let old = self.writes[write].net[peer];
@@ -80,7 +79,7 @@ impl Resource {
         self.try_complete(write);
     }
 
-    /// Whether this peer's part has reached the protocol's point.
+    /// True if the write needs nothing more from this peer to complete under the replication protocol.
     fn net_is_complete(&self, write: usize, peer: usize) -> bool {
         match self.writes[write].net[peer] {
             Net::Sent | Net::Retry => false,
@@ -96,7 +95,8 @@ impl Resource {
         }
         if let Some(peer) = (0..self.peers.len()).find(|peer| !self.net_is_complete(write, *peer)) {
             if self.writes[write].net[peer] == Net::Accepted {
-                // Our own copy does not have it: on its way is not enough, and only the end of the epoch tells more.
+                // The local disk lacks the write, so the peer must have written it. Only the epoch's confirmation shows
+                // that.
                 self.close_epoch(peer);
             }
             return;
@@ -123,8 +123,8 @@ impl Resource {
         }
     }
 
-    /// Whether a copy that counts has the write. One in the midst of a resync is nobody's to read, and one that we cannot
-    /// reach may be overruled by ours when we meet again: alone they save nothing.
+    /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
+    /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect.
     fn is_saved(&self, write: usize) -> bool {
         let state = &self.writes[write];
         let on_peer = |peer: usize| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
@@ -136,19 +136,20 @@ impl Resource {
         state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
 
-    /// Whether replies may leave: the generation they need is durable, nothing is suspended, the door is open.
+    /// True if replies may be sent: the generation they need is durable, nothing is suspended, and the reply gate is
+    /// open.
     pub(super) fn gate_is_open(&self, volume: usize) -> bool {
         let is_named = self.volumes[volume].unnamed_until.is_none() && !self.is_yet_to_part(volume);
         (!self.is_gated(volume) && is_named || mutant(7)) && self.door.is_open(self.now)
     }
 
-    /// Whether replies wait for a superblock that is on its way to the disk.
+    /// True if replies wait for a superblock write that is not durable yet.
     pub(super) fn is_gated(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
         state.reply_gate.zip(state.disk.as_ref()).is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
-    /// The superblock has reached the disk: what waited for it goes on.
+    /// Resumes the replies and peer writes that waited for a superblock to become durable.
     pub(super) fn open_gates(&mut self, volume: usize) {
         if self.volumes[volume].reply_gate.is_some() && self.gate_is_open(volume) {
             self.volumes[volume].reply_gate = None;
@@ -157,7 +158,7 @@ impl Resource {
         self.open_peer_write_gate(volume);
     }
 
-    /// Lets frozen replies leave.
+    /// Sends writes awaiting retransmission, then retries every request whose reply was held back.
     pub(super) fn release_frozen(&mut self, volume: usize) {
         self.send_owed(volume);
         for frozen in std::mem::take(&mut self.volumes[volume].frozen) {
@@ -198,8 +199,9 @@ impl Resource {
         self.answer_late_reads(write, failure);
     }
 
-    /// Whoever sees this write's reply writes into a later epoch. If both disks have it, a later write comes after it anyway, and all that
-    /// a barrier adds is a flush that nobody has asked for: one for many writes will do.
+    /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
+    /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
+    /// and shared (`barrier-delay`).
     fn order_behind(&mut self, write: usize, peer: usize) {
         let (state, settings) = (&self.writes[write], &self.peers[peer].settings);
         let may_wait = settings.protocol == ReplicationProtocol::C
@@ -212,7 +214,8 @@ impl Resource {
         if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }
     }
 
-    /// The peer alone has what applications see now. A disk of ours that is kept has it marked; one that went does not know.
+    /// Notes that only the peer has data that applications have seen. An attached disk has the range in its bitmap; a
+    /// dropped disk has no such record.
     pub(super) fn leave_disk_behind(&mut self, volume: usize) {
         let state = &mut self.volumes[volume];
         state.left_behind |= state.disk_state < DiskState::Inconsistent;
@@ -234,7 +237,7 @@ impl Resource {
         self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
     }
 
-    /// Forgets a piece that is answered and safe (or given up) everywhere.
+    /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
     pub(super) fn retire(&mut self, write: usize) {
         let Some(state) = self.writes.get(write) else { return };
         let busy = !state.completed || state.local == Local::Running || state.epoch.iter().any(Option::is_some);
@@ -247,7 +250,7 @@ impl Resource {
         }
     }
 
-    /// The peer has confirmed an epoch.
+    /// Handles the peer's confirmation of a write epoch that contained `writes`.
     pub(super) fn on_epoch_confirmed(&mut self, peer: usize, writes: Vec<usize>) {
         for write in writes {
             self.leave_epoch(write, peer);
@@ -263,7 +266,8 @@ impl Resource {
         self.settle_flushes();
     }
 
-    /// Its epoch is confirmed, given up, or has it no more. Returns the epoch's number.
+    /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
+    /// number.
     pub(super) fn leave_epoch(&mut self, write: usize, peer: usize) -> Option<u64> {
         let state = &mut self.writes[write];
         let (volume, sectors) = (state.volume, state.range.sectors);
@@ -273,13 +277,14 @@ impl Resource {
         Some(epoch)
     }
 
-    /// The connection is gone: what was not confirmed may be missing there.
+    /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
     pub(super) fn give_up_unconfirmed(&mut self, peer: usize, start: Option<Incarnation>) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
         }
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| !write.completed && write.epoch[peer].is_none()) {
-            // It is there, but under a generation that our disk has too. If that fails it, a peer that is back gets it anew.
+            // The peer has it, but under the same generation as the local disk. If the local write fails, it is resent
+            // when the peer returns.
             write.starved |= write.net[peer] == Net::Written;
         }
         self.give_up_retries(peer);
@@ -288,10 +293,12 @@ impl Resource {
         self.give_up_writes(peer, writes);
     }
 
-    /// The peer's disk is gone. That it refuses what is on its way may be heard only after its next disk has got our bitmap.
+    /// Marks unacknowledged writes out of sync when the peer loses its disk. Its negative acks might arrive only after
+    /// its next disk has received the bitmap.
     pub(super) fn mark_unacknowledged(&mut self, volume: usize, peer: usize) {
         for (_, write) in self.writes.iter_mut().filter(|(_, write)| write.volume == volume && !write.completed) {
-            // If our disk fails it, what that one had is no reason to answer: it may be back, and not have said yet that it is old.
+            // If the local write fails, the lost disk's copy must not count as success: that disk may return before it
+            // is known to be outdated.
             write.starved |= write.net[peer] != Net::NotSent;
         }
         let writes = self.writes.iter().map(|(_, write)| write);
@@ -302,7 +309,7 @@ impl Resource {
         }
     }
 
-    /// These will not be confirmed any more.
+    /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
     pub(super) fn give_up_writes(&mut self, peer: usize, writes: Vec<usize>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
@@ -314,7 +321,7 @@ impl Resource {
             }
             self.leave_epoch(write, peer);
             let state = &mut self.writes[write];
-            // One that was not answered may be done anew.
+            // A write that has no reply yet may be restarted.
             let acked = state.net[peer] == Net::Written && state.completed;
             let range = state.range;
             let volume = state.volume;
@@ -330,7 +337,7 @@ impl Resource {
         self.settle_flushes();
     }
 
-    /// Whether anything of an application is under way on a volume.
+    /// True if no application write or flush is in flight on the volume.
     pub(super) fn is_quiet(&self, volume: usize) -> bool {
         self.volumes[volume].writes_running == 0 && self.volumes[volume].flushes.is_empty()
     }

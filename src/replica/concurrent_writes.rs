@@ -1,40 +1,46 @@
-//! Two Primaries that write the same sectors at the same time.
+//! Resolves concurrent writes to the same sectors by two Primaries.
 //!
-//! Each has written its own first and sent it; now each finds the other's. Both must end with the same one. The node with the
-//! conflict flag decides, the other waits to hear.
+//! Each node has written and sent its own write when it receives the other's. Both must end with the same data. The
+//! node with DRBD's resolve-conflicts flag decides, and the other waits for the decision.
 //!
 //! ```text
-//! the flag's node                                      the other one
-//! ours is on its way, theirs comes:                    ours is on its way, theirs comes: theirs waits for ours
-//!   ours covers it  ─ ours stable ──▶ Superseded ────▶ ours is answered ─▶ theirs is written
-//!   else            ─ ours written ─▶ RetryWrite ────▶ ours goes behind theirs ─▶ theirs is written ─▶ ours is done anew
+//! the deciding node                                    the other node
+//! local in flight, peer's arrives:                     local in flight, peer's arrives and waits for it
+//!   local covers it ─ local durable ─▶ Superseded ───▶ local completes ─▶ peer's is written
+//!   else            ─ local written ─▶ RetryWrite ───▶ local is requeued ─▶ peer's is written ─▶ local is retried
 //! ```
 //!
-//! What the flag's node refuses so has no place in an epoch: both sides take it out. The receiver keeps the epoch open until
-//! its own write has been acknowledged, since a kernel counts a write until it has come to an end there. So no end of an
-//! epoch will tell the other node's flush that a superseded write is safe: what covers it is flushed before that is said.
+//! Both sides remove a write rejected this way from its epoch. The receiver keeps the epoch open until its own write is
+//! acknowledged, because kernel DRBD counts a write until it has finished there. No epoch confirmation will therefore
+//! tell a flush on the other node that a superseded write is durable, so the covering write is flushed before
+//! Superseded is sent.
 //!
-//! If the connection ends before the flag's node is heard, the other one does as if its write had been sent back.
+//! If the connection ends before the decision arrives, the other node acts as if it had received RetryWrite.
 //!
-//! The flag's node must know what the peer had heard when it sent a write. Writes and acknowledgements bear numbers of one
-//! row, on two streams: a write is not looked at before everything with a lower number has come
-//! ([`Resource::take_in_turn`]).
+//! The deciding node must know which acknowledgements the peer had received when it sent a write. Writes and
+//! acknowledgements share one sequence across two streams, and a write is processed only after all lower numbers have
+//! arrived ([`Resource::take_in_turn`]).
 //!
-//! **Nobody waits in a circle.** A peer write waits only for what came before it: for peer writes and their epochs; for writes
-//! and reads of a resync; and for local writes *that have been submitted*, since all others let it pass
+//! **There is no deadlock.** A peer write waits only for earlier work: peer writes and their epochs, resync reads and
+//! writes, and local writes *that have been submitted*. All other local writes let it pass
 //! ([`Resource::pass_local_writes`]).
 //!
-//! - On the flag's node a submitted local write that the peer has not acknowledged makes no peer write wait: it is refused at
-//!   once, and told when our own disk has answered. So a peer write waits for our disks only.
-//! - On the other node a submitted local write waits for the flag's node: for a refusal, or for being written there. Both end,
-//!   by the line above. So peer writes come to their end here as well.
-//! - A resync adds nothing. Its target submits no write to sectors that it has asked for, and asks for none that it is writing,
-//!   so no write of its waits for a read of its source. The answer waits for the peer's writes that came before it, and they
-//!   for no local write that waits for the answer. That was the circle which letting pass cuts.
-//! - A local write that waits for sectors holds no place in the activity log, but for one that is done anew; and that one waits
-//!   for peer writes that need none.
+//! - On the deciding node, a submitted but unacknowledged local write blocks no peer write. The peer write is rejected
+//!   at once, and
+//!   the peer is notified when the local write completes on disk. So a peer write waits only for local disks.
+//! - On the other node, a submitted local write waits until the deciding node rejects or writes it. Both finish, by the
+//!   previous
+//!   point, so peer writes finish here too.
+//! - A resync adds no cycle. The target submits no write to sectors that it has requested, and requests none that it is
+//!   writing, so
+//!   its writes never wait for a read on the source. Resync data waits for earlier peer writes, and those never wait
+//!   for a local
+//!   write that waits for the resync data. Letting peer writes pass breaks that cycle.
+//! - A local write that waits for sectors pins no activity log extent, unless it is a retry. A retry waits for peer
+//!   writes that need
+//!   no extent.
 //!
-//! Not here: who may be Primary (`promotion`), what becomes of two that have parted (`generation`).
+//! `promotion` decides which node may be Primary, and `generation` handles two Primaries that were disconnected.
 
 use super::Resource;
 use super::action::{Area, DiskOperation};
@@ -51,18 +57,19 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
 
-/// How far a peer's write has come that met one of ours.
+/// The progress of a peer write that conflicts with a local write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contest {
-    /// Ours is not on the disk yet.
+    /// The local write has not completed on disk yet.
     Undecided,
-    /// Ours covers it, and is being made durable; whether all about ours is over meanwhile.
+    /// The local write covers the peer write and is being flushed. `is_over` is true if the local write has completed
+    /// meanwhile.
     Flushing { is_over: bool },
-    /// The peer has been told.
+    /// Superseded or RetryWrite has been sent to the peer.
     Told,
 }
 
-/// The first version in which a write can be sent back to be done anew.
+/// The first protocol version that supports RetryWrite.
 const VERSION_MIN: u32 = 100;
 
 impl Resource {
@@ -77,14 +84,14 @@ impl Resource {
         is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
     }
 
-    /// Whether the peer's writes need not come to an end before we write as well.
+    /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
     pub(super) fn may_write_beside(&self, peer: usize) -> bool {
         let is_there = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
         is_there && self.allows_two_primaries(peer)
     }
 
-    /// How many writes an epoch may have. A kernel never confirms one of which it has refused a write, so what may be refused
-    /// is an epoch of its own.
+    /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
+    /// that may be rejected gets its own.
     pub(super) fn epoch_writes_max(&self, peer: usize) -> usize {
         let may_be_refused = self.may_write_beside(peer) && !self.decides(peer);
         if may_be_refused { 1 } else { self.peers[peer].settings.epoch_writes_max as usize }
@@ -94,7 +101,8 @@ impl Resource {
         self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolve)
     }
 
-    /// A packet of the data stream: it waits for what the peer has said before it on the other one.
+    /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
+    /// on the meta stream have arrived.
     pub(super) fn take_in_turn(&mut self, peer: usize, number: VolumeNumber, packet: Packet) {
         let sequence = match &packet {
             Packet::Data(data) => Some(data.sequence),
@@ -117,7 +125,7 @@ impl Resource {
         self.on_packet(peer, Stream::Data, number, packet);
     }
 
-    /// So far the peer's numbers have come.
+    /// Records the highest sequence number received from the peer.
     pub(super) fn note_sequence(&mut self, volume: usize, peer: usize, sequence: u32) {
         let known = &mut self.peers[peer].volumes[volume].peer_sequence;
         if is_after(sequence, *known) {
@@ -125,7 +133,7 @@ impl Resource {
         }
     }
 
-    /// Something has come on the other stream: what waited for it may go on.
+    /// Retries the write held back by `take_in_turn`, after a packet arrived on the meta stream.
     pub(super) fn resume_early(&mut self, peer: usize) {
         let Some((since, number, packet)) = self.peers[peer].link_mut().and_then(|link| link.early.take()) else {
             return;
@@ -140,22 +148,22 @@ impl Resource {
         }
     }
 
-    /// A write of ours that the peer has not acknowledged and that decides about one of the peer's: only on the node with the
-    /// conflict flag.
+    /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
+    /// node.
     pub(super) fn rival(&self, volume: usize, peer: usize, range: SectorRange) -> Option<usize> {
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None })
             .find(|write| matches!(self.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer))
     }
 
-    /// Whether a write of the peer's is being decided about. What comes behind it waits until the peer has acknowledged ours,
-    /// which may wait for something of its own that we have not read.
+    /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
+    /// acknowledges the local write, which may depend on a packet that this node has not read yet.
     pub(super) fn is_contested(&self, peer: usize) -> bool {
         self.role == Role::Primary
             && self.peer_writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
     }
 
-    /// A peer's write meets ours, and is not done here.
+    /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
     pub(super) fn contest(&mut self, write: usize, own: usize) {
         let state = &mut self.peer_writes[write];
         state.contest = Some(Contest::Undecided);
@@ -168,7 +176,7 @@ impl Resource {
         }
     }
 
-    /// Our own disk has answered: the peer is told what becomes of its writes.
+    /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
     pub(super) fn judge_contenders(&mut self, own: usize) {
         for write in self.writes[own].contenders.clone() {
             self.judge_conflict(write, own);
@@ -192,7 +200,8 @@ impl Resource {
         }
     }
 
-    /// Ours does not stand on our disk, so it covers nothing here; and nothing else will be written.
+    /// Fails a conflicting peer write because the local write failed. That write covers nothing, and nothing else will
+    /// be written.
     fn fail_contender(&mut self, write: usize) {
         self.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
         let range = self.peer_writes[write].range;
@@ -211,7 +220,7 @@ impl Resource {
         at.unacked = at.unacked.saturating_sub(1);
     }
 
-    /// What covers a write of the peer is durable.
+    /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
     pub(super) fn on_contest_flushed(&mut self, write: usize, result: Result<(), DiskError>) {
         let state = &self.peer_writes[write];
         let (volume, is_over) = (state.volume, state.contest == Some(Contest::Flushing { is_over: true }));
@@ -232,7 +241,7 @@ impl Resource {
         }
     }
 
-    /// Ours is acknowledged: the peer has brought to an end what met it.
+    /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
     pub(super) fn dismiss_contenders(&mut self, own: usize) {
         for write in std::mem::take(&mut self.writes[own].contenders) {
             self.end_contest(write);
@@ -253,7 +262,7 @@ impl Resource {
         self.perform_epoch_steps(state.peer, steps);
     }
 
-    /// The connection is gone, and with it whoever would be told.
+    /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
     pub(super) fn forget_contenders(&mut self, peer: usize) {
         let writes = self.peer_writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
@@ -262,8 +271,7 @@ impl Resource {
         }
     }
 
-    /// A peer's write has to wait: writes of ours that are on nobody's way yet, and those that are to be done anew, let it
-    /// pass.
+    /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
     pub(super) fn pass_local_writes(&mut self, write: usize) {
         let (volume, peer, range) = {
             let state = &self.peer_writes[write];
@@ -307,8 +315,8 @@ impl Resource {
         self.ready.extend(ready.into_iter().map(|owner| (volume, owner)));
     }
 
-    /// A peer's write needs a place in our log: what waits behind it gives its own up. The peer has no disk, so the range
-    /// differs, whatever comes.
+    /// Unpins the extents of waiting local writes, because a peer write ahead of them needs an activity log slot. The
+    /// peer is diskless, so the range is out of sync in any case.
     fn unpin_waiting(&mut self, volume: usize, range: SectorRange) {
         for owner in self.volumes[volume].conflicts.holders(range, Kind::LocalWrite) {
             if let Owner::Write(own) = owner
@@ -322,7 +330,7 @@ impl Resource {
         }
     }
 
-    /// The peer's write covers ours: it has it, as it were, already overwritten.
+    /// Handles Superseded: the peer's write covers the local one, which counts as written there and then overwritten.
     pub(super) fn on_superseded(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
@@ -332,7 +340,7 @@ impl Resource {
         }
     }
 
-    /// The peer's write comes first. It is on its way, or here already and waits for ours.
+    /// Handles RetryWrite: the peer's write goes first. It is in flight, or has arrived and waits for the local one.
     pub(super) fn on_retry(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
@@ -349,8 +357,8 @@ impl Resource {
         }
     }
 
-    /// Does a write anew that the peer has sent back, once it has ended here and what it must let pass has come. True: it is
-    /// another one now.
+    /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
+    /// Returns true if a new write has replaced it.
     pub(super) fn do_anew(&mut self, write: usize) -> bool {
         let state = &self.writes[write];
         let is_sent_back = state.net.contains(&Net::Retry) && state.local != Local::Running;
@@ -362,9 +370,9 @@ impl Resource {
         true
     }
 
-    /// Whether a write of a peer that is gone waits for this one, which has ended here. Ours must let it pass and be done anew: the
-    /// peer's may be long over for its sender, and must not land on one that is answered; and ours may be frozen until the peer
-    /// is back, which it cannot be before its own are written.
+    /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
+    /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
+    /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
     pub(super) fn is_in_the_way(&self, write: usize) -> bool {
         let state = &self.writes[write];
         let is_gone = |peer: usize| {
@@ -374,7 +382,7 @@ impl Resource {
             && !self.volumes[state.volume].conflicts.holders(state.range, Kind::PeerWrite).is_empty()
     }
 
-    /// The connection is gone: what is frozen lets pass what was received.
+    /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
     pub(super) fn make_way(&mut self) {
         let frozen = self.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
@@ -384,7 +392,8 @@ impl Resource {
         }
     }
 
-    /// The same again, behind everybody who waits. It keeps its extents hot: until it is done anew, the disks differ.
+    /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
+    /// until it is redone.
     pub(super) fn restart_behind(&mut self, old: usize) {
         let state = &mut self.writes[old];
         let (volume, range) = (state.volume, state.range);
@@ -405,7 +414,7 @@ impl Resource {
         }
     }
 
-    /// The connection is gone: what was sent back waits no longer for what has not come.
+    /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
     pub(super) fn give_up_retries(&mut self, peer: usize) {
         let writes = self.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
@@ -415,7 +424,7 @@ impl Resource {
     }
 }
 
-/// Whether one number comes after another, in a row that begins anew at its end.
+/// True if sequence number `number` is later than `other`, allowing for wraparound.
 const fn is_after(number: u32, other: u32) -> bool {
     (number.wrapping_sub(other) as i32) > 0
 }

@@ -1,10 +1,11 @@
-//! Who works on which sectors, and who must wait.
+//! Range locks that order overlapping I/O on a volume.
 //!
-//! Two writes in flight to the same sectors may land in either order, differently on each node; so nothing overlapping is
-//! ever in flight. Every write, and every resync read or write, holds an interval from the moment it is known until it can
-//! no longer disturb anyone. A newcomer waits for the earlier ones that its kind must wait for; first come, first served.
+//! Two concurrent writes to the same sectors may land in a different order on each node, so overlapping writes are
+//! never in flight together. Every write, and every resync read or write, holds an interval from its arrival until it
+//! can no longer affect other I/O. A new entry waits, in arrival order, for the earlier entries that its kind conflicts
+//! with.
 //!
-//! Who waits for whom (rows wait for columns):
+//! Rows wait for columns:
 //!
 //! ```text
 //!                local write   peer write   resync write   resync read   resync pending
@@ -16,18 +17,18 @@
 //! peer read                        x             x
 //! ```
 //!
-//! Nobody waits for a peer read: what is written meanwhile was not answered when the reader asked.
+//! Nothing waits for a peer read: a concurrent write was not yet acknowledged when the read was issued.
 //!
-//! A local write that has not been submitted lets the peer's writes pass ([`Conflicts::defer`]), so a peer write waits only
-//! for local writes that are on their way to the peer as well; what ends that wait is told in `concurrent_writes`.
+//! A local write that is not yet submitted lets peer writes pass ([`Conflicts::defer`]). A peer write therefore waits
+//! only for local writes that were also sent to the peer; `concurrent_writes` explains how that wait ends.
 //!
-//! *Resync pending* is a block that we, the target, have asked for: a write of our own must not slip in and then be
-//! overwritten by the older answer. The peer's writes need not wait for it: the answer comes later in the same stream, so
-//! it is as new as they are. When the answer comes, the pending interval *turns* into that of the resync write: writes of our
-//! own that waited for the answer go on waiting until it is written, and it waits for the peer's writes that came before it.
+//! *Resync pending* is a block that this node, as target, has requested. A local write must not run in between and then
+//! be overwritten by the older resync data. Peer writes need not wait: the resync data follows them in the same stream,
+//! so it is at least as new. When the data arrives, the interval *turns* into a resync write. Waiting local writes keep
+//! waiting until it is written, and it waits for earlier peer writes.
 //!
-//! Invariants: `blockers` of an entry is the number of preceding overlapping entries it waits for; it is ready at 0. Of two
-//! entries that wait for each other's kind exactly one precedes.
+//! Invariants: an entry's `blockers` is the number of preceding overlapping entries that it waits for, and it is ready
+//! at 0. Of two entries that wait for each other's kind, exactly one precedes.
 
 use std::collections::BTreeMap;
 
@@ -61,18 +62,18 @@ impl Kind {
     }
 }
 
-/// Names one held interval: its first sector and a number that only grows.
+/// The key of a held interval: its first sector and an increasing sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Held {
     start: u64,
     number: u64,
 }
 
-/// What is known of one held interval.
+/// The state of one held interval.
 #[derive(Debug)]
 struct Entry<T> {
     sectors: u64,
-    /// The number from which on it has its kind: its own, or a later one if it has turned.
+    /// The sequence number at which the entry got its current kind: its own, or a later one after `turn`.
     since: u64,
     kind: Kind,
     blockers: u32,
@@ -80,8 +81,8 @@ struct Entry<T> {
 }
 
 impl<T> Entry<T> {
-    /// Whether it waits for another one that overlaps it. A write of our own keeps the place it had when a pending interval
-    /// turned.
+    /// True if this entry waits for the overlapping `entry`. A local write keeps its original position relative to an
+    /// interval that has turned.
     fn waits(&self, held: Held, other: Held, entry: &Self) -> bool {
         let local = self.kind == Kind::LocalWrite || entry.kind == Kind::LocalWrite;
         let precedes = if local { other.number < held.number } else { entry.since < self.since };
@@ -89,16 +90,16 @@ impl<T> Entry<T> {
     }
 }
 
-/// The set of held intervals of one volume; `T` names the owner who is told when it may begin.
+/// The held intervals of one volume. `T` identifies an interval's owner, and is returned when the owner may start.
 #[derive(Debug)]
 pub(super) struct Conflicts<T> {
     entries: BTreeMap<Held, Entry<T>>,
     next_number: u64,
     /// The longest interval since the set was last empty; bounds the search to the left.
     longest: u64,
-    /// How many entries have blockers. Mostly none, and then nobody has to be looked for.
+    /// The number of entries with blockers. Usually zero, which lets `release` skip its search.
     waiting: usize,
-    /// Intervals that a peer may have to end and a local write waits for, since then.
+    /// Resync or verify intervals that block a local write and may depend on the peer, with the time the wait began.
     awaited: BTreeMap<Held, Instant>,
 }
 
@@ -124,7 +125,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         (held, blockers == 0)
     }
 
-    /// An interval that was [`Kind::ResyncPending`] becomes that of the resync write. True: begin now.
+    /// Converts a [`Kind::ResyncPending`] interval into a resync write. Returns true if the write may start now.
     pub(super) fn turn(&mut self, held: Held, owner: T) -> bool {
         let since = self.next_number;
         self.next_number += 1;
@@ -139,7 +140,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         blockers == 0
     }
 
-    /// Another owner holds it from now on, in the same place.
+    /// Transfers an interval to another owner, keeping its position in the queue.
     pub(super) fn hand_over(&mut self, held: Held, owner: T) {
         self.entries.get_mut(&held).expect("an interval is handed over while it is held").owner = owner;
     }
@@ -169,8 +170,8 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         ready.extend(freed.into_iter().map(|(_, owner)| owner));
     }
 
-    /// The holders, none of which is at work, go behind everybody else, in the order given. Returns their new names; owners
-    /// that waited only for them are appended to `ready`.
+    /// Requeues the listed intervals, none of which is running, behind all others in the order given. Returns their new
+    /// keys. Owners that waited only for them are appended to `ready`.
     pub(super) fn defer(&mut self, list: &[(Held, SectorRange, Kind, T)], ready: &mut Vec<T>) -> Vec<Held> {
         let mut freed = Vec::new();
         list.iter().for_each(|(held, ..)| self.release(*held, &mut freed));
@@ -178,7 +179,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         list.iter().map(|&(_, range, kind, owner)| self.hold(range, kind, owner).0).collect()
     }
 
-    /// Who holds a part of a range for that reason, first come, first told.
+    /// The owners of the intervals of `kind` that overlap `range`, in arrival order.
     pub(super) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
         let mut found: Vec<_> = self
             .overlapping(range)
@@ -189,7 +190,8 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         found.into_iter().map(|(_, owner)| owner).collect()
     }
 
-    /// A local write waits from now on. What a resync or a verify holds there may be for a peer to end.
+    /// Records that a local write starts waiting, on each earlier resync or verify interval whose release may depend on
+    /// the peer.
     pub(super) fn note_wait(&mut self, held: Held, now: Instant) {
         let range = gone_range(held, self.entries[&held].sectors);
         let may_take_a_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
@@ -203,19 +205,19 @@ impl<T: Copy + PartialEq> Conflicts<T> {
         }
     }
 
-    /// Who holds it, and since when a local write has waited for it.
+    /// The owner of each interval recorded by `note_wait`, and the time since which a local write has waited for it.
     pub(super) fn awaited(&self) -> impl Iterator<Item = (T, Instant)> {
         self.awaited.iter().map(|(held, since)| (self.entries[held].owner, *since))
     }
 
-    /// Whether the holder, who has not released it, may be at work.
+    /// True if a held interval has no blockers, so its I/O may be running.
     pub(super) fn is_running(&self, held: Held) -> bool {
         self.waiting == 0 || self.entries[&held].blockers == 0
     }
 
     fn overlapping(&self, range: SectorRange) -> impl Iterator<Item = (&Held, &Entry<T>)> {
         let from = Held { start: range.start.0.saturating_sub(self.longest), number: 0 };
-        // One descent of the tree: an upper bound would be another.
+        // `take_while` needs one descent of the tree; an upper bound would need a second.
         let near = self.entries.range(from..).take_while(move |(held, _)| held.start < range.end().0);
         near.filter(move |(held, entry)| held.start + entry.sectors > range.start.0)
     }
@@ -276,8 +278,8 @@ mod tests {
         assert_eq!(set.len(), 0);
     }
 
-    /// The circle that two Primaries would make of a resync: the answer waits for the peer's write, that for a write of our
-    /// own, and that for the answer.
+    /// The deadlock possible in a dual-Primary resync: the resync data waits for a peer write, which waits for a local
+    /// write, which waits for the resync data.
     #[test]
     fn a_local_write_that_waits_lets_the_peers_pass() {
         let mut set = Conflicts::new();

@@ -1,19 +1,21 @@
-//! A link that takes less than is written (`on-congestion`, protocol A): the source pulls ahead, the other falls behind.
+//! Congestion handling (`on-congestion`, protocol A): when the link is slower than the writes, the source goes Ahead
+//! and the peer Behind.
 //!
 //! ```text
 //! source: a write finds too much in flight ─ epoch closed, P_STATE ─▶ Ahead: writes are marked and announced, not sent
-//!           ─ all confirmed, nothing served any more, a second passes ─▶ id durable ─ P_SYNC_UUID ─▶ SyncSource
+//!           ─ all confirmed, no resync reads left, one second passes ─▶ id durable ─ P_SYNC_UUID ─▶ SyncSource
 //! target: P_STATE ─▶ Behind: its disk is Outdated, it collects the bits ─ P_SYNC_UUID ─▶ Inconsistent + id durable ─▶ SyncTarget
 //! ```
 //!
-//! No bitmaps are exchanged, so what the source has marked the target must have marked too. Where the target clears a bit and
-//! its word of that is still under way, the source's bit may hide that a block is written anew: served ranges stay held until
-//! they are confirmed, and a confirmed mirrored write clears nothing any more but is announced again.
+//! No bitmaps are exchanged, so the target must mark every block that the source marks. While the target's
+//! acknowledgement of a cleared bit is in flight, the source's bit may hide a new write to that block. Served ranges
+//! therefore stay locked until they are confirmed, and a confirmed mirrored write is announced again instead of
+//! clearing bits.
 //!
-//! Going Ahead is losing the peer, as far as its data goes: a new generation is durable before the first answer to a write that
+//! For the data, going Ahead equals losing the peer: a new generation is durable before the first reply to a write that
 //! the peer lacks (`generations`).
 //!
-//! Not here: which writes are sent (`state`, `request`), the resync that follows (`resync_source`, `resync_target`).
+//! `state` and `request` decide which writes are sent. `resync_source` and `resync_target` run the resync that follows.
 
 use std::time::Duration;
 
@@ -28,27 +30,27 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, Packet};
 
-/// The first version that knows the states.
+/// The first protocol version with the Ahead and Behind states.
 const VERSION_MIN: u32 = 96;
-/// The first version with a word for "not now".
+/// The first protocol version that can cancel a resync request.
 const VERSION_OF_CANCEL: u32 = 97;
-/// From the last confirmation to the resync: time for the link to be free again.
+/// The pause between the last confirmation and the resync, which lets the link drain.
 const BREATH: Duration = Duration::from_secs(1);
 
-/// How far a source that is Ahead has come towards the resync.
+/// The progress of an Ahead source towards starting the resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum CatchUp {
-    /// Something is not confirmed yet.
+    /// Some writes are not confirmed yet.
     #[default]
     Draining,
-    /// Everything is; the resync is begun then.
+    /// All writes are confirmed; the resync starts at this time.
     At(Instant),
-    /// It is being named.
+    /// The resync's UUID is being made durable.
     Begun,
 }
 
 impl Resource {
-    /// A write is about to be sent. If too much is in flight already, it will not be: we pull ahead, or part.
+    /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
     pub(super) fn relieve_congestion(&mut self, volume: usize, peer: usize) {
         let policy = self.peers[peer].settings.congestion.policy;
         if policy == OnCongestion::Block || !self.may_pull_ahead(volume, peer) || !self.is_congested(volume, peer) {
@@ -69,7 +71,7 @@ impl Resource {
         let view = self.view(volume, peer);
         let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
         let state = &self.peers[peer];
-        // What the peer has agreed to (or will) is about the state that it knows.
+        // A pending state change request refers to the state that the peer knows.
         let asked = state.request.is_some() || state.request_overtaken;
         stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !asked
     }
@@ -86,9 +88,9 @@ impl Resource {
         let view = self.view(volume, peer);
         let at = &mut self.peers[peer].volumes[volume];
         at.catch_up = CatchUp::Draining;
-        // Another one for each time would push out of the history what the target may still have.
+        // Keep the resync UUID: a new one each time would push the target's UUID out of the history.
         at.keeps_name = matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
-        // What the target has been sent is still written there and confirmed; what it has asked for besides is put off.
+        // The target still writes and confirms data already sent. Its other requests are cancelled.
         at.resync = None;
         self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
         if !self.peers[peer].volumes[volume].keeps_name {
@@ -96,7 +98,8 @@ impl Resource {
         }
     }
 
-    /// Writes are announced only where nothing is marked yet. Marks that a handshake has left without a resync the peer may not have.
+    /// Announces all out-of-sync ranges to the peer. Later writes are announced only where no bit is set, and the peer
+    /// may lack bits that a handshake left without a resync.
     fn announce_marks(&mut self, volume: usize, peer: usize) {
         let mut from = 0;
         while let Some(range) = self.next_range(volume, peer, from, u64::MAX) {
@@ -105,18 +108,19 @@ impl Resource {
         }
     }
 
-    /// Whether a resync's answer is put off, because its source is Ahead.
+    /// True if resync requests are cancelled rather than served, because this source is Ahead.
     pub(super) fn puts_off(&self, volume: usize, peer: usize) -> bool {
         self.view(volume, peer).conn == ConnectionState::Ahead && self.version(peer) >= VERSION_OF_CANCEL
     }
 
-    /// The target may ask for that range again later.
+    /// Cancels a resync request. The target may request the range again later.
     pub(super) fn cancel_resync_read(&mut self, volume: usize, peer: usize, range: SectorRange, block_id: BlockId) {
         let ack = self.block_ack(volume, peer, range, block_id);
         self.send(peer, Stream::Meta, volume, &Packet::ResyncCancel(ack));
     }
 
-    /// The target has cleared the bits of a mirrored write, which may have been written anew here: it sets them again.
+    /// Announces a range again if it is marked locally. The target cleared its bits for a mirrored write, but the range
+    /// may have been rewritten here since.
     pub(super) fn announce_again(&mut self, volume: usize, peer: usize, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let (first, end) = range.blocks_touched();
@@ -129,7 +133,7 @@ impl Resource {
         }
     }
 
-    /// Everything that was sent before we went Ahead is confirmed: the resync is near.
+    /// Starts the resync of an Ahead volume, `BREATH` after everything sent earlier is confirmed.
     pub(super) fn settle_ahead(&mut self, volume: usize, peer: usize) {
         if self.view(volume, peer).conn != ConnectionState::Ahead {
             return;
@@ -160,8 +164,8 @@ impl Resource {
         }
     }
 
-    /// The source has gone Ahead. What it has sent of a resync is still written and confirmed, but the resync is not at its
-    /// end, and the next name that it says is the one that counts.
+    /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
+    /// finish, and the source's next resync UUID replaces the current one.
     pub(super) fn fall_behind(&mut self, volume: usize, peer: usize) {
         let at = &mut self.peers[peer].volumes[volume];
         at.name_is_overtaken = true;

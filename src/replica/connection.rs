@@ -1,4 +1,5 @@
-//! Sockets come and go: from two sockets to a link, and from a link back to looking for the peer.
+//! The life cycle of a peer connection: joins two sockets into a link, sends and reads packets, and reconnects after a
+//! loss.
 
 use std::time::Duration;
 
@@ -21,25 +22,28 @@ use crate::wire::packet::{Packet, Word};
 
 /// Pause before the first attempt after a connection was lost, so that the peer has noticed too.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes of "initial data": a header of the oldest form.
+/// The size of the "initial data" packet: one header in the oldest format.
 const INTRODUCTION_BYTES: u64 = 8;
-/// Bytes of writes that are taken off the wire before they are on the disk, whatever `max-buffers` says: enough to keep a
+/// The lower bound, regardless of `max-buffers`, for received write bytes that may wait for the disk. Enough to keep a
 /// disk busy.
 const RECEIVED_BYTES_MIN: u64 = 4 << 20;
-/// Reads that a peer may have asked for and nobody has begun: more than any asks for at once.
+/// The number of queued peer reads at which the data stream is throttled. More than any peer requests at once.
 const WISHES_MAX: u64 = 1 << 16;
-/// Writes and barriers of a peer that wait for our disks. Zeroes and barriers have no payload by which they would count.
+/// The number of peer writes and barriers waiting for local disks at which the data stream is throttled. The byte limit
+/// misses zeroes and barriers, which have no payload.
 const UNWRITTEN_MAX: u64 = 1 << 16;
-/// What may wait of each of those kinds where the stream cannot be left unread, since it may bring what ends the waiting.
+/// The hard limit on each of those two packet counts, above which the connection is dropped. It matters when the stream
+/// cannot be throttled because it may carry the packet that ends the wait.
 pub(super) const FLOOD_PACKETS: u64 = 1 << 20;
-/// The same in bytes of writes: twice the largest `max-buffers`, and twice what applications can have under way with protocol C.
+/// The hard limit on received write bytes: twice the largest `max-buffers`, and twice what applications can have in
+/// flight with protocol C.
 pub(super) const FLOOD_BYTES: u64 = 1 << 30;
 
-/// What may wait to be sent on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
+/// The most bytes queued on the meta stream: 400,000 acknowledgements, far more than a peer has requests open.
 pub(super) const ANSWERS_BYTES_MAX: u64 = 16 << 20;
 
 impl Resource {
-    /// Begins to look for the peer.
+    /// Starts connecting to the peer, with the first dial after `pause`.
     pub(super) fn start_connecting(&mut self, peer: usize, pause: Duration) {
         let jitter = Duration::from_millis(self.random.next_u64() % 50);
         self.stop_listening(peer);
@@ -59,7 +63,7 @@ impl Resource {
         self.establish(peer, |establish, steps| establish.on_timer(now, steps));
     }
 
-    /// Lets the establishing machine take a step and does what it asks; a complete pair becomes the link.
+    /// Runs one step of `Establish` and performs its actions. A complete socket pair becomes the link.
     fn establish(&mut self, peer: usize, step: impl FnOnce(&mut Establish, &mut Vec<Step>)) {
         let mut steps = Vec::new();
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
@@ -68,13 +72,14 @@ impl Resource {
         let is_durable = self.volumes.iter().all(super::volume::Volume::superblock_is_durable);
         let drained = self.is_drained(peer) && self.resync_is_drained(peer) && is_durable;
         let drained = drained && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing);
-        // A peer that is being struck off comes back when that is settled, and finds a generation that it has not.
+        // A peer being removed from the in-sync set may reconnect only after that is committed. It then finds a newer
+        // generation.
         let is_welcome = !self.awaits_manager() || self.peers[peer].kept.is_some();
         let drained = drained && is_welcome && !self.door.is_over() && self.can_judge(peer);
         let Connection::Establishing(establish) = &mut self.peers[peer].connection else { return };
         step(establish, &mut steps);
-        // What the last connection brought must be on the disk before a new one compares generations, and nothing that it
-        // compares may be moving.
+        // The previous connection's writes must be on disk before a new one compares generations, and nothing that it
+        // compares may be changing.
         let complete = establish.is_complete() && drained;
         if complete {
             let old = std::mem::replace(&mut self.peers[peer].connection, Connection::Off);
@@ -87,12 +92,12 @@ impl Resource {
         }
     }
 
-    /// The last write of an old connection is done: a new one may go on.
+    /// Lets a new connection proceed after the previous connection's last write has finished.
     pub(super) fn after_receive_drained(&mut self, peer: usize) {
         self.establish(peer, |_, _| {});
     }
 
-    /// A complete pair may have waited for a disk.
+    /// Retries complete socket pairs that waited for disk I/O before becoming a link.
     pub(super) fn settle_links(&mut self) {
         for peer in 0..self.peers.len() {
             if matches!(&self.peers[peer].connection, Connection::Establishing(it) if it.is_complete()) {
@@ -101,14 +106,15 @@ impl Resource {
         }
     }
 
-    /// Whether both sides are comparing what they have: neither role nor disk may change meanwhile by anybody's wish.
+    /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
     pub(super) fn is_shaking_hands(&self, peer: usize) -> bool {
         (0..self.volumes.len()).any(|volume| {
             self.view(volume, peer).conn == ConnectionState::WfReportParams && !self.is_unknown_to_peer(volume, peer)
         })
     }
 
-    /// Whether no flush and no checksum of the last connection's resync is under way: it would be taken for one of the next.
+    /// True if no flush or checksum from the previous connection's resync is in flight. Its completion would be
+    /// attributed to the next resync.
     fn resync_is_drained(&self, peer: usize) -> bool {
         !self.pending.iter().any(|(_, ticketed)| match &ticketed.pending {
             Pending::TargetFlush(_, of, _) => *of == peer,
@@ -217,7 +223,7 @@ impl Resource {
             ping_sent: None,
             pings: 0,
             pings_answered: 0,
-            // The introduction of a socket that we dialled was sent before anybody counted.
+            // On a dialled socket, the initial packet was sent before counting began.
             data_queued: if pair.data_accepted { 0 } else { INTRODUCTION_BYTES },
             data_sent: 0,
             meta_queued: 0,
@@ -239,7 +245,7 @@ impl Resource {
         self.read_packets(peer, Stream::Meta);
     }
 
-    /// Reads every packet that is there. Reading may end the link.
+    /// Processes all complete packets buffered for a stream. This may end the link.
     pub(super) fn read_packets(&mut self, peer: usize, stream: Stream) {
         loop {
             if stream == Stream::Data && self.is_flooded(peer) {
@@ -273,7 +279,7 @@ impl Resource {
         }
     }
 
-    /// Queues a packet of a volume on the stream it belongs to.
+    /// Queues a packet for a volume on the given stream.
     pub(super) fn send(&mut self, peer: usize, stream: Stream, volume: usize, packet: &Packet) {
         let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
@@ -304,7 +310,7 @@ impl Resource {
         self.regulate(peer);
     }
 
-    /// A packet that names no volume.
+    /// Queues a packet that belongs to the connection rather than to a volume.
     pub(super) fn send_connection(&mut self, peer: usize, stream: Stream, packet: &Packet) {
         let Connection::Linked(link) = &mut self.peers[peer].connection else { return };
         packet.encode(link.version, link.features, VolumeNumber(0), &mut self.out);
@@ -321,12 +327,12 @@ impl Resource {
         self.actions.push(Action::Send { socket, head, payload: None });
     }
 
-    /// Bytes queued and not taken.
+    /// Bytes queued on the data stream that the socket has not accepted yet.
     pub(super) fn backlog(&self, peer: usize) -> u64 {
         self.peers[peer].link().map_or(0, |link| link.data_queued - link.data_sent)
     }
 
-    /// Packets of a peer that wait: writes and barriers, and requests for data.
+    /// The number of waiting peer packets: first writes and barriers, then read requests.
     fn waiting_packets(&self, peer: usize) -> [u64; 2] {
         let towards = &self.peers[peer];
         let held: usize = towards.volumes.iter().map(|volume| volume.sparing.held.len()).sum();
@@ -339,15 +345,15 @@ impl Resource {
         (is_much || are_many) && self.peers[peer].link().is_some()
     }
 
-    /// Stops reading the data stream while too much of what came waits; goes on at half of that. What ends the waiting comes
-    /// from our disks and goes out by itself: two nodes that have stopped do not wait for each other.
+    /// Pauses reading the data stream while too much received work waits, and resumes at half the limit. The backlog
+    /// drains through the local disks alone, so two throttled nodes cannot deadlock.
     pub(super) fn regulate(&mut self, peer: usize) {
         if self.peers[peer].link().is_none() {
             return;
         }
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
-        // Writes of a source that wait for the name of its resync wait for a packet behind them, and those of other volumes may
-        // be in an epoch after theirs.
+        // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
+        // and writes for other volumes may be in a later epoch.
         let wait_for_name = self.volumes.iter().zip(&self.peers[peer].volumes).any(|(volume, at)| {
             volume.peer_write_gate == Some(u64::MAX) && at.sync_id.is_none() && !volume.gated_peer_writes.is_empty()
         });
@@ -397,7 +403,7 @@ impl Resource {
             }
         }
         self.regulate(peer);
-        // A bitmap that waited for the socket goes on.
+        // Resume any bitmap transfer that waited for the socket.
         for volume in 0..self.volumes.len() {
             self.pump_bitmap(volume, peer);
         }
@@ -420,7 +426,7 @@ impl Resource {
         }
     }
 
-    /// The connection is gone for a reason that another attempt may cure.
+    /// Ends the connection after a failure that may be transient, and starts reconnecting.
     pub(super) fn lose_connection(&mut self, peer: usize, state: ConnectionState, reason: &str) {
         if self.peers[peer].link().is_none() {
             return;
@@ -438,9 +444,9 @@ impl Resource {
         }
     }
 
-    /// The connection is given up until an operator connects again. The peer has been told what it takes to come to the same
-    /// result, and gets the time to: a kernel's node takes the end of the meta stream for a failure of the network, and does
-    /// not look at what is left on the data stream.
+    /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from
+    /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
+    /// the data stream.
     pub(super) fn stand_alone(&mut self, peer: usize, reason: &str) {
         let name = self.peers[peer].settings.name.clone();
         self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
@@ -449,7 +455,8 @@ impl Resource {
         self.peers[peer].last_loss = Some(reason.to_owned());
     }
 
-    /// As `stand_alone`, unless it has yet to show the secret: nothing that a stranger says ends the search for the peer.
+    /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
+    /// cannot make this node StandAlone.
     pub(super) fn refuse_caller(&mut self, peer: usize, reason: &str) {
         let state = &self.peers[peer];
         let is_stranger = state.link().is_some_and(|link| match link.phase {
@@ -464,10 +471,10 @@ impl Resource {
         }
     }
 
-    /// Ends whatever there is of a connection. `state` says why; Disconnecting ends in StandAlone.
+    /// Ends the connection or connection attempt. `state` gives the cause; Disconnecting ends in StandAlone.
     pub(super) fn end_link(&mut self, peer: usize, state: ConnectionState) {
-        // Who was allowed to leave closes the sockets. If ours were closed right behind the answer, a kernel might come to the end
-        // before the answer has taken effect, and then it takes the parting for a failure: it would fence us.
+        // The node that asked to disconnect closes the sockets. If this node closed right after its reply, kernel DRBD
+        // might see the close first, treat it as a failure, and fence this node.
         let how = if state == ConnectionState::TearDown { Closing::Lingering } else { Closing::Drained };
         self.close_link(peer, state, how);
     }
@@ -477,7 +484,8 @@ impl Resource {
         if self.peers[peer].link().is_some_and(|link| matches!(link.phase, Phase::Up)) {
             let writes_too = self.may_write_beside(peer);
             for (at, volume) in self.peers[peer].volumes.iter_mut().zip(&self.volumes) {
-                // A connection that was too short to tell changes nothing about what is owed still.
+                // A connection too short to learn the peer's role changes nothing for writes still awaiting
+                // retransmission.
                 at.wrote_too = writes_too || at.wrote_too && !volume.owed.is_empty();
             }
         }
@@ -495,7 +503,8 @@ impl Resource {
                     self.actions.push(Action::Close { socket, how });
                 }
                 self.peers[peer].last_seen = Some(link.last_received);
-                // A peer that is StandAlone since a split brain was not there before it said so.
+                // A peer that only reported being StandAlone after a split brain does not count as having been
+                // connected.
                 let was_there = !link.peer_protocol.is_some_and(|theirs| theirs.word == Some(Word::Undecided));
                 self.set_connection_with(peer, state, link.outdated);
                 self.on_link_ended(peer, was_there, start);
@@ -506,7 +515,8 @@ impl Resource {
         }
     }
 
-    /// What was under way on the link is given up, after the new state (and with it the freeze) holds. `start`: of a peer that was in step.
+    /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `start` is
+    /// the peer's incarnation, if it was in sync.
     fn on_link_ended(&mut self, peer: usize, was_there: bool, start: Option<Incarnation>) {
         self.peers[peer].role = Role::Unknown;
         for volume in 0..self.volumes.len() {
@@ -529,7 +539,8 @@ impl Resource {
         }
     }
 
-    /// No handshake will decide what a negotiating disk is worth: its own metadata does, unless writes have passed it by.
+    /// Resolves a Negotiating disk after the connection is lost. Its state comes from its own metadata, unless it
+    /// missed writes.
     fn decide_alone(&mut self, volume: usize) {
         if self.volumes[volume].disk_state != DiskState::Negotiating {
             return;
@@ -542,12 +553,12 @@ impl Resource {
         self.set_disk_state(volume, self.volumes[volume].remembered.min(best));
     }
 
-    /// The agreed version; what we speak ourselves while nothing is agreed.
+    /// The negotiated protocol version, or the highest supported one without a link.
     pub(super) fn version(&self, peer: usize) -> u32 {
         self.peers[peer].link().map_or(crate::wire::framing::PROTOCOL_MAX, |link| link.version)
     }
 
-    /// Whether the peer's link has a feature.
+    /// True if the link to the peer has negotiated `feature`.
     pub(super) fn has_feature(&self, peer: usize, feature: Features) -> bool {
         self.peers[peer].link().is_some_and(|link| link.features.contains(feature))
     }

@@ -1,26 +1,26 @@
-//! An operator's decision about a split brain, said on one node and carried out on both.
+//! Split-brain resolution that an operator requests on one node and both nodes carry out.
 //!
-//! Who has been told to solve it looks for the peer and says so in its `Protocol`, as long as the operator waits. The peer may
-//! be in one of two states:
+//! The node that got the command connects to the peer and puts the decision in the resolution field (`Word`) of its
+//! `Protocol` packet, for as long as the operator waits. The peer is in one of two states:
 //!
 //! ```text
-//!  it looks for us too      the handshake goes on; where it finds a split brain, the one that is to lose ends it and comes
-//!                           again as one that gives its data up
-//!  StandAlone, and listens  an audience: two streams, features, authentication, the peer's Protocol. The answer is ours:
-//!                             Decided, and we may  ─▶ Heard; we look for the peer, as our own operator would have said
-//!                             Decided, and in use  ─▶ InUse     │ the peer is StandAlone, and its operator hears why
-//!                             nothing              ─▶ Undecided │ the peer comes again after connect-int
+//!  also connecting          the handshake proceeds; if it finds a split brain, the losing node disconnects and reconnects
+//!                           with discard-my-data
+//!  StandAlone, listening    a resolution connection (`Audience`): two streams, features, authentication, the caller's Protocol.
+//!                           The listening node replies:
+//!                             Decided, and possible ─▶ Heard; it connects, as if its own operator had asked
+//!                             Decided, but in use   ─▶ InUse     │ the caller goes StandAlone and reports why
+//!                             no decision           ─▶ Undecided │ the caller retries after connect-int
 //! ```
 //!
-//! It listens only if the handshake that found the split brain was one with a peer that knows the word, and until an operator
-//! connects or disconnects. An audience changes no state that anybody sees and compares nothing; only `Heard` has
-//! consequences, and they are those of `connect`, or `secondary` and `connect --discard-my-data`. A word that is lost with
-//! its connection is said again; nothing of it needs to be durable, since nothing is given up before the handshake that
-//! follows.
+//! A node listens only if the split brain was found with a peer that supports the field, and only until an operator
+//! connects or disconnects. A resolution connection changes no visible state and compares nothing. Only `Heard` has
+//! effects: those of `connect`, or of `secondary` and `connect --discard-my-data`. A decision lost with its connection
+//! is resent. It need not be durable, since no data is discarded before the handshake that follows.
 //!
-//! Limits: one audience at a time and a peer, for [`AUDIENCE_MAX`].
+//! Limits: one resolution connection per peer at a time, lasting at most [`AUDIENCE_MAX`].
 //!
-//! Not here: what is kept of the loser's data (`snapshot`), which rule finds a split brain (`generation`).
+//! `snapshot` saves the loser's data, and `generation` detects the split brain.
 
 use std::time::Duration;
 
@@ -40,20 +40,21 @@ use crate::wire::auth::equal;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
 use crate::wire::packet::{Packet, Protocol, Word};
 
-/// An audience that takes longer is over. Two nodes need some round trips; a kernel, which waits half a second before it
-/// speaks, never has one.
+/// The timeout for a resolution connection. Two shimai nodes need a few round trips. Kernel DRBD, which waits half a
+/// second before it sends, never uses one.
 const AUDIENCE_MAX: Duration = Duration::from_secs(5);
 
-/// What our operator has decided.
+/// The local operator's split-brain resolution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decided {
-    /// The peer gives its data up.
+    /// The peer discards its data.
     KeepOurs,
-    /// We do.
+    /// This node discards its data.
     KeepTheirs,
 }
 
-/// A peer that may have something to say to a node that is StandAlone.
+/// A split-brain resolution connection: an incoming connection that a StandAlone node accepts only to receive the
+/// peer's decision.
 #[derive(Debug)]
 pub(super) struct Audience {
     stage: Stage,
@@ -62,16 +63,16 @@ pub(super) struct Audience {
 
 #[derive(Debug)]
 enum Stage {
-    /// The two streams come.
+    /// The two sockets are being accepted.
     Meeting(Establish),
     Speaking(Speaker),
 }
 
-/// Both streams are there.
+/// The handshake state of a resolution connection that has both sockets.
 #[derive(Debug)]
 struct Speaker {
     sockets: [SocketId; 2],
-    /// Of the data stream; nothing is read from the other.
+    /// The reader of the data stream. The meta stream is not read.
     reader: PacketReader,
     version: u32,
     features: Features,
@@ -79,7 +80,7 @@ struct Speaker {
 }
 
 impl Resource {
-    // The operator here.
+    // The local operator's command.
 
     pub(super) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
         if let Err(refusal) = self.begin_resolving(keeps_ours, without_undo) {
@@ -120,12 +121,12 @@ impl Resource {
         Ok(())
     }
 
-    /// Answers the operator when the resync runs, or nobody looks for anybody any more.
+    /// Replies to the resolve command once the resync runs, or once the connection attempt has stopped.
     pub(super) fn settle_resolving(&mut self) {
         use ConnectionState as C;
         let Some(id) = self.commands.resolving else { return };
         let volumes = 0..self.volumes.len();
-        // What the loser has is kept before it answers the source's bitmap: until then it may go back on its word.
+        // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
         let is_under_way = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
         let agrees = |peer: usize| {
             let is_solved = |volume: usize| self.peers[peer].volumes[volume].split_brain.is_none();
@@ -144,7 +145,8 @@ impl Resource {
         self.answer(id, result);
     }
 
-    /// The operator does not wait any more. What was decided is not said to a peer that comes later: it may have gone on.
+    /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
+    /// connects later may have written more since.
     pub(super) fn give_up_command(&mut self, id: CommandId) {
         self.commands.give_up(id);
         if self.commands.resolving != Some(id) {
@@ -163,7 +165,8 @@ impl Resource {
         self.peers.iter_mut().for_each(|peer| peer.decided = None);
     }
 
-    /// What our `Protocol` says. A promotion takes back that our data is given up, and with it that this was decided.
+    /// The resolution field for the local `Protocol` packet. A promotion cancels discard-my-data, and with it the
+    /// decision.
     pub(super) fn own_word(&self, peer: usize) -> Option<Word> {
         let is_known = self.has_feature(peer, Features::WORDS);
         let state = &self.peers[peer];
@@ -174,9 +177,9 @@ impl Resource {
         (is_known && holds).then_some(Word::Decided)
     }
 
-    // A peer that looks for us too.
+    // The peer is also connecting.
 
-    /// What the peer's word says of this connection. True if the connection ends with it.
+    /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
     pub(super) fn ends_with_word(&mut self, peer: usize, theirs: &Protocol) -> bool {
         let Some(word) = theirs.word.filter(|_| self.has_feature(peer, Features::WORDS)) else { return false };
         let name = self.peers[peer].settings.name.clone();
@@ -219,36 +222,39 @@ impl Resource {
         true
     }
 
-    /// The peer's operator has decided for the peer's data.
+    /// True if the peer's operator has chosen to keep the peer's data.
     pub(super) fn is_told_to_give_up(&self, peer: usize) -> bool {
         let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
         let is_decided = |theirs: &Protocol| theirs.word == Some(Word::Decided) && !theirs.discard_my_data;
         self.has_feature(peer, Features::WORDS) && theirs.is_some_and(is_decided)
     }
 
-    /// Whether an operator could give this node's data up now.
+    /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
     pub(super) fn may_give_up(&self) -> bool {
         let is_changing = self.commands.promotion.is_some() || self.commands.demotion.is_some();
         !is_changing && self.volumes.iter().all(|volume| volume.openers == 0)
     }
 
-    /// The handshake has found a split brain, and we are told to lose: the next one will find us ready to.
+    /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
+    /// operator resolved against this node.
     pub(super) fn give_up_and_meet_again(&mut self, peer: usize) {
         let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
         self.give_up_own(peer);
     }
 
-    /// The handshake has found a split brain. The peer finds it too, and has heard what was decided.
+    /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
+    /// the decision.
     pub(super) fn await_verdict(&mut self, peer: usize) {
         if let Some(link) = self.peers[peer].link_mut() {
             link.awaits_verdict = true;
         }
     }
 
-    // A peer that comes while we are StandAlone.
+    // The peer connects while this node is StandAlone.
 
-    /// StandAlone until an operator says more, here or to the peer.
+    /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
+    /// brain.
     pub(super) fn stand_alone_and_listen(&mut self, peer: usize, reason: &str) {
         let knows_words = self.has_feature(peer, Features::WORDS);
         self.stand_alone(peer, reason);
@@ -260,7 +266,7 @@ impl Resource {
         self.dismiss(peer, Closing::AtOnce);
     }
 
-    /// Somebody has come.
+    /// Accepts an incoming socket for a resolution connection.
     pub(super) fn give_audience(&mut self, peer: usize, socket: SocketId) {
         let now = self.now;
         let times = self.peers[peer].times();
@@ -331,7 +337,8 @@ impl Resource {
         }
     }
 
-    /// The same steps as in `handshake`, up to the peer's `Protocol`; ours is the answer to it.
+    /// Runs the same steps as `handshake` on a resolution connection, up to the peer's `Protocol`. The local `Protocol`
+    /// is the reply.
     fn on_audience_packet(&mut self, peer: usize, packet: Packet) {
         let Some(speaker) = self.peers[peer].speaker() else { return };
         match (&speaker.phase, packet) {
@@ -382,7 +389,7 @@ impl Resource {
         };
         let own = Protocol { word: Some(answer), ..self.own_protocol(peer) };
         self.say_in_audience(peer, &Packet::Protocol(own));
-        // What else the peer has said stays unread: closed at once, the answer could be lost with it.
+        // The peer's remaining packets stay unread, so an immediate close could lose the reply.
         self.dismiss(peer, Closing::Lingering);
         let name = self.peers[peer].settings.name.clone();
         match answer {

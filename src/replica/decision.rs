@@ -1,7 +1,7 @@
-//! What the peer's state means for ours: after each P_STATE, and in the handshake, which way to sync.
+//! Applies each P_STATE from the peer to the local state and, in the handshake, chooses the resync direction.
 //!
-//! Both nodes run the same rules on the same exchanged facts with self and peer exchanged, so they come to opposite results.
-//! The rule that decided is logged and kept for `why`.
+//! Both nodes run the same rules on the same exchanged facts with the sides swapped, so they reach complementary
+//! results. The deciding rule is logged and kept for `why`.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -18,14 +18,14 @@ use crate::model::state::{ConnectionState, DiskState, Role, StateWord};
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
-/// A P_STATE that has been understood.
+/// The peer's state, decoded from a P_STATE.
 #[derive(Clone, Copy, Debug)]
 struct Theirs {
     role: Role,
     conn: ConnectionState,
-    /// As sent: may be Negotiating.
+    /// The disk state as sent, which may be Negotiating.
     disk: DiskState,
-    /// What the disk is worth.
+    /// The effective disk state, with Negotiating resolved to Consistent or Inconsistent.
     real_disk: DiskState,
     paused: bool,
 }
@@ -46,23 +46,23 @@ fn understand(word: StateWord, inconsistent: bool) -> Option<Theirs> {
     })
 }
 
-/// Why a comparison does not end in a state.
+/// Why a generation comparison does not yield a connection state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NoWay {
     Refused(RefuseReason),
-    /// This Primary is to lose, and can be demoted.
+    /// A policy makes this Primary the loser, and it can be demoted.
     DemoteFirst,
-    /// The peer's operator has decided that we are to lose, and we can.
+    /// The peer's operator has chosen to discard this node's data, and that is possible now.
     GiveUpFirst,
-    /// Ours has decided that the peer is to lose: it has heard, and ends the connection.
+    /// The local operator has chosen to discard the peer's data. The peer has the decision and will end the connection.
     PeerFirst,
-    /// The generations would have a copy overwritten that the manager's record counts on; in words.
+    /// The resync would overwrite a replica that the cluster manager relies on. Holds the explanation.
     AgainstRecord(&'static str),
-    /// Writes were kept for the peer, and it lacks more than those, or has more.
+    /// Writes were kept for retransmission to the peer, but its data differs by more than those.
     NotAsItLeft,
 }
 
-/// What a comparison that finds no difference says of a disk.
+/// Makes a Consistent or Outdated disk UpToDate, after a comparison found no difference.
 fn settle_disk(disk: &mut DiskState) {
     if matches!(disk, DiskState::Consistent | DiskState::Outdated) {
         *disk = DiskState::UpToDate;
@@ -102,7 +102,7 @@ fn two_primaries(word: AfterSplitBrain) -> AfterSplitBrain2 {
 }
 
 impl Resource {
-    /// P_STATE has come.
+    /// Handles a P_STATE from the peer.
     pub(super) fn on_state(&mut self, volume: usize, peer: usize, word: StateWord) {
         let tuple = self.peer_tuple(volume, peer);
         let Some(mut theirs) = understand(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
@@ -113,7 +113,8 @@ impl Resource {
             && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
             && theirs.role != self.peers[peer].role
         {
-            // The roles say who is the source of what was added, and it may come to wait for us.
+            // The roles determine the resync source for the added space, so the peer might end up waiting for this
+            // node.
             return self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
@@ -132,7 +133,7 @@ impl Resource {
         self.forget_leaving_disk(volume, peer, &mut theirs);
         self.overlook_old_word(volume, peer, word, &mut theirs);
         self.consider_end_of_verify(volume, peer, word);
-        // Our disk may have gone since its generations were let in, and then nothing is compared.
+        // The local disk may have been lost since the peer's generations were accepted, and then nothing is compared.
         let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
         if is_first || theirs.disk == DiskState::Negotiating {
             theirs.real_disk = self.state_of_arriving_disk(volume, peer, theirs.role, theirs.real_disk);
@@ -149,14 +150,15 @@ impl Resource {
         }
         if self.must_decide(volume, peer, old, theirs) {
             if old.conn == ConnectionState::Connected && theirs.conn <= ConnectionState::Connected {
-                // The peer decides on what we tell it now: on what we compare, not on what a repair makes of it.
+                // The peer decides from these UUIDs, so send the ones compared here, before any repair changes them.
                 self.send_uuids(volume, peer);
             }
             match self.decide(volume, peer, theirs) {
                 Ok(conn) => {
                     new.conn = conn;
                     if conn == ConnectionState::Connected {
-                        // Compared, and no sync is needed: both are current, whatever they knew of themselves.
+                        // The comparison needs no resync, so both disks are UpToDate regardless of their previous
+                        // states.
                         [&mut new.disk, &mut theirs.real_disk].into_iter().for_each(settle_disk);
                     }
                 }
@@ -167,23 +169,25 @@ impl Resource {
                 Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
                 Err(NoWay::PeerFirst) => return self.await_verdict(peer),
             }
-            // While the peer may hold our very generation and our bitmap counts from another, going on alone needs a new one.
+            // If the peer may have the current generation while the bitmap is relative to another, continuing alone
+            // needs a new one.
             self.peers[peer].volumes[volume].target_may_be_done = self.has_same_generation(volume, peer);
         }
         self.take_state(volume, peer, old, new, theirs);
         self.accept_peer_data(volume, peer, word);
     }
 
-    /// Whether our disk can be compared, as in any handshake: it has what it was sent, and would say after a loss of power what we say.
+    /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
+    /// is durable.
     fn is_at_rest(&self, volume: usize) -> bool {
         let is_written = self.peer_writes.iter().any(|(_, write)| write.volume == volume);
         let state = &self.volumes[volume];
-        // One that is being attached, too, has been told of already.
+        // A disk that is also attaching has already been announced to the peer.
         state.disk_state == DiskState::Negotiating
             || (!is_written && !self.is_being_forced(volume) && state.superblock_is_durable())
     }
 
-    /// A word that was on its way when we agreed that the peer gives its disk back does not bring the disk back.
+    /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
     fn forget_leaving_disk(&mut self, volume: usize, peer: usize, theirs: &mut Theirs) {
         let agreed = &mut self.peers[peer].volumes[volume].detach_agreed;
         if *agreed && theirs.disk > DiskState::Negotiating {
@@ -193,7 +197,7 @@ impl Resource {
         }
     }
 
-    /// A word that was on its way when we declared both disks equal still sees ours as it was, and says nothing of its own.
+    /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
     fn overlook_old_word(&mut self, volume: usize, peer: usize, word: StateWord, theirs: &mut Theirs) {
         let declared = &mut self.peers[peer].volumes[volume].declared_equal;
         let is_old = word.pdsk() < DiskState::UpToDate.number();
@@ -204,8 +208,8 @@ impl Resource {
         }
     }
 
-    /// The target says that it is done, or a late word of a sync that is over. While its acknowledgements are waited for it
-    /// counts as it did.
+    /// Handles a P_STATE in which the target reports the end of the resync, or a late one from a finished resync. The
+    /// target stays Inconsistent while its acknowledgements are outstanding.
     fn consider_end_of_resync(&mut self, volume: usize, peer: usize, word: StateWord, old: View, theirs: &mut Theirs) {
         use ConnectionState as C;
         let is_source = matches!(old.conn, C::SyncSource | C::PausedSyncS);
@@ -225,7 +229,7 @@ impl Resource {
             return;
         }
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
-            // It speaks of something else by now.
+            // A newer P_STATE supersedes the saved one.
             resync.last_word = None;
         }
         if old.pdsk == DiskState::UpToDate
@@ -237,7 +241,7 @@ impl Resource {
         }
     }
 
-    /// Peers that have come with a disk and had to wait are answered, or wait on.
+    /// Retries the P_STATE packets of attaching peers that were deferred until the local disk was at rest.
     fn answer_deferred(&mut self) {
         for volume in 0..self.volumes.len() {
             for peer in 0..self.peers.len() {
@@ -248,7 +252,7 @@ impl Resource {
         }
     }
 
-    /// Those, and the last words of targets whose resync was given up before it could end.
+    /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
     pub(super) fn settle_late_words(&mut self) {
         self.answer_deferred();
         while let Some((volume, peer, word)) = self.late_words.pop_front() {
@@ -267,27 +271,29 @@ impl Resource {
         }
         let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
         let forced = std::mem::take(&mut self.peers[peer].volumes[volume].consider_resync);
-        // The same, but an older word of the peer has taken back what we had agreed to: this one is the next.
+        // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
         let declared_good = old.disk == DiskState::Inconsistent
             && old.pdsk == DiskState::Inconsistent
             && theirs.disk == DiskState::UpToDate;
         let starting = (C::StartingSyncS..=C::WfBitMapT).contains(&theirs.conn);
-        // A disk that nobody has compared, as when both attach at once and each heard of the other's too late.
+        // A peer disk that was never compared, as when both nodes attach at once and each learns of the other's disk
+        // too late.
         let appears = old.pdsk < DiskState::Negotiating && theirs.disk > DiskState::Negotiating;
         old.conn < C::Connected
             || (old.conn == C::Connected && (negotiating || forced || declared_good || starting || appears))
     }
 
-    /// The rules; what they say is made ready (repairs, all bits set) and the connection state returned.
+    /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
+    /// connection state.
     fn decide(&mut self, volume: usize, peer: usize, theirs: Theirs) -> Result<ConnectionState, NoWay> {
         if self.peers[peer].loss_told && self.peers[peer].kept.is_none() {
-            // It must stay whole as long as it counts.
+            // The peer's disk must stay consistent while it is in the in-sync set.
             return Err(NoWay::AgainstRecord(
                 "the peer's disk is back, and will be compared once the cluster has recorded its loss",
             ));
         }
         let mut own = self.own_tuple(volume, peer).expect("asked only with a disk");
-        // Both must judge by the same numbers: applications may have written since ours was told.
+        // Both nodes must use the same counts, and applications may have written since the local count was sent.
         own.changed_blocks = self.peers[peer].volumes[volume].told_blocks.unwrap_or(own.changed_blocks);
         let mut other = self.peer_tuple(volume, peer).expect("asked only with the peer's tuple");
         let link = self.peers[peer].link().expect("a packet came from it");
@@ -318,7 +324,7 @@ impl Resource {
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
-        // A disk that is being attached is refused by itself; operators decide between nodes that meet.
+        // An attaching disk is simply refused. Operators resolve only split brains found on connect.
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
         let objection = match decision.outcome {
             Outcome::Target { .. } => self.objection_to_resync(volume, peer, theirs.role),
@@ -370,7 +376,7 @@ impl Resource {
             discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].without_undo;
         self.plan_snapshot_of_differences(volume, peer, decision.outcome);
         self.accept_peer_disk(volume, peer, decision.outcome);
-        // Solved.
+        // The split brain, if any, is resolved.
         self.peers[peer].volumes[volume].split_brain = None;
         if let Some(repair) = verdict.repair {
             self.repair(volume, peer, repair, &mut other);
@@ -378,9 +384,9 @@ impl Resource {
         Ok(self.begin_outcome(volume, peer, decision.outcome))
     }
 
-    /// A policy lets this Primary lose, and nobody uses its volumes. What a handshake compares does not move while it runs, so
-    /// it ends; the next one finds a Secondary. There another policy counts, that for one Primary less, which need not come to
-    /// the same: so we say by ourselves that our data is given up, as an operator would. A promotion takes that back.
+    /// Disconnects and demotes an unused Primary that a split-brain policy makes the loser. The role must not change
+    /// during a handshake, so a new one is needed. That one applies the policy for one Primary fewer, which may decide
+    /// differently, so this node also sets discard-my-data. A promotion cancels that.
     fn demote_and_meet_again(&mut self, peer: usize) {
         self.lose_connection(
             peer,
@@ -392,7 +398,7 @@ impl Resource {
         }
     }
 
-    /// What an operator would do who gives this node's data up.
+    /// Demotes this node if necessary and sets discard-my-data, as an operator would.
     pub(super) fn give_up_own(&mut self, peer: usize) {
         if self.role == Role::Primary {
             if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
@@ -403,17 +409,19 @@ impl Resource {
         self.peers[peer].discard_my_data = true;
     }
 
-    /// What the operator configured for a split brain. The words were compared with the peer's at the handshake.
+    /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
     fn policies(&self, peer: usize, own_disk: DiskState, theirs: Theirs) -> Policies {
         if self.door.is_managed() {
-            // Only a person can have made it, by going past the record, and no policy knows which copy counts.
+            // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
+            // replica is right.
             return Policies::default();
         }
         let attaches = |role, disk| (role, disk) == (Role::Primary, DiskState::Negotiating);
-        // A kernel goes by the policy, and would wait for us in vain.
+        // Kernel DRBD applies the policy anyway, and would wait for this node forever.
         let peer_attaches = attaches(theirs.role, theirs.disk) && self.has_feature(peer, Features::WORDS);
         if attaches(self.role, own_disk) || peer_attaches {
-            // Applications run on the other disk. A policy would take this one for theirs, and overwrite what they have written.
+            // Applications run on the other disk. A policy would treat the attaching disk as theirs and overwrite their
+            // writes.
             return Policies::default();
         }
         let [none, one, two] = self.peers[peer].settings.after_split_brain;
@@ -479,13 +487,13 @@ impl Resource {
         if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
             self.log(LogLevel::Error, format!("the peer's attach was refused: {sentence}"));
             self.peers[peer].volumes[volume].refused_attach = Some(reason);
-            // It must come to the same answer to give its disk up.
+            // The peer must reach the same result so that it detaches its disk.
             self.send_uuids(volume, peer);
             self.send_state(volume, peer);
             return;
         }
         let retries = self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.door.is_managed();
-        // Frozen, we have gone on under the generation of a peer that may still take us for the target of its resync.
+        // While frozen, this node continued under the generation of a peer that may still see it as its resync target.
         if reason == RefuseReason::PrimaryWouldBecomeTarget
             && (retries || self.begin_due_generations_if_equal(volume, peer))
         {
@@ -497,7 +505,7 @@ impl Resource {
         self.stand_alone(peer, &sentence);
     }
 
-    /// Takes over what the peer says of itself, together with our decision.
+    /// Applies the peer's reported state together with the local decision.
     fn take_state(&mut self, volume: usize, peer: usize, old: View, mut new: View, theirs: Theirs) {
         use ConnectionState as C;
         new.peer = theirs.role;
@@ -513,21 +521,22 @@ impl Resource {
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
-                // It had writes of another Primary; the next handshake begins anew.
+                // The disk had writes from another Primary, so its failure ended the link. The next handshake starts
+                // over.
                 return;
             }
             new.disk = self.view(volume, peer).disk;
         }
-        // A word that the peer said before it heard of our disk decides nothing about it.
+        // A P_STATE sent before the peer learned of the local disk decides nothing about that disk.
         let comparable = is_compared && old.conn >= C::Connected;
         let waits = comparable && self.peers[peer].volumes[volume].uuids.is_none();
         if waits && new.disk == DiskState::Negotiating && new.pdsk == DiskState::Outdated {
-            // The rules would take the two for compared, and so for current.
+            // The state rules would treat both disks as compared, and therefore as current.
             new.pdsk = old.pdsk;
         }
         if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
             let state = &self.volumes[volume];
-            // The peer may have answered them by its own disk, before that went.
+            // The peer may have acknowledged the refused writes from its own disk before losing that disk.
             let is_behind = !is_compared && state.has_refused_writes;
             new.disk = if is_behind { state.remembered.min(DiskState::Outdated) } else { state.remembered };
         }
@@ -547,14 +556,14 @@ impl Resource {
         }
         let origin = if old.conn < C::Connected && new.conn >= C::Connected { Origin::Wish } else { Origin::Fact };
         if new.conn >= C::Connected && old.disk == DiskState::Negotiating && is_compared {
-            // The handshake has compared: a resync brings what our disk missed.
+            // The disks were compared, so a resync supplies the writes that the local disk missed.
             self.volumes[volume].left_behind = false;
         }
         if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
             self.volumes[volume].has_refused_writes = false;
         }
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
-            // It did not ask, or did not wait for the answer.
+            // The peer did not ask before its promotion, or did not wait for the reply.
             let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
             return self.refuse_as_we_are(peer, &sentence);
         }
@@ -564,7 +573,8 @@ impl Resource {
             && theirs.disk == DiskState::Negotiating
             && old.disk <= DiskState::Failed
         {
-            // They are sent at once. It must have heard before that nothing is compared, and begun a generation for them.
+            // Waiting writes are sent at once. The peer must first learn that nothing is compared, and start a
+            // generation for them.
             self.send_state(volume, peer);
         }
         let openers = std::mem::take(&mut self.volumes[volume].openers);
@@ -584,25 +594,27 @@ impl Resource {
         }
         let peer_undecided = theirs.conn <= C::Connected && theirs.disk != DiskState::Negotiating;
         let we_want_sync = decided > C::Connected && peer_undecided;
-        // It waits for our generations, also if our own disk was being attached at the same time.
+        // An attaching peer waits for the local generations, even if the local disk was attaching at the same time.
         let peer_attaches = theirs.disk == DiskState::Negotiating;
         if old.conn == C::Connected && (we_want_sync || peer_attaches) {
             self.send_state(volume, peer);
         }
         if decided == C::Ahead && theirs.conn == C::Connected {
-            // A kernel ends a resync whose last blocks come when it is Behind already, and then overlooks the next name.
+            // Kernel DRBD ends a resync whose last blocks arrive while it is Behind, and then ignores the next resync
+            // UUID.
             self.send_state(volume, peer);
         }
         let disk = self.view(volume, peer).disk;
         let is_by_record = !is_compared && old.conn >= C::Connected && self.exchanges_last_disk(peer);
         if old.disk == DiskState::Negotiating && disk == DiskState::Outdated || is_by_record && disk != old.disk {
-            // A peer without a disk compares nothing: it takes what is being attached for current, unless it hears better.
+            // A diskless peer compares nothing, and treats an attaching disk as current unless it receives another
+            // state.
             self.send_state(volume, peer);
         }
         self.begin_exchange(volume, peer, old.conn);
     }
 
-    /// What was meant for this handshake, or would have been tried again after it, is done with.
+    /// Clears `discard_my_data` and `has_new_terms` once all volumes are connected: both applied only until then.
     fn forget_terms_if_all_connected(&mut self, peer: usize) {
         let all = (0..self.volumes.len()).all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
@@ -611,7 +623,8 @@ impl Resource {
         }
     }
 
-    /// In step with the peer from here on: a diskless node shows the peer's generation, unless its applications know better.
+    /// After connecting, a diskless node adopts the peer's generation as the exposed one, unless its applications have
+    /// seen a different one.
     fn exchange_generations(&mut self, volume: usize, peer: usize) {
         if !self.volumes[volume].has_disk()
             && !self.is_other_than_exposed(volume, peer)

@@ -1,4 +1,4 @@
-//! Tickets come back: each to its owner; and what an error of the local disk means for the volume.
+//! Dispatches disk completions by ticket, and applies local disk errors to the volume.
 
 use bytes::Bytes;
 
@@ -14,17 +14,17 @@ use super::volume::Pending;
 use crate::model::ids::Ticket;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// What the local disk did not do.
+/// The kind of local disk operation that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Attempt {
     Read,
     Write,
-    /// To make stable what it had taken.
+    /// Making completed writes durable.
     Flush,
 }
 
 impl Attempt {
-    /// A write that is to be stable at once ends in a flush, and may fail for what others have written.
+    /// Classifies a failed write. A FUA write (`stable`) ends in a flush, so it may fail because of other writes.
     pub(super) const fn write(stable: bool) -> Self {
         if stable { Self::Flush } else { Self::Write }
     }
@@ -40,14 +40,14 @@ impl Resource {
             state.checkpoints.lose();
         }
         if let Some(disk) = state.disk.as_mut().filter(|_| result.is_err() && state.disk_state == DiskState::Failed) {
-            // Nobody may be left to ask whether it was a flush, and superblocks are still written.
+            // No owner may be left to report whether this was a flush, and superblocks are still being written.
             disk.writer.may_have_lost = true;
         }
         self.conclude(pending, result);
         self.release_if_drained(volume);
     }
 
-    /// Whoever asked for it hears how it ended.
+    /// Passes a disk operation's result to the code that issued it.
     pub(super) fn conclude(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
         let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
         match pending {
@@ -108,7 +108,7 @@ impl Resource {
         }
     }
 
-    /// Metadata that cannot be written makes the disk useless, whatever the policy.
+    /// Runs `then` after a successful metadata write. A failed one fails the disk, regardless of `on-io-error`.
     pub(super) fn on_metadata(
         &mut self,
         volume: usize,
@@ -119,7 +119,7 @@ impl Resource {
             Ok(()) => then(self, volume),
             Err(error) => {
                 self.log(LogLevel::Error, format!("metadata: {error}"));
-                // It is written behind a flush of the data.
+                // Metadata writes include a flush of the data, so data may be lost too.
                 self.fail_disk_with_lost_writes(volume);
             }
         }
@@ -132,7 +132,7 @@ impl Resource {
         self.fail_disk(volume);
     }
 
-    /// The local disk failed an operation on data.
+    /// Handles a failed data operation on the local disk.
     pub(super) fn on_data_error(&mut self, volume: usize, error: &DiskError, attempt: Attempt) {
         let mut doubtful = Vec::new();
         if attempt == Attempt::Flush {
@@ -140,14 +140,15 @@ impl Resource {
             doubtful = self.doubt_unflushed(volume);
         }
         self.apply_error_policy(volume, error, attempt);
-        // A disk that is given up confirms nothing any more.
+        // A dropped disk confirms nothing more, so it needs no reconnect.
         for peer in doubtful.into_iter().filter(|_| self.volumes[volume].holds_writes()).collect::<Vec<_>>() {
             self.part_to_rejoin(peer, "the disk could not be flushed");
         }
     }
 
-    /// A flush that has failed may have lost answered writes. The only copy goes on serving, at once or when it is attached again, and
-    /// flushes that it ends well must not hide that. Beside a good one it is behind, and does not serve without that one.
+    /// Records that a failed flush may have lost acknowledged writes. If this is the only replica it keeps serving, now
+    /// or after a reattach, and later successful flushes must not hide the loss. If the peer has good data, this disk
+    /// is outdated and does not serve without it.
     fn doubt_cached_writes(&mut self, volume: usize) {
         let is_alone = !(0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         let state = &mut self.volumes[volume];
@@ -155,7 +156,7 @@ impl Resource {
             return;
         }
         if is_alone {
-            // It is said once.
+            // Report the loss only once.
             state.writes_flushed = state.writes_cached;
             self.note_missing(volume);
         } else {
@@ -163,12 +164,12 @@ impl Resource {
         }
     }
 
-    /// What the disk has taken since its last flush may be gone. A kernel says so once, and the next flush succeeds without
-    /// it: all that may have been written meanwhile counts as different. Returns the peers that must not hear from a later
-    /// flush that what they sent is stable, and those that are Behind: only a handshake tells them of these marks.
+    /// Marks everything that may have been written since the last flush as out of sync. Linux reports a writeback error
+    /// once, and the next flush succeeds without the data. Returns the peers to reconnect: those whose writes a later
+    /// flush must not confirm, and those that are Behind, which learn of these marks only in a handshake.
     fn doubt_unflushed(&mut self, volume: usize) -> Vec<usize> {
-        // Those that wait for their answer cannot have it from this disk. Those that the peer has not confirmed are owed to it,
-        // even if this disk is back before the connection ends.
+        // This disk can no longer justify a reply to these writes. Those that the peer has not confirmed must be
+        // retransmitted, even if this disk returns before the connection ends.
         let cached = self.writes.iter_mut().map(|(_, write)| write);
         for write in cached.filter(|write| write.volume == volume && !write.fua) {
             write.local = if write.local == Local::Done { Local::Failed } else { write.local };
@@ -200,22 +201,23 @@ impl Resource {
         let is_current = self.volumes[volume].disk_state == DiskState::UpToDate;
         match self.volumes[volume].settings.on_io_error {
             OnIoError::Detach | OnIoError::CallHandler => self.fail_disk(volume),
-            // The copy that others are made from must not miss a write.
+            // A resync source must not miss a write.
             OnIoError::PassOn if attempt != Attempt::Read && source => self.fail_disk(volume),
-            // The record may have no other copy, or come to have none: a disk that has gone can be back as what it was.
+            // The in-sync set has, or may come to have, no other replica. A detached disk can return in its previous
+            // state.
             OnIoError::PassOn if self.door.is_managed() && !alone => self.fail_disk(volume),
             // Made Inconsistent, this disk would be overwritten by the peer's, which lacks acknowledged writes.
             OnIoError::PassOn if is_current && self.has_left_peer_behind(volume) => self.fail_disk(volume),
             OnIoError::PassOn if is_current && !alone => {
                 self.set_disk_state(volume, DiskState::Inconsistent);
-                // What only the peer has is answered when the disk says so itself.
+                // Acknowledge writes that only the peer has once the local superblock says Inconsistent.
                 self.volumes[volume].reply_gate = self.superblock_changed(volume);
             }
             OnIoError::PassOn => {}
         }
     }
 
-    /// Gives the disk up at once; what is in flight on it comes back by itself.
+    /// Fails the disk immediately. Operations in flight on it still complete normally.
     pub(super) fn fail_disk(&mut self, volume: usize) {
         if let Some(attach) = self.volumes[volume].attach.take() {
             let refusal = super::refusal::Refusal::configuration(
@@ -252,7 +254,7 @@ impl Resource {
         self.release_if_drained(volume);
     }
 
-    /// The disk is given up: whoever counted on it goes on without.
+    /// Aborts or resumes all work that waited for a disk that has just failed.
     pub(super) fn on_disk_failed(&mut self, volume: usize) {
         for peer in 0..self.peers.len() {
             self.give_up_resync(volume, peer);
@@ -263,7 +265,7 @@ impl Resource {
         self.open_peer_write_gate(volume);
     }
 
-    /// The disk is closed: nobody may still count on it.
+    /// Aborts or resumes all work that still depended on a disk that is now closed.
     pub(super) fn on_disk_released(&mut self, volume: usize) {
         self.promotion_lost_disk(volume);
         self.abandon_activity(volume);

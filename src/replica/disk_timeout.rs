@@ -1,10 +1,11 @@
-//! A disk that does not answer (`disk-timeout`), or that an operator gives up before it has (`detach --force`).
+//! Drops a disk that does not respond (`disk-timeout`), or that an operator detaches with I/O in flight (`detach
+//! --force`).
 //!
-//! An operation that takes longer has failed, and with it the disk, whatever `on-io-error` says: applications go on with the
-//! peer's copy. The operation itself cannot be taken back. It may still reach the disk, so the disk stays Failed, and its
-//! buffers stay where they are, until it has ended; what it then says is nobody's business.
+//! An operation that times out fails, and so does the disk, regardless of `on-io-error`. Applications continue on the
+//! peer's replica. The operation cannot be cancelled and may still reach the disk. The disk therefore stays Failed and
+//! the buffers stay allocated until it completes, and its result is ignored.
 //!
-//! Not here: what the loss of a disk means (`disk_error`).
+//! `disk_error` handles the consequences of losing a disk.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::volume::Pending;
 use crate::model::time::Instant;
 
 impl Resource {
-    /// When the oldest operation of a disk has taken too long. Looked for only where there is a limit.
+    /// The earliest time at which a disk operation in flight exceeds `disk-timeout`. Skips the search if no volume sets
+    /// one.
     pub(super) fn disk_deadline(&self) -> Option<Instant> {
         if self.volumes.iter().all(|volume| volume.settings.disk_timeout.is_zero()) {
             return None;
@@ -52,12 +54,12 @@ impl Resource {
         }
     }
 
-    /// The disk has failed, and so has everything that it was asked for.
+    /// Fails the disk and every operation in flight on it, without waiting for their completions.
     pub(super) fn abandon_operations(&mut self, volume: usize, reason: &str) {
         self.fail_disk(volume);
         let error = || DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() };
         for ticket in self.volumes[volume].snapshots.take_held() {
-            // The disk has never been asked for these.
+            // These operations were never issued to the disk.
             self.on_disk(ticket, Err(error()));
         }
         let open = self.pending.iter().filter(|(_, it)| {

@@ -1,12 +1,12 @@
-//! What a node did alone, told to the other, so that both can show both sides of a split brain.
+//! Exchanges what each node changed while disconnected, so that both can show both sides of a split brain.
 //!
-//! Whoever finds a split brain ends the connection and reads nothing more, and either may be first. So it is said beforehand:
-//! in a handshake, between the generations and the state that makes the other compare them, by who has changed anything alone.
-//! If that is no split brain, it is forgotten.
+//! The node that detects a split brain disconnects and reads nothing more, and either may be first. So a node with
+//! changes sends them in advance: in the handshake, after its generations and before the state that triggers the
+//! comparison. Without a split brain they are discarded.
 //!
-//! Nothing is decided by it, and a kernel neither hears nor says it.
+//! The data affects no decision, and kernel DRBD neither sends nor receives it.
 //!
-//! Not here: which rule finds a split brain (`generation`), where it is noted when a generation began (`engine`).
+//! `generation` detects the split brain, and `engine` records when a generation began.
 
 use super::Resource;
 use crate::generation::Tuple;
@@ -14,12 +14,12 @@ use crate::model::state::ConnectionState;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{Divergence, Packet};
 
-/// What a peer said of itself when a split brain was found.
+/// The peer's side of a split brain, as it reported it in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SplitBrain {
-    /// Its generations, and how much it changed.
+    /// The peer's generations and number of changed blocks.
     pub theirs: Tuple,
-    /// Since when and where; `None` from a kernel.
+    /// Since when and where the peer's data changed. `None` if the peer is kernel DRBD.
     pub divergence: Option<Divergence>,
 }
 
@@ -39,7 +39,8 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Divergence(divergence));
     }
 
-    /// Later than in a handshake it would speak of generations that have been compared already.
+    /// Stores the peer's divergence report. Ignored after the handshake, when its generations have already been
+    /// compared.
     pub(super) fn on_divergence(&mut self, volume: usize, peer: usize, theirs: Divergence) {
         let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
         if !is_compared && self.has_feature(peer, Features::WORDS) {
@@ -47,7 +48,7 @@ impl Resource {
         }
     }
 
-    /// When the generation of our data began, seconds since 1970, if that was noted.
+    /// When the current data generation began, in seconds since 1970, if that was recorded.
     #[must_use]
     pub fn generation_began(&self, volume: usize) -> Option<u64> {
         let state = &self.volumes[volume];
@@ -56,7 +57,7 @@ impl Resource {
         youngest_first.find(|(generation, _)| generation.same_as(current)).map(|(_, seconds)| *seconds)
     }
 
-    /// What the peer said of itself when a split brain was found that nothing has solved since.
+    /// The peer's side of the volume's unresolved split brain, if there is one.
     #[must_use]
     pub fn split_brain(&self, volume: usize) -> Option<&SplitBrain> {
         self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.as_ref())

@@ -1,7 +1,7 @@
-//! Committing a new state, and what follows from it whoever asked.
+//! Commits state changes and performs their side effects, whatever their origin.
 //!
-//! Every change of role, disk and connection goes through here: logged once, its flags in the superblock, a new generation
-//! where good data was lost, and the peer told of what concerns it.
+//! Every change of role, disk or connection state goes through here. It is logged once, updates the superblock's flags,
+//! starts a new generation if an up-to-date replica was lost, and is sent to the peer where relevant.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -13,16 +13,16 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
-/// What the superblock's flags depend on.
+/// The inputs from which the superblock's flags are computed.
 pub(super) struct FlagFacts {
-    /// Writes are or may be under way on our disk on behalf of a Primary whose only disk it is.
+    /// True if this node is Primary, or a diskless Primary peer may be writing to this disk.
     pub(super) primary_here: bool,
-    /// Node id, connected, outdated.
+    /// Per peer: its node ID, whether it is connected, and whether its disk is Outdated or Inconsistent.
     pub(super) peers: Vec<(usize, bool, bool)>,
 }
 
 impl Resource {
-    /// The state of a volume towards a peer.
+    /// The combined local and peer state of a volume, for one peer.
     #[inline]
     pub(super) fn view(&self, volume: usize, peer: usize) -> View {
         let towards = &self.peers[peer];
@@ -48,7 +48,7 @@ impl Resource {
         Rules {
             allow_two_primaries: (0..self.peers.len()).all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
-            // After the tenure no data comes, and what waited for it would keep this node Primary.
+            // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
             suspend_without_data: may_wait && !self.door.is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
@@ -57,7 +57,7 @@ impl Resource {
         }
     }
 
-    /// Changes a volume's state towards a peer, if the rules let it.
+    /// Changes a volume's state for one peer, if the state rules allow it.
     pub(super) fn change(&mut self, volume: usize, peer: usize, new: View, origin: Origin) -> Result<(), StateRefusal> {
         let old = self.view(volume, peer);
         let new = transition(old, new, self.rules(volume), origin)?;
@@ -67,7 +67,8 @@ impl Resource {
         Ok(())
     }
 
-    /// A fact: it has happened.
+    /// Applies a state change that has already happened, as opposed to a requested one. An invalid state is logged and
+    /// ignored.
     pub(super) fn change_fact(&mut self, volume: usize, peer: usize, new: View) {
         if let Err(refusal) = self.change(volume, peer, new, Origin::Fact) {
             self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
@@ -79,7 +80,7 @@ impl Resource {
             self.mark_kept(peer);
         }
         self.log_change(volume, peer, old, new);
-        // Roles are the whole resource's: the other volumes change with this one.
+        // Roles belong to the resource, so the other volumes change too.
         let shared = old.role != new.role || old.peer != new.peer;
         let others: Vec<(usize, View)> = (0..self.volumes.len())
             .filter(|other| shared && *other != volume)
@@ -87,7 +88,8 @@ impl Resource {
             .collect();
         self.role = new.role;
         if new.susp_nod != old.susp_nod {
-            // It is the resource's too: a volume that does not change it may not know what another one has just done.
+            // This flag is also resource-wide. A volume that does not change it may have a stale value and must not
+            // overwrite it.
             self.suspended_no_data = new.susp_nod;
         }
         if new.susp_fen && !old.susp_fen {
@@ -143,7 +145,8 @@ impl Resource {
             self.superblock_changed(volume);
         }
         if new.disk == DiskState::UpToDate && (old.disk, old.role) != (new.disk, new.role) {
-            // A resync has brought what it lacked, or other applications begin with what it has.
+            // A resync has supplied the missing writes, or a role change lets new applications start from this disk's
+            // data.
             self.volumes[volume].left_behind = false;
         }
         let went_ahead = &mut self.peers[peer].volumes[volume].went_ahead;
@@ -171,7 +174,7 @@ impl Resource {
             self.give_up_resync(volume, peer);
         }
         if old.conn == ConnectionState::WfBitMapT && new.conn == ConnectionState::Connected {
-            // Other volumes waited for what this one would keep.
+            // Other volumes may have waited for this volume's undo snapshot.
             self.answer_bitmaps(peer);
         }
         if old.pdsk >= DiskState::Inconsistent && new.pdsk < DiskState::Inconsistent {
@@ -186,7 +189,7 @@ impl Resource {
         self.tell_degraded_primary(volume, peer, old, new);
     }
 
-    /// Whether every volume's data can be reached, here or at a peer.
+    /// True if every volume has an UpToDate disk, locally or on a connected peer.
     pub(super) fn reaches_all_data(&self) -> bool {
         (0..self.volumes.len()).all(|volume| {
             (0..self.peers.len()).any(|peer| {
@@ -197,7 +200,7 @@ impl Resource {
         })
     }
 
-    /// Frozen for want of data: when it can be reached again, applications go on.
+    /// Resumes I/O that was suspended for lack of data, once all data is reachable again.
     fn thaw_with_data(&mut self) {
         if !(self.suspended_no_data || self.rejoin.is_some()) || !self.reaches_all_data() {
             return;
@@ -209,8 +212,8 @@ impl Resource {
         }
     }
 
-    /// A crashed Primary is reconciled when both disks are current and nothing is left to be synced: a state that passes
-    /// while the peer detaches must not make it forget.
+    /// Clears the crashed-Primary flag once both disks are UpToDate and no block is out of sync. A transient state
+    /// while the peer detaches must not clear it.
     fn settle_crashed_primary(&mut self, volume: usize, peer: usize, new: View) {
         let both = new.disk == DiskState::UpToDate && new.pdsk == DiskState::UpToDate;
         if both
@@ -221,7 +224,7 @@ impl Resource {
         }
     }
 
-    /// The peer is told of changes that it cannot see.
+    /// Sends P_STATE after a change that the peer cannot infer by itself.
     fn tell_state(&mut self, volume: usize, peer: usize, old: View, new: View) {
         if new.conn < ConnectionState::Connected {
             return;
@@ -238,8 +241,8 @@ impl Resource {
         }
     }
 
-    /// The role is the resource's, its packet the volume's: once the first volume has changed it, the others see no
-    /// difference, and their peer must hear of it nevertheless.
+    /// Sends P_STATE for all volumes but the first after a role change. The role is per resource, so only the first
+    /// volume sees it change, but the peer expects a packet per volume.
     pub(super) fn tell_role_of_further_volumes(&mut self) {
         for volume in 1..self.volumes.len() {
             for peer in 0..self.peers.len() {
@@ -250,14 +253,14 @@ impl Resource {
         }
     }
 
-    /// Sends P_STATE as things are.
+    /// Sends the current state as P_STATE.
     pub(super) fn send_state(&mut self, volume: usize, peer: usize) {
         self.send_last_disk(volume, peer);
         let word = self.view(volume, peer).word();
         self.send(peer, Stream::Data, volume, &Packet::State(word));
     }
 
-    /// A fact about our disk, towards every peer (and without any).
+    /// Sets the local disk state, for every peer, or directly if there is none.
     pub(super) fn set_disk_state(&mut self, volume: usize, disk: DiskState) {
         if self.peers.is_empty() {
             self.volumes[volume].disk_state = disk;
@@ -269,12 +272,12 @@ impl Resource {
         }
     }
 
-    /// A fact about a connection below Connected, for all volumes.
+    /// Sets a connection state below Connected for all volumes.
     pub(super) fn set_connection(&mut self, peer: usize, conn: ConnectionState) {
         self.set_connection_with(peer, conn, false);
     }
 
-    /// The same. The peer may have left with the word that its disks are old from then on.
+    /// Like `set_connection`. `peer_is_old` also outdates the peer's disks, as agreed when it disconnected.
     pub(super) fn set_connection_with(&mut self, peer: usize, conn: ConnectionState, peer_is_old: bool) {
         let old: Vec<View> = (0..self.volumes.len()).map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
@@ -293,7 +296,7 @@ impl Resource {
         }
     }
 
-    /// What the superblock's flags are computed from.
+    /// Collects the inputs for the superblock's flags.
     pub(super) fn flag_facts(&self, volume: usize) -> FlagFacts {
         let views = (0..self.peers.len()).map(|peer| self.view(volume, peer));
         let diskless_primary =
@@ -309,8 +312,8 @@ impl Resource {
         FlagFacts { primary_here: self.role == Role::Primary || diskless_primary, peers }
     }
 
-    /// A request for the superblock to be written, with something to follow. Without a disk nothing is written, and whoever
-    /// waits for an answer gets that one.
+    /// Requests a superblock write and runs `then` once it is durable. Without a disk nothing is written, and a waiting
+    /// command gets a reply saying so.
     pub(super) fn after_superblock(&mut self, volume: usize, then: Then) {
         self.superblock_changed(volume);
         match self.volumes[volume].disk.is_some() {

@@ -1,8 +1,8 @@
-//! Two sockets become one connection.
+//! Establishes the two sockets of a connection: the data stream and the meta stream.
 //!
-//! Both nodes listen and both dial. Who dialled the data stream dials the meta stream too; who accepted data waits a moment
-//! for meta and then dials it itself (a kernel that dialled data expects that). When both dial data at once, the node with
-//! the lower address keeps its own and the other yields. The node that *accepted* meta holds the conflict flag.
+//! Both nodes listen and both dial. The node that dialled data also dials meta. The node that accepted data waits
+//! briefly for meta and then dials it itself, as kernel DRBD expects after dialling data. When both dial data at once,
+//! the node with the lower address keeps its socket. The node that *accepted* meta gets the resolve-conflicts flag.
 //!
 //! ```text
 //! Idle ─ begin ─▶ dialling ─ dialled ─▶ data is ours ─ dial meta ─▶ both ─▶ Pair
@@ -10,10 +10,10 @@
 //!                    └ failed ─▶ wait connect-int (and accept meanwhile) ─▶ dialling
 //! ```
 //!
-//! Limits: at most [`STRANGERS_MAX`] accepted sockets that have not said which stream they are; each has 4 ping time-outs to
-//! say it.
+//! Limits: at most [`STRANGERS_MAX`] accepted sockets may be unidentified, and each has 4 ping timeouts to name its
+//! stream.
 //!
-//! Not here: what is said on the sockets afterwards (`handshake`).
+//! `handshake` takes over once both sockets exist.
 
 use std::time::Duration;
 
@@ -29,14 +29,14 @@ const STRANGERS_MAX: usize = 8;
 /// How long the node that accepted data waits for the peer to dial meta before it dials meta itself.
 const META_PATIENCE: Duration = Duration::from_millis(150);
 
-/// Time-outs, from the configuration.
+/// The configured timeouts for establishing a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
     pub(super) connect_interval: Duration,
     pub(super) first_packet: Duration,
 }
 
-/// One stream of the future connection.
+/// One socket of the connection being established.
 #[derive(Debug)]
 struct Half {
     socket: SocketId,
@@ -44,7 +44,7 @@ struct Half {
     accepted: bool,
 }
 
-/// Both streams.
+/// The two established sockets of a connection, with their packet readers.
 #[derive(Debug)]
 pub(super) struct Pair {
     pub(super) data: SocketId,
@@ -53,11 +53,11 @@ pub(super) struct Pair {
     pub(super) meta_reader: PacketReader,
     /// The peer dialled the data stream.
     pub(super) data_accepted: bool,
-    /// We accepted meta: ties are decided against us.
+    /// The resolve-conflicts flag: true if this node accepted meta. Ties are decided against this node.
     pub(super) resolve: bool,
 }
 
-/// What to do.
+/// A socket action that `Establish` asks its caller to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Dial,
@@ -73,7 +73,7 @@ struct Stranger {
     deadline: Instant,
 }
 
-/// The machine.
+/// The state machine that establishes the two sockets to one peer.
 #[derive(Debug)]
 pub(super) struct Establish {
     times: Times,
@@ -84,14 +84,14 @@ pub(super) struct Establish {
     dialling: bool,
     /// When to dial (again).
     dial_at: Option<Instant>,
-    /// The peer has closed on us: it does not want us now, so no dial before then.
+    /// No dial before this time, because the peer has just closed a socket.
     hold_off: Option<Instant>,
-    /// Both streams come from the peer, or there is no connection.
+    /// True if this node never dials, so the peer must open both streams.
     only_accepts: bool,
 }
 
 impl Establish {
-    /// Begins: dials after `pause`.
+    /// Starts establishing a connection, with the first dial after `pause`.
     pub(super) fn begin(now: Instant, pause: Duration, times: Times, address_is_lower: bool) -> Self {
         Self {
             times,
@@ -106,14 +106,14 @@ impl Establish {
         }
     }
 
-    /// Only accepts, and never dials.
+    /// Starts establishing a connection from accepted sockets only, without dialling.
     pub(super) fn begin_accepting(now: Instant, times: Times) -> Self {
         Self { dial_at: None, only_accepts: true, ..Self::begin(now, Duration::ZERO, times, false) }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let strangers = self.strangers.iter().map(|stranger| stranger.deadline).min();
-        // While a dial is under way its end comes first.
+        // A dial in progress must finish before the next one is due.
         let dial_at = self.dial_at.filter(|_| !self.dialling && !self.only_accepts);
         [dial_at, strangers].into_iter().flatten().min()
     }
@@ -160,7 +160,7 @@ impl Establish {
 
     pub(super) fn on_dial_failed(&mut self, now: Instant, jitter: u64) {
         self.dialling = false;
-        // A seventh more or less, so that two nodes do not stay in step.
+        // Vary the interval by up to a seventh, so that two nodes do not retry in lockstep.
         let seventh = self.times.connect_interval.as_millis() as u64 / 7;
         let wait = self.times.connect_interval.as_millis() as u64 - seventh + jitter % (2 * seventh + 1);
         self.dial_at = Some(now + Duration::from_millis(wait));
@@ -175,7 +175,7 @@ impl Establish {
         self.strangers.push(Stranger { socket, bytes: Vec::new(), deadline });
     }
 
-    /// Bytes on one of our sockets.
+    /// Buffers bytes received on a socket, and identifies an accepted socket by its first packet.
     pub(super) fn on_received(&mut self, now: Instant, socket: SocketId, bytes: Bytes, steps: &mut Vec<Step>) {
         if let Some(half) = [&mut self.data, &mut self.meta].into_iter().flatten().find(|half| half.socket == socket) {
             half.reader.push(bytes);
@@ -203,7 +203,8 @@ impl Establish {
             Stream::Meta => &mut self.meta,
         };
         if let Some(old) = place.take() {
-            // A crossing. Theirs replaces an older one of theirs; against ours the lower address wins.
+            // Crossed attempts. A newly accepted socket replaces an older accepted one; against a dialled one, the
+            // lower address wins.
             if !old.accepted && ours_wins {
                 steps.push(Step::Close(half.socket));
                 *place = Some(old);
@@ -213,7 +214,7 @@ impl Establish {
         }
         *place = Some(half);
         if stream == Stream::Data && self.meta.as_ref().is_some_and(|meta| !meta.accepted) {
-            // Our meta belonged to our data.
+            // The dialled meta socket belonged to the dialled data socket.
             let meta = self.meta.take().expect("just seen");
             steps.push(Step::Close(meta.socket));
         }
@@ -222,7 +223,7 @@ impl Establish {
         }
     }
 
-    /// A socket ended. True if it was one of ours.
+    /// Handles a closed socket. Returns true if it belonged to this connection attempt.
     pub(super) fn on_closed(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) -> bool {
         let strangers = self.strangers.len();
         self.strangers.retain(|stranger| stranger.socket != socket);
@@ -247,12 +248,12 @@ impl Establish {
         self.data.as_ref().is_some_and(|data| !data.accepted)
     }
 
-    /// Whether both streams are there.
+    /// True once both sockets exist.
     pub(super) fn is_complete(&self) -> bool {
         self.data.is_some() && self.meta.is_some()
     }
 
-    /// Both streams, once; sockets that are not used are closed.
+    /// Returns the completed socket pair and closes all unused sockets.
     pub(super) fn finish(mut self, steps: &mut Vec<Step>) -> Pair {
         let data = self.data.take().expect("asked when complete");
         let meta = self.meta.take().expect("asked when complete");
@@ -267,7 +268,7 @@ impl Establish {
         }
     }
 
-    /// Closes everything.
+    /// Closes all sockets of this connection attempt.
     pub(super) fn abandon(self, steps: &mut Vec<Step>) {
         let halves = [self.data, self.meta].into_iter().flatten().map(|half| half.socket);
         steps.extend(halves.chain(self.strangers.into_iter().map(|stranger| stranger.socket)).map(Step::Close));
@@ -280,7 +281,7 @@ enum Identity {
     Stream(Box<PacketReader>, Stream),
 }
 
-/// Reads the first packet of an accepted socket. The reader that has read it goes on with the stream.
+/// Identifies an accepted socket's stream from its first packet. The returned reader continues with that stream.
 fn identify(bytes: &[Bytes]) -> Identity {
     let mut reader = PacketReader::new(Stream::Data);
     bytes.iter().for_each(|bytes| reader.push(bytes.clone()));
