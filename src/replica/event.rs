@@ -1,4 +1,4 @@
-//! All that can happen to a resource.
+//! The inputs of the replication state machine.
 
 use std::collections::BTreeMap;
 
@@ -13,76 +13,78 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::{CheckpointId, CommandId, HandlerId, RequestId, SocketId, Ticket};
 use crate::model::units::{Sector, SectorRange};
 
-/// One thing that happened. The engine (or the simulator) delivers events in the order in which it learned of them.
+/// One input to the state machine. The engine or the simulator delivers events in the order in which it observed them.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// An application asks for something.
+    /// An I/O request from an application.
     Request(Request),
-    /// An operator asks for something; answered once by `Action::Answer`.
+    /// An admin command. It gets exactly one `Action::Answer`.
     Command {
         /// Returned in the answer.
         id: CommandId,
-        /// What is asked.
+        /// The command to run.
         command: Command,
     },
-    /// The one who gave the command no longer waits for its answer.
+    /// The caller of a command no longer waits for its reply.
     CommandGivenUp(CommandId),
     /// A disk operation ended.
     Disk {
         /// From the action.
         ticket: Ticket,
-        /// What a read returned (empty for everything else), or what went wrong.
+        /// The data of a read (empty for other operations), or the error.
         result: Result<Bytes, DiskError>,
     },
-    /// An operation on the store of a snapshot ended.
+    /// An operation on an undo snapshot's store completed.
     Stored {
         /// From the action.
         ticket: Ticket,
-        /// What a read returned (empty for everything else), or what went wrong. What was to be durable is.
+        /// The data of a read (empty for other operations), or the error. On success, any requested durability holds.
         result: Result<Bytes, String>,
     },
-    /// A whole snapshot was there when the process began; told before the volume's disk is attached.
+    /// A complete undo snapshot existed when the process started. Delivered before the volume's disk is attached.
     SnapshotFound {
         /// Index of the volume.
         volume: usize,
-        /// Which.
+        /// The snapshot that was found.
         found: FoundSnapshot,
     },
-    /// Snapshots have left files, whole or not: the next one gets a higher number.
+    /// Snapshot files exist, complete or not, so the next snapshot must get a higher number.
     SnapshotNumbersTaken {
         /// Index of the volume.
         volume: usize,
-        /// The highest of them.
+        /// The highest snapshot number in use.
         last: u64,
     },
-    /// Before an attach: what was kept when the disk was last closed. It must be gone from where it was kept, durably.
+    /// The checkpoints saved when the disk was last closed, delivered before an attach. The saved copy must already be
+    /// durably deleted.
     CheckpointsFound {
         /// Index of the volume.
         volume: usize,
-        /// Of `Resource::kept_checkpoints`.
+        /// The bytes from `Resource::kept_checkpoints`, if any were saved.
         kept: Option<Bytes>,
     },
-    /// A snapshot has been kept as long as it was to be.
+    /// An undo snapshot's retention time has expired.
     SnapshotExpired {
         /// Index of the volume.
         volume: usize,
         /// The snapshot's number.
         number: u64,
     },
-    /// When our data went on alone, as far as that was noted: when the process began, and after `Action::NoteGeneration`.
+    /// The recorded start times of generations begun without the peer. Delivered at process start and after
+    /// `Action::NoteGeneration`.
     GenerationsNoted {
         /// Index of the volume.
         volume: usize,
-        /// Generations, and when each began, seconds since 1970; the youngest last.
+        /// Each generation with its start time in seconds since 1970, newest last.
         began: Vec<(GenerationId, u64)>,
     },
-    /// Somebody reads the image that a snapshot keeps; answered by `Action::Reply`.
+    /// A client reads from the image that an undo snapshot preserves. It gets an `Action::Reply`.
     UndoRead {
         /// Returned in the reply.
         id: RequestId,
         /// Index of the volume.
         volume: usize,
-        /// Which sectors.
+        /// The sectors to read.
         range: SectorRange,
     },
     /// `Action::Dial` succeeded.
@@ -96,10 +98,10 @@ pub enum Event {
     DialFailed {
         /// Index of the peer.
         peer: usize,
-        /// Why, for people.
+        /// The reason, for display.
         reason: String,
     },
-    /// Somebody connected to our address from the peer's.
+    /// A connection from the peer's address was accepted.
     Accepted {
         /// Index of the peer.
         peer: usize,
@@ -108,40 +110,40 @@ pub enum Event {
     },
     /// Bytes arrived, in order.
     Received {
-        /// On which socket.
+        /// The socket that received the bytes.
         socket: SocketId,
         /// The bytes.
         bytes: Bytes,
     },
-    /// The transport has taken this many bytes of the socket's `Action::Send`s since it was opened.
+    /// The transport has accepted more of the bytes queued with `Action::Send`.
     Sent {
-        /// On which socket.
+        /// The sending socket.
         socket: SocketId,
-        /// Cumulative.
+        /// The total bytes accepted since the socket was opened.
         total: u64,
     },
-    /// The socket ended, for whatever reason; not sent for sockets that the machine closed.
+    /// A socket was closed, for any reason. Not delivered for sockets that the state machine closed.
     Closed {
-        /// Which socket.
+        /// The closed socket.
         socket: SocketId,
-        /// Why, for people.
+        /// The reason, for display.
         reason: String,
     },
     /// An application opened or closed the volume's export; `openers` is how many have it open now.
     Openers {
         /// Index of the volume.
         volume: usize,
-        /// How many have it open.
+        /// The number of clients that have the export open.
         openers: u32,
     },
-    /// Whether a resync that a volume's is to come after (`resync-after`) is under way.
+    /// A resync that must finish before this volume's (`resync-after`) has started or ended.
     ResyncOrder {
         /// Index of the volume.
         volume: usize,
-        /// Hold the volume's resync.
+        /// True if this volume's resync must pause.
         held: bool,
     },
-    /// How large a volume's devices are, as `Action::Measure` wanted to know.
+    /// The sizes of a volume's devices: the result of `Action::Measure`.
     Measured {
         /// Index of the volume.
         volume: usize,
@@ -157,65 +159,67 @@ pub enum Event {
         /// Its exit code; `None`: it could not be started, or was killed.
         exit: Option<u8>,
     },
-    /// What the cluster manager grants from now on; nothing is answered without.
+    /// The cluster manager's current grant and lease. Without one, no request is acknowledged.
     Permitted(Option<Grant>),
-    /// The manager's record goes on, and this is the generation of each volume in it: it must be durable on every copy that counts.
+    /// The cluster log has a new generation for each volume, which must become durable on every replica in the in-sync
+    /// set.
     Advance(Vec<GenerationId>),
-    /// Whether the copy here counts, as the manager's record says.
+    /// Whether the cluster log lists the local replica in the in-sync set.
     Standing(bool),
-    /// Who the peers are, in the order of the settings, and who we are. Under a manager no connection begins before.
+    /// The cluster handshake data: this node's identity and the expected identity of each peer, in settings order.
+    /// Under a cluster manager, no connection starts before this event.
     Acquainted(Vec<Expectation>),
     /// `next_deadline` has passed.
     Timer,
 }
 
-/// What an application asks of a volume. Ranges are whole sectors inside the device; `engine` has checked that.
+/// An application's I/O request to a volume. `engine` has checked that ranges are whole sectors inside the device.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// Returned in the reply.
     pub id: RequestId,
     /// Index of the volume.
     pub volume: usize,
-    /// What is asked.
+    /// The operation and its arguments.
     pub kind: RequestKind,
 }
 
 /// The kinds of requests.
 #[derive(Clone, Debug)]
 pub enum RequestKind {
-    /// Give me these sectors.
+    /// Read these sectors.
     Read(SectorRange),
     /// Write these bytes.
     Write {
-        /// Where.
+        /// The first sector to write.
         start: Sector,
-        /// What; a multiple of 512 bytes.
+        /// The data, a multiple of 512 bytes.
         payload: Bytes,
-        /// Stable before the reply.
+        /// Makes the write durable before the reply.
         fua: bool,
     },
-    /// All writes answered before are stable before the reply.
+    /// Make all previously acknowledged writes durable before the reply.
     Flush,
-    /// The contents are no longer needed; reads as zeroes on both replicas afterwards.
+    /// Discard a range. It reads as zeroes on both replicas afterwards.
     Trim {
-        /// Where.
+        /// The sectors to discard.
         range: SectorRange,
-        /// Stable before the reply.
+        /// Makes the discard durable before the reply.
         fua: bool,
     },
-    /// Reads as zeroes afterwards.
+    /// Make a range read as zeroes.
     WriteZeroes {
-        /// Where.
+        /// The sectors to zero.
         range: SectorRange,
-        /// Space may be given back.
+        /// True if the range may be deallocated.
         may_unmap: bool,
-        /// Stable before the reply.
+        /// Makes the zeroes durable before the reply.
         fua: bool,
     },
 }
 
 impl RequestKind {
-    /// What it reads or changes.
+    /// The sectors that the request reads or changes. `None` for a flush.
     #[must_use]
     pub fn range(&self) -> Option<SectorRange> {
         match self {
@@ -226,17 +230,17 @@ impl RequestKind {
     }
 }
 
-/// What went wrong on a disk.
+/// A failed disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{operation} of {bytes} bytes at byte {offset} failed: {reason}")]
 pub struct DiskError {
-    /// `read`, `write`, `flush`, `discard`.
+    /// The kind of operation: `read`, `write`, `flush` or `discard`.
     pub operation: &'static str,
-    /// Where.
+    /// The operation's byte offset.
     pub offset: u64,
-    /// How much.
+    /// The operation's length in bytes.
     pub bytes: u64,
-    /// The system's words.
+    /// The operating system's error message.
     pub reason: String,
 }
 
@@ -251,101 +255,102 @@ pub struct DeviceFacts {
     pub max_io_bytes: u32,
     /// Whether discard is offered and leaves zeroes.
     pub discard_zeroes: bool,
-    /// Where internal metadata was when it was last written, if that is known: a device may have grown since.
+    /// The recorded location of internal metadata, if known. The device may have grown since it was written.
     pub remembered: Option<RememberedSizes>,
 }
 
-/// The sizes of a device at whose end its internal metadata may be. Kept outside the device: once it has grown, its metadata
-/// is somewhere in the midst.
+/// The device sizes at whose end internal metadata may be. They are stored outside the device, because after it grows
+/// the metadata is no longer at its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RememberedSizes {
-    /// Bytes; looked at first.
+    /// The most recent device size in bytes, which is tried first.
     pub newest: u64,
-    /// Bytes before it grew: the metadata is there until it has been moved. `None`: it is where `newest` says.
+    /// The size in bytes before the device grew, which locates the metadata until it has moved. `None` if `newest`
+    /// locates it.
     pub older: Option<u64>,
 }
 
 impl RememberedSizes {
-    /// The metadata is at the end of so many bytes.
+    /// A single size: the metadata is at the end of the first `bytes` bytes.
     #[must_use]
     pub const fn only(bytes: u64) -> Self {
         Self { newest: bytes, older: None }
     }
 }
 
-/// What an operator asks for.
+/// A command from an operator or the cluster manager.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// Take this backing device: the engine has opened and locked it.
+    /// Attach a backing device that the engine has opened and locked.
     Attach {
         /// Index of the volume.
         volume: usize,
-        /// What was found.
+        /// The device's sizes and capabilities.
         facts: DeviceFacts,
     },
-    /// Give the backing device back.
+    /// Detach the backing device.
     Detach {
         /// Index of the volume.
         volume: usize,
-        /// Without asking the peer and without waiting for the disk.
+        /// Detach without asking the peer or waiting for I/O in flight.
         force: bool,
     },
-    /// Begin to look for the peer.
+    /// Start connecting to the peer.
     Connect {
-        /// Our changes may be thrown away after a split brain.
+        /// Discard the local changes if a split brain is found.
         discard_my_data: bool,
-        /// What is thrown away need not be kept.
+        /// Do not save discarded data in an undo snapshot.
         without_undo: bool,
     },
-    /// Solve a split brain: one side keeps its data, the other gives its own up. Answered when the peer has agreed, or either
-    /// side is StandAlone again.
+    /// Resolve a split brain: one node keeps its data and the other discards its own. Replies when the peer has agreed,
+    /// or when either node is StandAlone again.
     Resolve {
-        /// Ours is the data that is kept.
+        /// True to keep the local data, false to keep the peer's.
         keeps_ours: bool,
-        /// What is thrown away here need not be kept.
+        /// Do not save locally discarded data in an undo snapshot.
         without_undo: bool,
     },
-    /// End the connection and stay alone.
+    /// Disconnect and stay StandAlone.
     Disconnect {
-        /// Without the peer's agreement.
+        /// Disconnect without the peer's agreement.
         force: bool,
     },
     /// Become Primary.
     Primary {
-        /// Declare the local data good.
+        /// Declare the local data UpToDate.
         force: bool,
     },
     /// Become Secondary.
     Secondary,
-    /// Throw the local data away and take the peer's.
+    /// Discard the local data and resync all of it from the peer.
     Invalidate {
         /// Index of the volume.
         volume: usize,
     },
-    /// Throw the peer's data away and give it ours.
+    /// Discard the peer's data and resync all of it from this node.
     InvalidateRemote {
         /// Index of the volume.
         volume: usize,
     },
-    /// Compare the disks with the peer's, block by block; answered when it has begun. One that runs here already gets
-    /// another end, if no start is given.
+    /// Start an online verify, and reply once it has begun. If one is already running here and `start` is `None`, only
+    /// its end changes.
     Verify {
         /// Index of the volume.
         volume: usize,
-        /// The first sector, rounded down to a block; where the last one stopped if not given.
+        /// The first sector, rounded down to a block. The default is where the last verify stopped.
         start: Option<u64>,
-        /// The sector behind the last, rounded up to a block; the end of the volume if not given.
+        /// The exclusive end sector, rounded up to a block. The default is the end of the volume.
         stop: Option<u64>,
     },
-    /// Take the size of the backing devices into use, here and on the peer; answered when both have done so.
+    /// Resize the volume to fit its backing devices, locally and on the peer. Replies when both have done so.
     Resize {
         /// Index of the volume.
         volume: usize,
-        /// The size that is wanted, sectors; `None`: as large as both disks allow.
+        /// The requested size in sectors, or `None` for as large as both disks allow.
         sectors: Option<u64>,
-        /// Grow without the peer, who will find room when it is back.
+        /// Grow while the peer is away, assuming that it will have enough space when it returns.
         assume_peer_has_space: bool,
-        /// What is added is the same on both disks: it is not resynced.
+        /// Assume that the added space is identical on both disks, and do not resync it.
         assume_clean: bool,
     },
     /// Mark the local data as older than the peer's.
@@ -353,19 +358,19 @@ pub enum Command {
         /// Index of the volume.
         volume: usize,
     },
-    /// Hold the resync.
+    /// Pause the resync.
     PauseSync {
         /// Index of the volume.
         volume: usize,
     },
-    /// Let the resync go on.
+    /// Resume a paused resync.
     ResumeSync {
         /// Index of the volume.
         volume: usize,
     },
-    /// Freeze application I/O.
+    /// Suspend application I/O.
     SuspendIo,
-    /// Thaw application I/O.
+    /// Resume application I/O.
     ResumeIo,
     /// Begin a new data generation.
     NewCurrentUuid {
@@ -374,45 +379,49 @@ pub enum Command {
         /// Declare the two disks identical.
         clear_bitmap: bool,
     },
-    /// Throw away what is kept of a lost split brain.
+    /// Delete the volume's undo snapshot.
     ForgetSnapshot {
         /// Index of the volume.
         volume: usize,
     },
-    /// Mark from now on what changes on each volume. Its image has what was asked of the disks before the answer, and nothing else.
+    /// Create a checkpoint, which tracks changes to each volume from now on. Its image contains exactly the disk
+    /// operations issued before the reply.
     Checkpoint(CheckpointId),
-    /// Do so no more, on either node.
+    /// Delete a checkpoint on both nodes.
     ForgetCheckpoint(CheckpointId),
-    /// Answer when connected.
+    /// Reply once all volumes are connected.
     WaitConnect,
-    /// Answer when connected and both disks are UpToDate.
+    /// Reply once the volume is connected and both disks are UpToDate.
     WaitSync {
         /// Index of the volume.
         volume: usize,
     },
-    /// End the connection to whoever served before; answered when all that came over it is on the disk.
+    /// End the connection to the previous grant holder. Replies when all writes received on it are on disk.
     Part {
-        /// Whether a connected peer that is Secondary is kept: it has sent its last write before it said so.
+        /// Keep a connected peer that is Secondary: it sent its last write before it reported that role.
         keeps_secondary: bool,
     },
-    /// Refused unless a copy has everything. Asked after the grant that counts it, that is so until its loss is told.
+    /// Check that a replica has every acknowledged write, and refuse if not. When sent after the grant that puts the
+    /// replica in the in-sync set, the result holds until its loss is reported.
     Vouch {
-        /// The one here; otherwise every peer's.
+        /// True to check the local replica, false to check every peer's.
         is_own: bool,
     },
-    /// Become Secondary whoever has the volumes open: what is under way ends well, what is asked meanwhile fails. For a planned move.
+    /// Become Secondary even if clients have the volumes open, for a planned move. Requests in flight complete
+    /// normally, and new ones fail.
     StepDown,
-    /// The manager's grant is over: become Secondary whoever has the volumes open; what was not answered fails.
+    /// Become Secondary because the grant has ended, even if clients have the volumes open. Requests without a reply
+    /// fail.
     Abdicate,
     /// Demote, disconnect, detach everything.
     Down,
-    /// Use these settings from now on (what can change while running).
+    /// Apply the settings that can change at run time.
     Adjust {
         /// Net options of the peer.
         peers: Vec<PeerSettings>,
         /// Disk options of the volumes.
         volumes: Vec<VolumeSettings>,
-        /// What to run where, all of it.
+        /// The complete set of handlers, each with its command.
         handlers: BTreeMap<Handler, String>,
         /// `on-no-data-accessible suspend-io`.
         suspend_without_data: bool,

@@ -1,17 +1,18 @@
-//! What happens about a peer that cannot be reached and may be in use.
+//! DRBD-style fencing of a peer that is unreachable and may be in use.
 //!
 //! ```text
 //! Primary loses it ─▶ (resource-and-stonith: replies and requests freeze) ─▶ fence-peer ─┬─▶ peer Outdated ─▶ new generation ─▶ thaw
-//!                                                                                        └─▶ not known: stays as it is
+//!                                                                                        └─▶ unknown: no change
 //! promotion alone  ─▶ fence-peer ─▶ peer Outdated ─▶ role
-//! frozen, and the peer comes back ─▶ our bits count: it follows as target ─▶ new generation ─▶ thaw ─▶ resync, now or later
+//! frozen, and the peer returns ─▶ local bits apply: it becomes target ─▶ new generation ─▶ thaw ─▶ resync, now or later
 //! ```
 //!
-//! Exit codes and policies are DRBD 8.4's. While replies are frozen no generation begins: if the peer fences us meanwhile,
-//! its data is newer than ours, and not another. Replies that are frozen when the peer is back leave once it has shown that it
-//! follows, which takes its disk to Outdated, and we have a generation that it has not: when the resync begins is no matter.
+//! Exit codes and policies are DRBD 8.4's. No generation starts while replies are frozen, so if the peer fences this
+//! node meanwhile, its data is newer rather than diverged. If the peer returns, frozen replies are released once it has
+//! accepted being the target, which outdates its disk, and this node has a generation that the peer lacks. They do not
+//! wait for the resync to start.
 //!
-//! Not here: whether a state is allowed (`state`), how a handler is run (`engine`).
+//! `state` decides which states are allowed, and `engine` runs the handlers.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -24,23 +25,24 @@ use crate::control::status::Parting;
 use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// What an exit code of `fence-peer` says.
+/// The meaning of a `fence-peer` exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The peer's disk is worth this at most.
+    /// The peer's disk is in this state at best.
     Peer(DiskState),
-    /// The peer is Primary: our own disk is old.
+    /// The peer is Primary, so the local disk is outdated.
     Own,
-    /// Nothing that can be built on.
+    /// No usable information.
     Nothing,
 }
 
-/// The verdict, and its words for the log; `None`: the handler is broken. `is_good`: one of our disks is UpToDate.
+/// Maps a `fence-peer` exit code to its verdict and log text. `None` means that the handler is broken. `is_good` is
+/// true if a local disk is UpToDate.
 fn judge(exit: Option<u8>, is_good: bool) -> Option<(Verdict, &'static str)> {
     Some(match exit? {
         3 => (Verdict::Peer(DiskState::Inconsistent), "peer is inconsistent or worse"),
         4 => (Verdict::Peer(DiskState::Outdated), "peer was fenced"),
-        // We have begun a generation of our own, or will.
+        // This node has started its own generation, or will.
         5 if is_good => (Verdict::Peer(DiskState::Outdated), "peer is unreachable, assumed to be dead"),
         5 => (Verdict::Nothing, "peer unreachable, doing nothing since disk != UpToDate"),
         6 => (Verdict::Own, "peer is active"),
@@ -50,13 +52,14 @@ fn judge(exit: Option<u8>, is_good: bool) -> Option<(Verdict, &'static str)> {
 }
 
 impl Resource {
-    /// The strictest policy, as far as the rules of a volume's state ask: without a disk it asks nothing.
+    /// The strictest fencing policy of all peers, for the state rules. A volume without a disk gets `dont-care`.
     pub(super) fn fencing_rule(&self, volume: usize) -> Fencing {
         let policies = self.peers.iter().map(|peer| peer.settings.fencing);
         policies.max().filter(|_| self.volumes[volume].disk_state >= DiskState::Inconsistent).unwrap_or_default()
     }
 
-    /// Whether only a peer, the handler or the manager's record can say that a consistent disk, being attached, is current.
+    /// True if an attaching consistent disk needs the peer, the fence handler or the cluster log to confirm that it is
+    /// UpToDate.
     pub(super) fn needs_fence(&self, volume: usize) -> bool {
         let awaits_record = self.door.is_managed() && self.role == Role::Secondary && self.is_counted.is_none();
         awaits_record
@@ -64,14 +67,14 @@ impl Resource {
                 .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
     }
 
-    /// Whether the metadata says that the peer's disk is old.
+    /// True if the local metadata records the peer's disk as outdated.
     fn was_peer_old(&self, volume: usize, peer: usize) -> bool {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
         disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
     }
 
-    /// How this node went down, from metadata that has not been written since.
+    /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
     pub(super) fn recall_parting(&mut self, volume: usize) {
         for peer in 0..self.peers.len() {
             self.peers[peer].volumes[volume].parting = self.parting(volume, peer);
@@ -86,13 +89,13 @@ impl Resource {
         });
         match self.was_peer_old(volume, peer) {
             true => Parting::PeerOutdated,
-            // A Primary that takes a disk has not gone down.
+            // A Primary that attaches a disk has not crashed.
             false if crashed_alone && self.role != Role::Primary => Parting::Alone,
             false => Parting::Ordinary,
         }
     }
 
-    /// With fencing, what was found out about an absent peer before this disk was attached still holds.
+    /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
     pub(super) fn recall_old_peers(&mut self, volume: usize) {
         for peer in 0..self.peers.len() {
             let view = self.view(volume, peer);
@@ -104,7 +107,7 @@ impl Resource {
         }
     }
 
-    /// Replies stop before anything that was under way on the link is given up.
+    /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
     pub(super) fn freeze_for_fencing(&mut self, peer: usize) {
         if !self.door.is_frozen() {
             self.door.freeze(true);
@@ -113,7 +116,7 @@ impl Resource {
         }
     }
 
-    /// A link has ended: a Primary with a policy asks what the peer does now.
+    /// Starts fencing after a link has ended, if this node is Primary and the peer's disk state is unknown.
     pub(super) fn fence_lost_peer(&mut self, peer: usize) {
         let is_lost = |volume: usize| self.view(volume, peer).pdsk >= DiskState::Unknown;
         if self.role == Role::Primary && (0..self.volumes.len()).any(is_lost) {
@@ -121,7 +124,7 @@ impl Resource {
         }
     }
 
-    /// Runs `fence-peer`, unless its answer is on its way already.
+    /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
     pub(super) fn begin_fence(&mut self, peer: usize) {
         let is_asked = self.door.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
         if self.peers[peer].fence.is_some() || !is_asked {
@@ -145,7 +148,7 @@ impl Resource {
         }
     }
 
-    /// `fence-peer` has ended, and the peer has not been back since it was asked for.
+    /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
     pub(super) fn on_fence_ended(&mut self, peer: usize, exit: Option<u8>) {
         self.end_silent_handshake(peer);
         self.peers[peer].fence = None;
@@ -163,13 +166,14 @@ impl Resource {
         self.follow_verdict(peer, verdict);
     }
 
-    /// A peer's copy does not count, as the manager says: while it is away, it is old.
+    /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
     pub(super) fn on_struck_off(&mut self, peer: usize) {
         self.stop_keeping(peer);
         let was_told = std::mem::take(&mut self.peers[peer].loss_told);
         self.stirred = true;
         if was_told && (0..self.volumes.len()).any(|volume| self.begins_without_handshake(volume, peer)) {
-            // It was only about to count, so the record has not gone on, which would have ended the connection.
+            // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
+            // ended the connection.
             self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
@@ -185,7 +189,7 @@ impl Resource {
         for volume in 0..self.volumes.len() {
             let view = self.view(volume, peer);
             let new = match verdict {
-                // It was attached under a Primary, and has waited for this word as for a promotion.
+                // The disk was attached on a Primary and has waited for this verdict, as a promotion would.
                 Verdict::Peer(pdsk) if (view.role, view.disk) == (Role::Primary, DiskState::Consistent) => {
                     View { disk: DiskState::UpToDate, pdsk: view.pdsk.min(pdsk), ..view }
                 }
@@ -203,8 +207,8 @@ impl Resource {
         }
     }
 
-    /// The kernel of a node whose process hangs takes our calls all the same. Who has not begun to tell what it has is not back,
-    /// and neither an answer of `fence-peer` nor an operator waits for it.
+    /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
+    /// not count as back, and must delay neither the `fence-peer` result nor an operator.
     pub(super) fn end_silent_handshake(&mut self, peer: usize) {
         if self.peers[peer].link().is_some_and(|link| !matches!(link.phase, Phase::Up)) {
             let reason = "it has taken the call and not told what it has";
@@ -212,7 +216,7 @@ impl Resource {
         }
     }
 
-    /// Called after each event: lets go when it is known what the peer does.
+    /// Thaws I/O once the peer is known to be fenced or back. Called after each event.
     pub(super) fn settle_fencing(&mut self) {
         if !self.door.is_frozen() || self.awaits_manager() {
             return;
@@ -233,14 +237,15 @@ impl Resource {
         self.peers[peer].link().is_none()
     }
 
-    /// Whether the peer is back, and what it lacks is either nothing or known to its own superblock.
+    /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
     fn is_followed_again(&self, volume: usize, peer: usize) -> bool {
         let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
         let is_settled = view.conn == ConnectionState::Connected || !at.target_may_be_done;
         view.conn >= ConnectionState::Connected && (is_settled || !at.generation_due)
     }
 
-    /// Replies leave again. What we go on with alone gets its generation first; they wait until it is durable.
+    /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
+    /// wait until it is durable.
     pub(super) fn thaw(&mut self, why: &str) {
         if !self.door.is_frozen() {
             return;
@@ -262,7 +267,7 @@ impl Resource {
         self.stirred = true;
     }
 
-    /// A Primary steps down while frozen. What it has not written needs no generation.
+    /// Thaws a frozen Primary that is being demoted. A volume without out-of-sync blocks needs no new generation.
     pub(super) fn thaw_for_demotion(&mut self) {
         for peer in 0..self.peers.len() {
             for volume in 0..self.volumes.len() {
@@ -273,7 +278,7 @@ impl Resource {
         self.thaw("this node is being demoted");
     }
 
-    /// A resync has ended on its source: a peer that was fenced needs it no longer, if all is good on both nodes.
+    /// Runs `unfence-peer` on the source after a resync, if all disks on both nodes are UpToDate.
     pub(super) fn tell_unfenced(&mut self, peer: usize) {
         let is_good = |volume: usize| {
             let view = self.view(volume, peer);
@@ -284,7 +289,7 @@ impl Resource {
         }
     }
 
-    /// A Primary whose last good copy has just gone.
+    /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
     pub(super) fn tell_degraded_primary(&mut self, volume: usize, peer: usize, old: View, new: View) {
         let has_none = |view: View| {
             view.role == Role::Primary && view.disk < DiskState::UpToDate && view.pdsk < DiskState::UpToDate

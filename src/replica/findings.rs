@@ -1,39 +1,39 @@
-//! What an online verify has found: which blocks are judged, and which runs of them differ.
+//! The results of an online verify: which blocks have been compared, and which runs of them differ.
 //!
-//! Verdicts come in any order. They are put in the order of the blocks, so that a run of differing blocks is one line in the
-//! log and the place from which a later verify goes on has nothing unjudged before it.
+//! Results arrive in any order and are sorted by block. That way a run of differing blocks is one log line, and a later
+//! verify resumes at a point with no uncompared block before it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Blocks judged ahead of one that is not. Twice what is in flight at the most with the largest `max-buffers`.
+/// The most results buffered beyond the first missing one. Twice the most in flight with the largest `max-buffers`.
 pub(super) const AHEAD_MAX: u64 = 128 << 10;
 
-/// What was found so far.
+/// The results of a verify so far.
 #[derive(Debug)]
 pub(super) struct Findings {
-    /// All blocks before it are judged.
+    /// The first block without a result.
     next: u64,
-    /// Blocks judged behind it, and whether they differ.
+    /// Results for blocks after `next`. True means that the block differs.
     ahead: BTreeMap<u64, bool>,
-    /// The differing blocks at the end of what is judged.
+    /// The still open run of differing blocks that ends at `next`.
     run: Option<Range<u64>>,
     judged: u64,
     differing: u64,
 }
 
 impl Findings {
-    /// The first block to be judged.
+    /// Creates empty findings for a verify that starts at block `first`.
     pub(super) fn new(first: u64) -> Self {
         Self { next: first, ahead: BTreeMap::new(), run: None, judged: 0, differing: 0 }
     }
 
-    /// All blocks before it are judged.
+    /// The first block that has no result yet.
     pub(super) fn next(&self) -> u64 {
         self.next
     }
 
-    /// How many blocks are judged.
+    /// The number of blocks compared.
     pub(super) fn judged(&self) -> u64 {
         self.judged
     }
@@ -43,8 +43,8 @@ impl Findings {
         self.differing
     }
 
-    /// A verdict. Returns the run of differing blocks that is known to be whole now, if there is one. A second verdict on a
-    /// block counts for nothing.
+    /// Records one block's result and returns the runs of differing blocks that are now complete. A second result for a
+    /// block is ignored.
     pub(super) fn note(&mut self, block: u64, differs: bool) -> Vec<Range<u64>> {
         let mut whole = Vec::new();
         if block < self.next || self.ahead.contains_key(&block) {
@@ -56,7 +56,7 @@ impl Findings {
         if self.ahead.len() as u64 > AHEAD_MAX
             && let Some((first, _)) = self.ahead.first_key_value()
         {
-            // A peer that leaves blocks out.
+            // The peer omits blocks: skip the gap.
             self.next = *first;
         }
         while let Some(differs) = self.ahead.remove(&self.next) {
@@ -66,7 +66,7 @@ impl Findings {
         whole
     }
 
-    /// No more verdicts will come: what is known is reported as it is.
+    /// Returns all remaining runs of differing blocks, once no more results will arrive.
     pub(super) fn close(&mut self) -> Vec<Range<u64>> {
         let ahead = std::mem::take(&mut self.ahead);
         let mut whole: Vec<_> = ahead.into_iter().filter_map(|(block, differs)| self.pass(block, differs)).collect();

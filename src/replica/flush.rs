@@ -1,8 +1,8 @@
-//! A client's flush: every write answered before it is stable when it is answered.
+//! Client flushes: when a flush is acknowledged, every write acknowledged before it is durable.
 //!
-//! The local disk is flushed; the open epoch is closed. In protocol C the reply waits until the peer has confirmed every
-//! epoch up to that one (it flushes before it confirms); DRBD does not wait for that, we do. In A and B the barrier has been
-//! sent, no more; but where our own copy is not good, or could not be flushed, the peer's is waited for in every protocol.
+//! The local disk is flushed and the open epoch is closed. With protocol C, unlike in DRBD, the reply waits until the
+//! peer has flushed and confirmed every epoch up to that one. With A and B the barrier is only sent. If the local disk
+//! is not UpToDate or its flush fails, every protocol waits for the peer.
 
 use super::Resource;
 use super::action::{Area, DiskOperation, RequestError};
@@ -17,27 +17,27 @@ use crate::model::ids::RequestId;
 use crate::model::state::DiskState;
 use crate::wire::packet::ReplicationProtocol;
 
-/// A flush under way.
+/// A client flush in progress.
 #[derive(Debug)]
 pub(super) struct Flush {
     id: RequestId,
-    /// Our disk's part.
+    /// The state of the local disk's flush.
     local: Local,
-    /// `writes_cached` when it began.
+    /// The value of `writes_cached` when the flush began.
     covers: u64,
-    /// Something that it covers is on no disk.
+    /// True if the flush must fail because a write that it covers is on no disk.
     fails: bool,
-    /// What it covers is in epochs before this number.
+    /// Per peer: the flush covers all epochs before this number.
     epochs: [u64; PEERS_MAX],
     frozen: bool,
-    /// Frozen because no copy that counts could be asked.
+    /// True if the flush was frozen because no up-to-date replica was reachable.
     starved: bool,
-    /// It began after a write was missed. Until it has said so, none that begins may overtake it with success.
+    /// True if the flush began after a write was lost. New flushes keep failing until this one has reported the loss.
     is_last_to_fail: bool,
 }
 
 impl Flush {
-    /// What it covers has been sent to the peer again.
+    /// Makes the flush wait for the epochs before `epoch`, after the writes that it covers were resent to the peer.
     pub(super) fn wait_for(&mut self, peer: usize, epoch: u64) {
         self.epochs[peer] = epoch;
     }
@@ -84,7 +84,7 @@ impl Resource {
         self.try_complete_flush_now(volume, flush);
     }
 
-    /// Confirmations have arrived or connections have gone.
+    /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
     pub(super) fn settle_flushes(&mut self) {
         for volume in 0..self.volumes.len() {
             let flushes: Vec<usize> = self.volumes[volume].flushes.iter().map(|(flush, _)| flush).collect();
@@ -94,7 +94,7 @@ impl Resource {
         }
     }
 
-    /// After thawing.
+    /// Unfreezes a flush and tries to complete it.
     pub(super) fn try_complete_flush(&mut self, volume: usize, flush: usize) {
         if let Some(state) = self.volumes[volume].flushes.get_mut(flush) {
             state.frozen = false;
@@ -116,10 +116,10 @@ impl Resource {
         if (0..self.peers.len()).any(awaits) {
             return;
         }
-        // An epoch is over too when its connection is; then the peer's copy does not count.
+        // Epochs also end when their connection does, and then the peer's replica does not count.
         let is_there = (0..self.peers.len()).any(|peer| self.is_good_there(volume, peer));
         if !is_here && is_there && !fails && !self.volumes[volume].owed.is_empty() {
-            // The peer gets it as soon as the handshake is through.
+            // The peer gets the writes awaiting retransmission once the handshake is done.
             return;
         }
         let saved = is_here || is_there;
@@ -133,7 +133,7 @@ impl Resource {
         }
         let state = self.volumes[volume].flushes.remove(flush);
         if starved && !fails && self.reaches_data(volume) {
-            // Once more from the door: a handshake may be under way.
+            // Admit the request again, since a handshake may be in progress.
             let request = Request { id: state.id, volume, kind: RequestKind::Flush };
             return self.volumes[volume].blocked.push_front(request);
         }

@@ -1,8 +1,8 @@
-//! When this node begins a new data generation, and who is told.
+//! Decides when this node starts a new data generation, and notifies the peer.
 //!
-//! As DRBD 8.4: at once when the peer's good data is lost while either side is Primary, when a Primary begins without a good
-//! peer, when a diskless peer becomes Primary. The order is fixed: replies are frozen first, the door is asked, the new
-//! identifier reaches the disk, replies leave.
+//! As in DRBD 8.4, a generation starts at once when the peer's good data is lost while either node is Primary, when a
+//! node becomes Primary without a good peer, and when a diskless peer becomes Primary. The order is fixed: freeze
+//! replies, ask the reply gate, make the new UUID durable, release replies.
 
 use std::time::Duration;
 
@@ -20,15 +20,16 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
-/// How long a peer may take to begin a generation and say so.
+/// The timeout for a peer to start a new generation and report it.
 const NAMING_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Whether a disk state means that its owner has data we could have to compare with.
+/// True if a disk in this state holds data that may have to be compared: it is attached, and neither Unknown nor
+/// Outdated.
 pub(super) fn has_contents(disk: DiskState) -> bool {
     disk >= DiskState::Inconsistent && !matches!(disk, DiskState::Unknown | DiskState::Outdated)
 }
 
-/// Whether a resync from here has lost its target, or stops to follow it.
+/// True if this state change takes the target away from a resync source, or makes the source go Ahead.
 fn lost_a_target(old: View, new: View) -> bool {
     let source = matches!(old.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
     let lost = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
@@ -43,7 +44,7 @@ impl Resource {
         }
     }
 
-    /// The peer's entry in the set of generations.
+    /// The index of the peer's entry in the superblock's generation set.
     pub(super) fn generation_index(&self, volume: usize, peer: usize) -> usize {
         let node = self.peers[peer].settings.node_id.index();
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
@@ -52,21 +53,22 @@ impl Resource {
     pub(super) fn generation_after_change(&mut self, volume: usize, peer: usize, old: View, new: View) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let somebody_writes = new.role == Role::Primary || new.peer == Role::Primary;
-        // The peer's disk failed a write but stays: writes no longer go there, and its superblock may not say so yet.
+        // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
+        // that yet.
         let connected = ConnectionState::Connected;
         let spoiled = (old.conn, new.conn) == (connected, connected)
             && old.pdsk == DiskState::UpToDate
             && new.pdsk == DiskState::Inconsistent;
-        // Where a resync has not got a name yet, an Inconsistent peer counts from our generation like a good one.
+        // Until a resync has its UUID, an Inconsistent peer shares this node's generation like a good one.
         let left = old.conn >= connected && new.conn < connected && has_contents(old.pdsk);
-        // The peer gets nothing of what is written from here on, and may be without us before it gets it.
+        // The peer gets no further writes, and may lose this node before it catches up.
         let pulled_ahead = new.conn == ConnectionState::Ahead && old.conn != new.conn;
         let alone_with_data = (lost || left || spoiled || pulled_ahead) && somebody_writes;
-        // A disk that becomes current (again) under a Primary whom no peer follows.
+        // A disk becomes UpToDate on a Primary that replicates to no peer.
         let nobody_follows = !has_contents(new.pdsk) || new.conn < ConnectionState::Connected;
         let came_alone = new.role == Role::Primary && old.disk != DiskState::UpToDate && nobody_follows;
-        // A Primary without a disk writes here alone, whether it became Primary or came back as one: what its own disk once
-        // had is older from now on.
+        // A diskless Primary writes only to this disk, whether it was just promoted or reconnected as Primary. Its own
+        // former disk is outdated from now on.
         let took_over = new.pdsk < DiskState::Inconsistent
             && (old.peer != Role::Primary || old.conn < ConnectionState::Connected)
             && new.peer == Role::Primary;
@@ -82,7 +84,7 @@ impl Resource {
             self.wait_for_name_of_target(volume, peer);
         }
         if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
-            // Nobody will name anything.
+            // A peer without a disk starts no generation, so stop waiting.
             let now = self.now;
             self.volumes[volume].unnamed_until.iter_mut().for_each(|until| *until = now);
         }
@@ -99,12 +101,13 @@ impl Resource {
         if was_linked != (new.conn >= ConnectionState::Connected) {
             let may_be_read = was_linked && old.peer == Role::Primary && old.pdsk <= DiskState::Inconsistent;
             self.peers[peer].volumes[volume].may_be_read_there = may_be_read;
-            // How this node went down the last time matters until it has its peer again.
+            // How this node last went down matters only until it reconnects.
             self.peers[peer].volumes[volume].parting = Parting::Ordinary;
         }
-        // A second generation at once would only push the target's out of the history.
+        // A second generation right away would only push the target's out of the history.
         if lost_a_target(old, new) && current(self) == before && !mutant(27) {
-            // It may have come to the end without our knowing, whatever our own bits say (some may be set since). Our current generation may be the target's too, so it must not be ours alone.
+            // The target may have finished unnoticed, regardless of the local bits, which may have been set since. It
+            // may then share the current generation, so this node must not write alone under it.
             self.peers[peer].volumes[volume].target_may_be_done = true;
             if new.role == Role::Primary {
                 match self.on_replica_lost(peer) {
@@ -113,11 +116,11 @@ impl Resource {
                 }
             }
         }
-        // However it came about (the second volume of a resource learns of a role from the first).
+        // Check the state rather than the change: a second volume gets its role change through the first.
         let only_disk = somebody_writes
             && !has_contents(new.pdsk)
             && (new.role == Role::Primary || new.conn >= ConnectionState::Connected);
-        // A target follows us: it takes the generation that the handshake told it, so there is none to begin before its end.
+        // A resync target adopts the generation sent in the handshake, so start none before the resync ends.
         let followed = new.conn > ConnectionState::Connected && new.conn < ConnectionState::Ahead;
         let alone = (alone_with_data || came_alone || took_over || only_disk) && !followed;
         if alone && new.disk == DiskState::UpToDate && !mutant(6) {
@@ -125,7 +128,8 @@ impl Resource {
         }
     }
 
-    /// What is written from here on is ours alone: a new generation, as soon as the door lets it begin.
+    /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
+    /// due instead.
     pub(super) fn go_on_alone(&mut self, volume: usize, peer: usize) {
         match self.on_replica_lost(peer) {
             OnLoss::GoOn => self.begin_generation_alone(volume, peer),
@@ -136,8 +140,8 @@ impl Resource {
         }
     }
 
-    /// A peer has refused a write. What it says of its disk comes on the other stream, perhaps after the write is answered and our own
-    /// disk has gone.
+    /// Starts a new generation when an in-sync peer fails a write. Its new disk state comes on the other stream,
+    /// possibly after the write is acknowledged and the local disk is lost.
     pub(super) fn part_from_refuser(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
         let is_in_step = view.conn == ConnectionState::Connected || is_verify(view.conn);
@@ -146,7 +150,8 @@ impl Resource {
         }
     }
 
-    /// Whether a resync from here begins, whose target has not shown yet that its superblock has left our generation.
+    /// True if this node is starting a resync as source, and the target has not yet shown that its superblock has left
+    /// the shared generation.
     pub(super) fn target_may_be_equal(&self, volume: usize, peer: usize) -> bool {
         use ConnectionState as C;
         let conn = self.view(volume, peer).conn;
@@ -154,7 +159,7 @@ impl Resource {
         is_source && (self.needs_generation(volume, peer) || self.peers[peer].volumes[volume].unheard_equal_start)
     }
 
-    /// Whether the peer may hold our generation as good.
+    /// True if the peer may hold the current generation as good data, so that writing alone needs a new one.
     fn needs_generation(&self, volume: usize, peer: usize) -> bool {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
@@ -162,8 +167,8 @@ impl Resource {
         self.peers[peer].volumes[volume].target_may_be_done || !counts
     }
 
-    /// Frozen, with a peer that does not understand why our bits should count between equal generations: the next attempt
-    /// tells it of another one. True if this one must end.
+    /// Starts the generations deferred by a freeze, for a peer that ignores the bitmap between equal generations.
+    /// Returns true if any started: the connection must then end, so that the next handshake reports them.
     pub(super) fn begin_due_generations(&mut self, peer: usize) -> bool {
         let due: Vec<usize> =
             (0..self.volumes.len()).filter(|volume| self.peers[peer].volumes[*volume].generation_due).collect();
@@ -174,20 +179,20 @@ impl Resource {
         !due.is_empty()
     }
 
-    /// The same, if the peer has not gone on from this volume's generation.
+    /// Calls `begin_due_generations` if the peer still has this volume's current generation.
     pub(super) fn begin_due_generations_if_equal(&mut self, volume: usize, peer: usize) -> bool {
         self.has_same_generation(volume, peer) && self.begin_due_generations(peer)
     }
 
-    /// Whether the peer's current generation, as it last told it, is ours.
+    /// True if the peer's last reported current generation equals the local one.
     pub(super) fn has_same_generation(&self, volume: usize, peer: usize) -> bool {
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
         own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
 
-    /// What applications have seen last, now that the disk (which was worth `old`) is gone. Next to a disk that was being
-    /// synced it was the source's data. A generation that was still on its way to the disk has never been answered under, so
-    /// its parent counts.
+    /// Records the generation that applications last saw (`exposed`) when the disk, previously in state `old`, is lost.
+    /// On a resync target that is the source's generation. If the current generation is not durable yet, no write was
+    /// acknowledged under it, so its parent is used.
     fn expose(&mut self, volume: usize, peer: usize, old: DiskState) {
         self.wait_for_name(volume, peer, old);
         if old != DiskState::UpToDate {
@@ -199,7 +204,7 @@ impl Resource {
         let Some(disk) = state.disk.as_ref() else { return };
         let generations = &disk.superblock.generations;
         if let Some(theirs) = theirs.filter(|it| !it.bitmap.is_none() && it.bitmap.same_as(generations.current)) {
-            // It has agreed to our going, and has said what it goes on with before we have read that.
+            // The peer agreed to the detach and sent its new generation before this node read the agreement.
             state.exposed = theirs.current;
             return;
         }
@@ -207,7 +212,7 @@ impl Resource {
         let parent = generations.bitmap[index];
         let is_unnamed = pending && !parent.is_none();
         state.exposed = if is_unnamed { parent } else { generations.current };
-        // The peer's disk will be taken for what applications have seen, though it lacks what it had not confirmed.
+        // The peer's disk will pass for the data that applications saw, although it lacks its unconfirmed writes.
         let at = &self.peers[peer];
         let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
         if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].generation_due) {
@@ -215,8 +220,8 @@ impl Resource {
         }
     }
 
-    /// The disk was not good, and may have failed before it could note that. Without a connection the peer's last generation
-    /// counts, unless this node has gone on from that.
+    /// Sets the exposed generation after losing a disk that was not UpToDate and may not have recorded that. Uses the
+    /// peer's last generation, unless this node is disconnected and has started a successor of it.
     fn expose_other_than_disk(&mut self, volume: usize, peer: usize) {
         let theirs = self.peers[peer].volumes[volume].known_generation().unwrap_or_default();
         let is_away = self.peer_tuple(volume, peer).is_none();
@@ -226,13 +231,14 @@ impl Resource {
         state.left_behind |= self.role == Role::Primary;
     }
 
-    /// What is written now is on the peer's disk only, and ours still says that it is as good. If both nodes lost power before
-    /// the peer's new generation is on its disk, ours would be taken for the newer one: that of a Primary that crashed.
+    /// Holds back replies after a Primary loses its disk, until the peer has a new generation. New writes reach only
+    /// the peer, while the local superblock still claims equal data. If both nodes lost power now, the local disk would
+    /// win as that of a crashed Primary.
     fn wait_for_name(&mut self, volume: usize, peer: usize, old: DiskState) {
         let view = self.view(volume, peer);
         let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
         let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
-        // A disk that has failed a write may fail to note that, too.
+        // A disk that failed a write may also fail to record that.
         let says_good =
             old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
         if self.role == Role::Primary && says_good && is_served && begins_one {
@@ -240,7 +246,7 @@ impl Resource {
         }
     }
 
-    /// The same if the disk went as a source, and its target turns out to have been done.
+    /// Like `wait_for_name`, for a resync source that lost its disk and whose target turns out to have finished.
     fn wait_for_name_of_target(&mut self, volume: usize, peer: usize) {
         let exposed = self.volumes[volume].exposed;
         let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
@@ -249,7 +255,7 @@ impl Resource {
         }
     }
 
-    /// The peer has begun its generation, or is gone.
+    /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
     pub(super) fn stop_waiting_for_name(&mut self, volume: usize) {
         if self.volumes[volume].unnamed_until.take().is_some() {
             self.release_frozen(volume);
@@ -264,8 +270,8 @@ impl Resource {
         }
     }
 
-    /// The disks may meet again as equals, the peer's knowing nothing of the resync that was due. Between equals bits count only as
-    /// those of a crashed Primary.
+    /// Sets the crashed-Primary flag if blocks are out of sync. The disks may reconnect with equal generations and the
+    /// peer unaware of the pending resync, and then only a crashed Primary's bitmap is used.
     fn insist_on_bits(&mut self, volume: usize, peer: usize) {
         let differs = self.bits_left(volume, peer) > 0;
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| differs) {
@@ -274,8 +280,9 @@ impl Resource {
         }
     }
 
-    /// The connection is gone before the target showed that it knows the id of a resync between equal generations: it may
-    /// still hold our current generation as good. The id goes into the history, and the ordinary rules hold again.
+    /// Cancels a resync between equal generations if the connection ends before the target shows that it has the resync
+    /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
+    /// rules apply again.
     pub(super) fn take_back_unheard_start(&mut self, volume: usize, peer: usize) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].unheard_equal_start) {
             return;
@@ -293,8 +300,8 @@ impl Resource {
         }
     }
 
-    /// Whoever goes on alone is told apart from the peer by a new generation: always if the manager has a name for it, else if the
-    /// peer may have ours.
+    /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
+    /// otherwise if the peer may have the current one.
     pub(super) fn begin_generation_alone(&mut self, volume: usize, peer: usize) {
         if self.volumes[volume].given_generation.is_some() {
             self.peers[peer].volumes[volume].target_may_be_done = false;
@@ -304,20 +311,20 @@ impl Resource {
         self.begin_generation_if_none(volume, peer);
     }
 
-    /// Going on alone after such a loss: a new generation although the bitmap counts from the resync's id. That id stays
-    /// (the bits count from there), the generation that the target may have is remembered.
+    /// Starts a new generation if a lost resync target may have finished, even though the bitmap UUID is set. The
+    /// resync UUID stays as the bitmap's base, and the generation that the target may have is remembered.
     pub(super) fn begin_generation_after_sync(&mut self, volume: usize, peer: usize) {
         if std::mem::take(&mut self.peers[peer].volumes[volume].target_may_be_done) {
             self.begin_generation(volume, peer);
         }
     }
 
-    /// A Primary and the target of its next resync have the same generation. What applications are answered from here on the
-    /// target lacks until the resync comes to it, which an operator, another resync or a handler may put off; so it is
-    /// answered under a generation of its own. True if that is still on its way to the disk.
+    /// Starts a new generation on a Primary that shares its generation with the target of the next resync. The target
+    /// lacks new writes until the resync reaches them, which an operator, another resync or a handler may delay.
+    /// Returns true while the generation is not durable.
     ///
-    /// Only for a target that has shown that it follows: its disk is Outdated by now, and nobody is promoted there who would
-    /// not know of what we answer.
+    /// Call this only once the target has accepted the resync. Its disk is then Outdated, so it cannot be promoted
+    /// unaware of those writes.
     pub(super) fn part_from_target(&mut self, volume: usize, peer: usize) -> bool {
         let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
         if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].target_may_be_done {
@@ -327,7 +334,8 @@ impl Resource {
         is_source && self.is_gated(volume)
     }
 
-    /// Whether that is still to come. No write begins meanwhile, but one may be older than the handshake.
+    /// True if `part_from_target` is still due. No write starts meanwhile, but one from before the handshake may be in
+    /// flight.
     pub(super) fn is_yet_to_part(&self, volume: usize) -> bool {
         let waits = |peer: usize| {
             self.peers[peer].volumes[volume].target_may_be_done
@@ -336,8 +344,8 @@ impl Resource {
         self.role == Role::Primary && (0..self.peers.len()).any(waits)
     }
 
-    /// Parts from it as soon as it says that it follows, which may be long before its bitmap is here. Ours must be out: a kernel
-    /// takes nothing else between its pieces.
+    /// Calls `part_from_target` as soon as the target reports Outdated, which may be long before its bitmap arrives.
+    /// The local bitmap must be fully sent, because kernel DRBD accepts nothing between its pieces.
     pub(super) fn settle_target(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
         let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
@@ -346,7 +354,7 @@ impl Resource {
         }
     }
 
-    /// A new generation, unless the bitmap counts from one already.
+    /// Starts a new generation unless the peer's bitmap UUID is already set.
     pub(super) fn begin_generation_if_none(&mut self, volume: usize, peer: usize) {
         let index = self.generation_index(volume, peer);
         let counts =
@@ -356,7 +364,7 @@ impl Resource {
         }
     }
 
-    /// A new generation: durable before any reply leaves.
+    /// Starts a new generation. Replies wait until it is durable.
     pub(super) fn begin_generation(&mut self, volume: usize, peer: usize) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let given = self.volumes[volume].given_generation.take().or_else(|| self.interim_generation(volume));
@@ -365,19 +373,19 @@ impl Resource {
         let view = self.view(volume, peer);
         random = self.name_generation(volume, peer, random);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        // The manager's names are its own; under it nobody goes on alone without another one.
+        // Do not alter a UUID from the cluster manager: under it, a node never continues alone without another new one.
         if given.is_none() && view.conn > ConnectionState::Connected && view.pdsk > DiskState::Failed {
             random = generation::to_be_followed(&disk.superblock.generations, index, random);
         }
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
-        // No target holds this one as good without having heard of its resync.
+        // No target can hold the new generation as good without knowing of its resync.
         let at = &mut self.peers[peer].volumes[volume];
         (at.unheard_equal_start, at.may_be_read_there) = (false, false);
         self.publish_generation(volume, None);
     }
 
-    /// We become Primary, and a Primary without a good disk may come back that has known this generation: it must see that the data
-    /// has gone on, or it would send again what it owes, over what is written now.
+    /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
+    /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
     pub(super) fn part_from_reader(&mut self, volume: usize, peer: usize) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].may_be_read_there) && !self.has_continuation(volume) {
             return;
@@ -392,7 +400,8 @@ impl Resource {
         self.publish_generation(volume, began);
     }
 
-    /// The current generation has changed in memory: first the disk gets it, then peers and applications.
+    /// Publishes a generation that changed in memory: writes the superblock first, then notifies peers and releases
+    /// replies.
     fn publish_generation(&mut self, volume: usize, began: Option<u64>) {
         let Some(current) = self.superblock(volume).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
@@ -403,7 +412,7 @@ impl Resource {
         self.actions.push(super::action::Action::NoteGeneration { volume, generation: current, began });
     }
 
-    /// The new generation is durable: a connected peer must know it.
+    /// Sends the UUIDs to connected peers once the new generation is durable.
     pub(super) fn tell_generation(&mut self, volume: usize) {
         for peer in 0..self.peers.len() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -412,13 +421,13 @@ impl Resource {
         }
     }
 
-    /// Our generations as the peer sees them.
+    /// The local generation UUIDs and flags, as sent to and compared with `peer`.
     pub(super) fn own_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
         let disk = self.volumes[volume].disk.as_ref()?;
         let node = self.peers[peer].settings.node_id.index();
         let mut tuple = generation::tuple_of(&disk.superblock.generations, disk.peer_index(node));
         tuple.changed_blocks = disk.bitmap.count(disk.slot(node));
-        // Frozen, we have begun no generation; what the peer may lack of this one is in our bitmap all the same.
+        // While frozen, no generation was started, but the bitmap still records what the peer may lack.
         let is_marked = self.peers[peer].volumes[volume].generation_due && self.peers[peer].kept.is_none();
         tuple.crashed_primary = disk.crashed_primary || is_marked;
         tuple.discard_my_data = self.peers[peer].discard_my_data || self.yields_to_record(peer, &tuple);
@@ -455,7 +464,7 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Uuids(uuids));
     }
 
-    /// The peer's tuple as it last sent it.
+    /// The peer's generation UUIDs and flags from its last P_UUIDS.
     pub(super) fn peer_tuple(&self, volume: usize, peer: usize) -> Option<Tuple> {
         let uuids = self.peers[peer].volumes[volume].uuids.as_ref()?;
         Some(Tuple {
@@ -470,7 +479,7 @@ impl Resource {
         })
     }
 
-    /// A resync has made both sides the same: what we know of the peer's generations is what ours are now.
+    /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
     pub(super) fn equate_generations(&mut self, volume: usize, peer: usize) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
         if let Some(uuids) = self.peers[peer].volumes[volume].uuids.as_mut() {
@@ -480,7 +489,7 @@ impl Resource {
         }
     }
 
-    /// P_UUIDS has come.
+    /// Handles a P_UUIDS from the peer.
     pub(super) fn on_uuids(&mut self, volume: usize, peer: usize, uuids: Uuids) {
         let skip = uuids.flags.contains(UuidFlags::SKIP_INITIAL_SYNC);
         let current = uuids.current;
@@ -509,14 +518,14 @@ impl Resource {
         }
         let before = self.peers[peer].volumes[volume].last_generation.replace(current);
         if before.is_some_and(|before| !before.same_as(current)) && view.conn < ConnectionState::Connected {
-            // It may have been Primary meanwhile, and what we owe it be older than what it has.
+            // The peer may have been Primary meanwhile, so writes awaiting retransmission may be older than its data.
             self.give_up_owed(volume);
         }
         // No application reads an Inconsistent disk. With its generation exposed, a Primary would refuse its own good disk.
         let is_unread = self.role == Role::Primary
             && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
         if view.disk < DiskState::Inconsistent && !is_unread && !self.is_old_to_us(volume, peer) {
-            // Without a disk of our own the peer's generation is what applications see.
+            // Without a local disk, applications see the peer's generation.
             let before = std::mem::replace(&mut self.volumes[volume].exposed, current);
             if !before.same_as(current) {
                 self.stop_waiting_for_name(volume);
@@ -528,16 +537,17 @@ impl Resource {
         }
     }
 
-    /// A diskless Primary's applications have seen one generation; the disk that its peer attaches is of another one.
+    /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
+    /// applications have seen.
     pub(super) fn is_old_to_us(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
-        // Consistent is one that we have gone Ahead of; what it said before it knew may still come.
+        // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
         let comes =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
         (comes || self.peers[peer].volumes[volume].went_ahead) && self.is_other_than_exposed(volume, peer)
     }
 
-    /// Whether we are a Primary without a disk, and the peer has told of another generation than our applications have seen.
+    /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
     pub(super) fn is_other_than_exposed(&self, volume: usize, peer: usize) -> bool {
         let exposed = self.volumes[volume].exposed;
         let current = self.peers[peer].volumes[volume].known_generation();

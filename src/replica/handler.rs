@@ -1,11 +1,11 @@
-//! Programs that the configuration names for incidents: which there are, and whom the machine waits for.
+//! The handlers of the `.res` file: which exist, and which ones the state machine waits for.
 //!
-//! The machine asks for a run and goes on. Three of them are asked something: `fence-peer` whether the peer can still be in
-//! use, and those before a resync whether it may begin. What such an answer is about may be over when it comes; then it is
-//! heard by nobody. One that is not configured is not asked for: it counts as exit code 0, but for `fence-peer`, without
-//! which nothing is known of the peer.
+//! The state machine requests a run and continues. Three exit codes matter: `fence-peer` reports whether the peer can
+//! still be in use, and the two `before-resync-*` handlers whether a resync may begin. A result that is no longer
+//! relevant is ignored. A handler that is not configured counts as exit code 0, except `fence-peer`, without which the
+//! peer's state stays unknown.
 //!
-//! Not here: texts and environments (`engine`), what follows from an answer of `fence-peer` (`fencing`).
+//! `engine` builds the command and its environment, and `fencing` applies the result of `fence-peer`.
 
 use super::Resource;
 use super::action::{Action, LogLevel};
@@ -13,37 +13,37 @@ use super::link::BeforeResync;
 use crate::model::ids::HandlerId;
 use crate::model::state::ConnectionState;
 
-/// The incidents that have a handler.
+/// The events for which a handler can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Handler {
-    /// A Primary has lost its last good copy.
+    /// A Primary has lost its last UpToDate replica.
     PriOnInconDegr,
-    /// A Primary has lost the election after a split brain and could not step down.
+    /// A Primary lost the automatic split-brain recovery and could not be demoted.
     PriLostAfterSb,
-    /// A Primary would have to take the peer's data.
+    /// A Primary would have to become resync target.
     PriLost,
-    /// A split brain was found; it may still be solved.
+    /// A split brain was detected. It may still be resolved automatically.
     InitialSplitBrain,
-    /// A split brain was found and is not solved.
+    /// A split brain was detected and is not resolved.
     SplitBrain,
-    /// A Primary, or who is to become one, needs to know that its peer cannot write.
+    /// A Primary, or a node being promoted, must make sure that its peer cannot write.
     FencePeer,
-    /// The peer has good data again.
+    /// The peer is UpToDate again after a resync.
     UnfencePeer,
     /// The backing device has failed.
     LocalIoError,
-    /// This node is about to take the peer's data.
+    /// This node is about to become resync target.
     BeforeResyncTarget,
-    /// This node has taken the peer's data.
+    /// This node has finished a resync as target.
     AfterResyncTarget,
-    /// This node is about to give its data.
+    /// This node is about to become resync source.
     BeforeResyncSource,
     /// A verify has ended and found differences.
     OutOfSync,
 }
 
 impl Handler {
-    /// All of them, with their names in the configuration.
+    /// Every handler with its name in the configuration.
     const NAMES: [(Self, &'static str); 12] = [
         (Self::PriOnInconDegr, "pri-on-incon-degr"),
         (Self::PriLostAfterSb, "pri-lost-after-sb"),
@@ -59,31 +59,31 @@ impl Handler {
         (Self::OutOfSync, "out-of-sync"),
     ];
 
-    /// Its name in the configuration.
+    /// The handler's name in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         Self::NAMES.iter().find(|(handler, _)| *handler == self).map_or("", |(_, name)| name)
     }
 
-    /// The handler of that name; `None` for names that nobody runs.
+    /// The handler with this configuration name. `None` if shimai never runs such a handler.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|(_, known)| *known == name).map(|(handler, _)| *handler)
     }
 }
 
-/// In words for a log line.
+/// Describes a handler's exit status for a log line.
 pub(super) fn exit_words(exit: Option<u8>) -> String {
     exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
 }
 
 impl Resource {
-    /// Whether the configuration has something to run.
+    /// True if this handler is configured.
     pub(super) fn has_handler(&self, handler: Handler) -> bool {
         self.settings.handlers.contains_key(&handler)
     }
 
-    /// Asks for a run; `None` if the handler is not configured.
+    /// Requests a run of a handler and returns the run's ID. `None` if the handler is not configured.
     pub(super) fn run_handler(
         &mut self,
         handler: Handler,
@@ -100,7 +100,7 @@ impl Resource {
         Some(id)
     }
 
-    /// A handler has ended. What nobody waits for is not looked at.
+    /// Passes a handler's exit code to the fencing or resync that waits for it. Other results are ignored.
     pub(super) fn on_handler_ended(&mut self, id: HandlerId, exit: Option<u8>) {
         for peer in 0..self.peers.len() {
             if self.peers[peer].fence == Some(id) {
@@ -117,7 +117,7 @@ impl Resource {
         }
     }
 
-    /// Whether a resync begins here now. The next one asks anew.
+    /// Like `lets_resync_begin`, but consumes the permission, so that the next resync runs the handler again.
     pub(super) fn may_begin_resync(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
         let may = self.lets_resync_begin(volume, peer, handler);
         if may {
@@ -126,7 +126,8 @@ impl Resource {
         may
     }
 
-    /// Whether nobody has anything against a resync. If a handler has to be asked, it is, and calls back.
+    /// True if the before-resync handler has passed or is not configured. Otherwise starts it if necessary; its
+    /// completion resumes the resync.
     pub(super) fn lets_resync_begin(&mut self, volume: usize, peer: usize, handler: Handler) -> bool {
         match self.peers[peer].volumes[volume].before_resync {
             BeforeResync::Passed => true,
@@ -145,7 +146,7 @@ impl Resource {
     }
 
     fn on_before_resync_ended(&mut self, volume: usize, peer: usize, handler: Handler, exit: Option<u8>) {
-        // 3 is what DRBD's old tools say for a handler that they do not know.
+        // DRBD's old tools exit with 3 for a handler that they do not know.
         let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
         if !passes {
             self.peers[peer].volumes[volume].before_resync = BeforeResync::Unasked;

@@ -1,12 +1,12 @@
-//! Two nodes that have just met: features, authentication, rules of the connection, then each volume's sizes, generations and
-//! state.
+//! The handshake on a new connection: features, authentication, connection options, then each volume's sizes,
+//! generations and state.
 //!
 //! ```text
 //! Features ─▶ (Challenge ─▶ Response ─▶) Protocol ─▶ (Introduction ─▶) Up: SyncParam, Sizes, Uuids, (Divergence,) State of every volume
 //! ```
 //!
-//! Both sides run it at the same time; nobody waits except where an answer needs the question. What must be equal on both
-//! sides and is not ends in StandAlone with a line that names the option.
+//! Both nodes run it concurrently, and wait only where a reply depends on the other's packet. A mismatch in an option
+//! that must be equal ends in StandAlone, with a log line that names the option.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ use crate::wire::auth::{Hash, equal};
 use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
 use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, QueueLimits, Sizes};
 
-/// Largest request we take and send from version 100 on.
+/// The largest request sent or accepted with protocol version 100 and later.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
 
 /// The largest request a version allows, bytes.
@@ -53,7 +53,7 @@ impl Resource {
         }
     }
 
-    /// A packet of the data stream before the link is up.
+    /// Handles a data stream packet that arrives before the link is up.
     pub(super) fn on_handshake_packet(&mut self, peer: usize, packet: Packet) {
         let Some(link) = self.peers[peer].link_mut() else { return };
         match (&link.phase, packet) {
@@ -142,7 +142,7 @@ impl Resource {
         self.let_in(peer);
     }
 
-    /// It has shown the secret, if there is one.
+    /// Continues the handshake once the peer has authenticated, or needs not.
     fn let_in(&mut self, peer: usize) {
         if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
             let reason = "a peer of this version can follow a frozen Primary only under a new generation";
@@ -152,7 +152,8 @@ impl Resource {
         self.send_configuration(peer);
     }
 
-    /// Our rules, and everything about every volume, back to back.
+    /// Sends the connection options, then every volume's parameters, sizes, UUIDs and state, without waiting for
+    /// replies.
     fn send_configuration(&mut self, peer: usize) {
         let protocol = Packet::Protocol(self.own_protocol(peer));
         self.send_connection(peer, Stream::Data, &protocol);
@@ -218,14 +219,14 @@ impl Resource {
         link.peer_protocol = Some(theirs);
         let is_member = link.features.contains(Features::GRANTS);
         link.phase = if is_member { Phase::Introduction } else { Phase::Up };
-        // It tells by itself what it has: what a handler finds out about a peer that was away says nothing of this one.
+        // The peer now reports its own state, so the result of a running `fence-peer` no longer applies.
         self.peers[peer].fence = None;
         if !is_member {
             self.on_introduction(peer, None);
         }
     }
 
-    /// P_SIZES. A `c_size` of 0 asks the peer for its own.
+    /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
     pub(super) fn send_sizes(&mut self, volume: usize, peer: usize, c_size: Option<u64>, flags: u16) {
         let version = self.version(peer);
         let state = &self.volumes[volume];
@@ -238,7 +239,7 @@ impl Resource {
             io_opt: 0,
             discard_enabled: true,
             discard_zeroes_data: true,
-            // It would cost the memory of the whole range; zeroes have a packet of their own.
+            // WRITE_SAME would need memory for the whole range, and zeroes have their own packet.
             write_same_capable: false,
         });
         let sizes = Sizes {
@@ -254,10 +255,10 @@ impl Resource {
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
     }
 
-    /// P_SIZES: the device is as large as both can hold.
+    /// Handles P_SIZES: sets the device to the largest size that both nodes can hold.
     pub(super) fn on_sizes(&mut self, volume: usize, peer: usize, theirs: Sizes) {
         if self.is_unknown_to_peer(volume, peer) {
-            // Role and disk were free to change since we told them.
+            // The role and disk state may have changed since they were sent.
             return self.lose_connection(
                 peer,
                 ConnectionState::NetworkFailure,
@@ -285,13 +286,13 @@ impl Resource {
         if connected {
             return self.on_new_sizes(volume, peer, &theirs);
         }
-        // Both must judge by the same numbers: metadata that was moving may have made more room since.
+        // Both nodes must use the same numbers, and a metadata move may have added room since the size was sent.
         let own = stricter(disk.room(), self.peers[peer].volumes[volume].told_room);
         let user = stricter(state.user_sectors, theirs.u_size);
         let both = if theirs.d_size == 0 { state.device_sectors.min(own) } else { own.min(theirs.d_size) };
         let size = stricter(both, user);
         let valuable = state.disk_state >= DiskState::Outdated;
-        // Our own operator has asked for it, and the peer has done it.
+        // The local operator requested this shrink, and the peer has performed it.
         let is_wanted = state.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
         if valuable && size < state.device_sectors && !is_wanted {
             let reason = format!("The peer's disk size is too small! ({size} < {} sectors)", state.device_sectors);
@@ -311,7 +312,7 @@ impl Resource {
         self.set_size(volume, size, true);
     }
 
-    /// A disk was attached while connected: the peer is told all about it.
+    /// Sends the sizes, UUIDs and state of a disk that was attached while connected.
     pub(super) fn send_attach_offer(&mut self, volume: usize, peer: usize) {
         if self.view(volume, peer).conn >= ConnectionState::Connected {
             self.send_sizes(volume, peer, None, 0);

@@ -1,4 +1,4 @@
-//! What checkers look at: the simulator's laws, and the engine's catalogue.
+//! Read-only views of the state, for the simulator's invariant checks and the engine's catalogue.
 
 use slab::Slab;
 
@@ -11,13 +11,13 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 /// Facts about one volume.
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeFacts<'a> {
-    /// What our disk is worth.
+    /// The local disk state.
     pub disk: DiskState,
-    /// Our role.
+    /// The local role.
     pub role: Role,
     /// The connection state towards the first peer; StandAlone without one.
     pub connection: ConnectionState,
-    /// What the first peer's disk is worth.
+    /// The first peer's disk state.
     pub peer_disk: DiskState,
     /// The first peer's role.
     pub peer_role: Role,
@@ -29,11 +29,11 @@ pub struct VolumeFacts<'a> {
     pub bitmap: Option<&'a Bitmap>,
     /// The bitmap slot of the first peer.
     pub slot: usize,
-    /// Pieces of application writes that are under way.
+    /// The number of application write pieces in flight.
     pub writes_running: usize,
-    /// Pieces whose epoch is not confirmed.
+    /// The number of write pieces not yet retired, including those whose epoch is not confirmed.
     pub writes_kept: usize,
-    /// Writes of the peer that are under way.
+    /// The number of peer writes in flight.
     pub peer_writes: usize,
     /// Pins in the activity log.
     pub pinned: usize,
@@ -42,14 +42,14 @@ pub struct VolumeFacts<'a> {
 }
 
 impl Resource {
-    /// The own role.
+    /// The local role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// Whether a connection of a peer is of use: it is looked for, or connected, or could bring the end of a split brain; not
-    /// StandAlone otherwise.
+    /// True if an incoming connection from this peer is wanted: this node is connecting, connected, or listening for a
+    /// split-brain resolution.
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
         self.peers[peer].listens || !matches!(self.peers[peer].connection, Connection::Off)
@@ -67,13 +67,14 @@ impl Resource {
         self.volumes[volume].device_sectors
     }
 
-    /// The generations of a volume's disk and the index of a peer's entry; `None` without a disk.
+    /// The in-memory superblock of a volume's disk. `None` without a disk.
     #[must_use]
     pub fn superblock(&self, volume: usize) -> Option<&crate::metadata::superblock::Superblock> {
         self.volumes[volume].disk.as_ref().map(|disk| &disk.superblock)
     }
 
-    /// A slab is walked up to the largest size that it has ever had, unless one stops at its last entry.
+    /// Counts the slab entries of one volume. Stops at the last entry, because iteration otherwise runs to the slab's
+    /// largest size ever.
     fn count_of_volume<T>(&self, all: &Slab<T>, is_meant: impl Fn(usize) -> bool) -> usize {
         match self.volumes.len() {
             1 => all.len(),

@@ -1,13 +1,13 @@
-//! What two members of a cluster tell each other on a connection before any data, and what follows from it.
+//! The cluster handshake: two cluster members exchange identities and grant epochs on a connection before any data.
 //!
-//! A connection carries the data of one grant. A replica that knows of a later one takes nothing of an older holder, so an old holder
-//! cannot write behind its successor's back, however late its packets arrive; and it hears here that it was followed, though it may
-//! hear nothing else.
+//! A connection carries the data of one grant. A replica that knows of a later grant accepts nothing from an earlier
+//! holder, so delayed packets cannot overwrite the successor's data. The old holder also learns here that it was
+//! replaced, even if it gets no other notice.
 //!
-//! Without a cluster manager nobody says or expects any of this. DRBD's kernel module never does, so a resource with such a peer has no
-//! grants.
+//! Without a cluster manager this handshake is neither sent nor expected. Kernel DRBD never sends it, so a resource
+//! with a kernel peer has no grants.
 //!
-//! Not here: the packet's bytes (`wire`), who is granted what (`cluster::grants`).
+//! `wire` encodes the packet, and `cluster::grants` issues the grants.
 
 use std::fmt;
 use std::time::Duration;
@@ -21,94 +21,94 @@ use crate::model::state::{ConnectionState, Role};
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
-/// A peer that was refused may say something else a while later: its manager begins, or reads the log.
+/// The delay before reconnecting to a refused peer, whose manager may start or catch up with the log meanwhile.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Why nobody syncs, if the two ways to know who has the data do not agree.
+/// The reason for refusing a resync when the generations favor the peer but the cluster log favors this node.
 const AGAINST_RECORD: &str = "the generations show newer data on the peer, but the cluster records that only this node has all acknowledged \
      writes; run `shimai primary --force` on the peer to keep its data, or `shimai invalidate` on the peer to keep \
      this node's";
 
-/// The same on the other node.
+/// The reason for refusing a resync when the generations favor this node but the cluster log favors the peer.
 const AGAINST_OUR_RECORD: &str = "the generations show newer data on this node, but the cluster records that only the peer has all acknowledged \
      writes; run `shimai primary --force` here to keep this node's data, or `shimai invalidate` here to keep the \
      peer's";
 
-/// Why nobody syncs yet.
+/// The reason for postponing a resync until one node has a grant.
 const BEFORE_GRANT: &str =
     "both copies are in the in-sync set, and will be resynced after the cluster has promoted one of them";
 
-/// What the listener knows.
+/// What the local cluster manager knows about one peer, against which that peer's cluster handshake is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Expectation {
-    /// What it says itself.
+    /// The identity and grant that this node sends.
     pub own: Introduction,
-    /// Who should be there.
+    /// The expected node name of the peer.
     pub peer: String,
-    /// The latest start of that node's daemon, as far as the log was followed.
+    /// The latest incarnation of the peer's daemon in the locally applied log.
     pub latest: Option<Incarnation>,
-    /// The last grant, as far as the log was followed.
+    /// The epoch of the latest grant in the locally applied log.
     pub epoch: u64,
-    /// Whether the peer's copy may replace ours.
+    /// Whether the peer's replica may overwrite the local one.
     pub precedence: Precedence,
 }
 
-/// What the manager's record says about whose copy may replace whose.
+/// Which replica may overwrite the other, according to the in-sync set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precedence {
-    /// Neither counts: their generations decide.
+    /// Neither replica is in the in-sync set, so their generations decide.
     Generations,
-    /// The peer's counts, and ours does not.
+    /// Only the peer's replica is in the in-sync set.
     Theirs,
-    /// Ours counts, and the peer's does not.
+    /// Only the local replica is in the in-sync set.
     Own,
-    /// Both count. The next grant may come here at any moment, and leave ours the only copy that counts: it must
-    /// be whole then. And a Primary that has crashed, which DRBD makes the source, may have lost what nobody had flushed.
+    /// Both replicas are in the in-sync set. The next grant may make either the only member at any moment, so it must
+    /// stay consistent. Also, a crashed Primary, which DRBD makes the source, may have lost unflushed writes.
     NextHolder,
 }
 
-/// What follows.
+/// The result of checking a peer's cluster handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Go on.
+    /// Continue with the connection.
     Accept,
     /// Close the connection and say why.
     Refuse(Objection),
-    /// The peer knows more: follow the log up to this grant, and judge again.
+    /// The peer knows of a later grant, with this epoch, than the locally applied log.
     WaitForLog(u64),
 }
 
-/// Why a connection is not used.
+/// Why a peer's cluster handshake is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Objection {
-    /// It does not say who it is, or somebody on the way has kept that back.
+    /// The peer sent no cluster handshake, or it was removed in transit.
     Silent,
-    /// It talks about another resource, or is another node.
+    /// The peer names another resource, or is another node.
     Stranger {
-        /// What should be there.
+        /// The expected name.
         expected: String,
-        /// What is there.
+        /// The name that the peer sent.
         found: String,
     },
-    /// It belongs to another cluster, or the voter set was rewritten, and one of the two was not there.
+    /// The peer belongs to another cluster, or one of the two nodes missed a rewrite of the voter set.
     Charter {
-        /// Ours.
+        /// This node's voter-set epoch.
         own: Charter,
-        /// Theirs.
+        /// The peer's voter-set epoch.
         found: Charter,
     },
-    /// A later start of the daemon there is known: this is a copy, or a process that should be gone.
+    /// A later incarnation of the peer's daemon is known, so this is a clone or a stale process.
     OldStart {
-        /// The latest.
+        /// The latest known incarnation.
         latest: Incarnation,
-        /// The one that speaks.
+        /// The incarnation that the peer sent.
         found: Incarnation,
     },
-    /// The holder was followed by another.
+    /// One side's grant has been superseded.
     Epoch {
-        /// Under which grant data would be sent.
+        /// The epoch of the grant under which data would be sent.
         epoch: u64,
-        /// The smallest that is accepted.
+        /// The lowest epoch that the other side accepts.
         floor: u64,
     },
 }
@@ -138,7 +138,7 @@ impl fmt::Display for Objection {
     }
 }
 
-/// Judges what a peer has said of itself; `None` if it said nothing.
+/// Checks a peer's cluster handshake. `found` is `None` if it sent none.
 fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     let Some(found) = found else {
         return Verdict::Refuse(Objection::Silent);
@@ -155,7 +155,7 @@ fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     if let Some(latest) = expected.latest.filter(|latest| latest.counter > found.incarnation.counter) {
         return Verdict::Refuse(Objection::OldStart { latest, found: found.incarnation });
     }
-    // Either side may have sealed itself against the other.
+    // Either side may have raised its lowest accepted epoch above the other's grant.
     for (epoch, floor) in [(found.epoch, own.floor), (own.epoch, found.floor)] {
         if let Some(epoch) = epoch.filter(|epoch| *epoch < floor) {
             if mutant(109) {
@@ -170,7 +170,7 @@ fn judge(expected: &Expectation, found: Option<&Introduction>) -> Verdict {
     }
 }
 
-/// Whether a name that was sent is this one. The wire carries its beginning, with `?` for what no name should have.
+/// True if a received name matches the expected one. The wire truncates names and replaces invalid characters with `?`.
 fn is_name(found: &str, expected: &str) -> bool {
     let is_cut = found.len() == 63 && expected.len() > 63;
     let is_it = |(found, expected): (u8, u8)| found == expected || found == b'?';
@@ -178,7 +178,7 @@ fn is_name(found: &str, expected: &str) -> bool {
 }
 
 impl Resource {
-    /// What the manager knows of each peer, and what this node says of itself from now on.
+    /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
     pub(super) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
         let former = std::mem::replace(&mut self.expected, expected);
         for peer in 0..self.peers.len() {
@@ -191,12 +191,12 @@ impl Resource {
         self.stirred = true;
     }
 
-    /// Whether a connection to a peer may begin.
+    /// True if a connection to the peer may start. Under a cluster manager, that needs the peer's `Expectation`.
     pub(super) fn can_judge(&self, peer: usize) -> bool {
         !self.door.is_managed() || self.expected.get(peer).is_some()
     }
 
-    /// Says who this node is, if the peer wants to know.
+    /// Sends this node's cluster handshake, if the peer supports grants.
     pub(super) fn introduce(&mut self, peer: usize) {
         let own = self.expected.get(peer).map(|expected| expected.own.clone());
         if let Some(own) = own.filter(|_| self.has_feature(peer, Features::GRANTS)) {
@@ -204,12 +204,13 @@ impl Resource {
         }
     }
 
-    /// Whether the connection goes on; `None`: the peer does not say who it is.
+    /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
+    /// the connection continues.
     pub(super) fn on_introduction(&mut self, peer: usize, found: Option<&Introduction>) -> bool {
         let Some(expected) = self.expected.get(peer).filter(|_| self.door.is_managed()) else { return true };
         let objection = match judge(expected, found) {
-            // Of a grant that our log does not know yet the peer has read there, so it is right; and before this node serves itself it
-            // ends every connection.
+            // A grant that the local log lacks came from the peer's log, so it is valid. This node ends every
+            // connection before it serves.
             Verdict::Accept | Verdict::WaitForLog(_) => return true,
             Verdict::Refuse(objection) => objection,
         };
@@ -222,9 +223,10 @@ impl Resource {
         false
     }
 
-    /// Why the record forbids that this volume becomes the peer's target, whatever their generations say.
+    /// Why the in-sync set forbids making this volume the resync target, regardless of the generations.
     pub(super) fn objection_to_resync(&self, volume: usize, peer: usize, peer_role: Role) -> Option<&'static str> {
-        // A Primary meets nobody before the record has dropped the copy that it lacks, though our log may not say so yet.
+        // A Primary connects only after the lost replica has left the in-sync set, although the local log may not show
+        // that yet.
         let nobody_serves = self.role != Role::Primary && peer_role != Role::Primary;
         let is_candidate = nobody_serves && self.own_tuple(volume, peer).is_some_and(|own| !own.inconsistent);
         match self.expected.get(peer)?.precedence {
@@ -234,7 +236,8 @@ impl Resource {
         }
     }
 
-    /// Why the record forbids that the peer's volume becomes our target. The peer would say so itself, but its log may lag.
+    /// Why the in-sync set forbids making the peer the resync target. The peer would object itself, but its log may
+    /// lag.
     pub(super) fn objection_to_source(&self, peer: usize, peer_role: Role, theirs: &Tuple) -> Option<&'static str> {
         if self.role == Role::Primary && self.is_secondary_counted_alone(peer) && !theirs.inconsistent {
             return Some(AGAINST_OUR_RECORD);
@@ -247,12 +250,13 @@ impl Resource {
         }
     }
 
-    /// The two do not go together as they are. Without a manager it takes an operator to change that, and to connect them again.
+    /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
+    /// StandAlone until an operator intervenes.
     pub(super) fn refuse_as_we_are(&mut self, peer: usize, reason: &str) {
         if self.door.is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
     }
 
-    /// Ends a connection for what the log says now; it may say something else soon.
+    /// Ends a connection that the cluster log currently forbids, and retries after `AGAIN` because the log may change.
     pub(super) fn turn_away(&mut self, peer: usize, reason: &str) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
@@ -278,7 +282,7 @@ mod tests {
         }
     }
 
-    /// We are `b`, have sealed ourselves for grant 7, and know of it.
+    /// This node is `b`. It knows of grant 7 and accepts no earlier one.
     fn expectation() -> Expectation {
         let own = introduction("b", None, 7);
         Expectation { own, peer: "a".into(), latest: Some(LATEST), epoch: 7, precedence: Precedence::Generations }

@@ -1,12 +1,12 @@
-//! Is the peer still there: pings, time-outs, and everything of a connection that has a deadline.
+//! Peer liveness: pings, timeouts and every other deadline of a connection.
 //!
-//! The meta stream is pinged when nothing was received for `ping-int`; anything received counts as life. A write or an epoch
-//! that is not confirmed within `timeout` × `ko-count`, a read that is not answered, or a socket that takes nothing for as
-//! long, ends the connection. So does a range of a resync or a verify that the peer does not end, if a write waits for it:
-//! without one, a slow disk may take its time.
+//! A ping goes out on the meta stream when nothing was received for `ping-int`; any received data counts as a sign of
+//! life. The connection ends if, for `timeout` × `ko-count`, a write or epoch stays unconfirmed, a read gets no reply,
+//! or the socket accepts nothing. The same applies to a resync or verify range that the peer does not finish, but only
+//! while a write waits for it; otherwise a slow disk may take longer.
 //!
-//! A peer confirms an epoch only when it is asked to. One that stays open because our own disk does not end its writes is
-//! closed in time: a peer that is well does not go for that.
+//! A peer confirms an epoch only after its barrier. An epoch that stays open because the local disk is slow is closed
+//! early enough that a healthy peer is not dropped for it.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ impl Resource {
         }
     }
 
-    /// Two kernels wait half a second before they say anything; a handshake that takes much longer is none.
+    /// The deadline for the handshake to finish. It allows for the half second that kernel DRBD waits before it sends.
     fn handshake_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
         (!matches!(link.phase, Phase::Up)).then(|| self.patience_ends(peer, link))
     }
@@ -50,14 +50,14 @@ impl Resource {
         link.opened + 4 * self.peers[peer].settings.ping_timeout + Duration::from_secs(2)
     }
 
-    /// When a volume of which the peer has said nothing is one that it does not have.
+    /// The time after which a volume that the peer has not announced counts as not configured there.
     fn volumes_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
         let at = self.patience_ends(peer, link);
         let waits = |volume: usize| self.peers[peer].volumes[volume].sizes.is_none();
         (at > self.now && matches!(link.phase, Phase::Up) && (0..self.volumes.len()).any(waits)).then_some(at)
     }
 
-    /// Whether the peer has all the same not said a word of this volume: it is not configured there.
+    /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
     pub(super) fn is_unknown_to_peer(&self, volume: usize, peer: usize) -> bool {
         self.peers[peer].link().is_some_and(|link| {
             let silent = self.peers[peer].volumes[volume].sizes.is_none();
@@ -69,25 +69,24 @@ impl Resource {
         let settings = &self.peers[peer].settings;
         match link.ping_sent {
             Some(sent) => sent + settings.ping_timeout,
-            // Before the versions are agreed there is no ping; the handshake has a deadline of its own.
+            // No pings are sent before the version is negotiated. The handshake has its own deadline.
             None if link.version < PROTOCOL_MIN => link.opened + settings.ping_interval + Duration::from_secs(3600),
             None => link.last_received + settings.ping_interval,
         }
     }
 
-    /// When what a write waits for on the other stream should long have come.
+    /// The deadline for the missing meta stream packets that a held-back peer write waits for.
     fn early_deadline(&self, peer: usize, link: &Link) -> Option<Instant> {
         link.early.as_ref().map(|(since, ..)| *since + self.peers[peer].settings.ping_timeout)
     }
 
-    /// When the open epoch is to be closed, so that a peer that is well has confirmed it before it is knocked out, whatever
-    /// `ko-count` is.
+    /// When to close the open epoch, so that a healthy peer can confirm it in time for any `ko-count`.
     fn epoch_deadline(&self, peer: usize) -> Option<Instant> {
         let towards = &self.peers[peer];
         earlier(towards.log.due(), towards.log.open_since().map(|since| since + towards.settings.timeout / 2))
     }
 
-    /// When the peer has taken too long with what we sent.
+    /// When the oldest outstanding request to the peer exceeds `timeout` × `ko-count`.
     fn knock_out(&self, peer: usize) -> Option<Instant> {
         let settings = &self.peers[peer].settings;
         if settings.ko_count == 0 {
@@ -102,8 +101,7 @@ impl Resource {
         awaited.fold(earlier(write, earlier(read, stuck)), earlier).map(|since| since + patience)
     }
 
-    /// Since when a write of an application has waited for something that the peer has and does not end: a range of a resync
-    /// that it has not confirmed or not answered, or a block that it has not compared.
+    /// Since when an application write has waited for a resync, verify or repair range that the peer has not finished.
     fn awaited_since(&self, volume: usize, peer: usize) -> Option<Instant> {
         let since = |owner| match owner {
             Owner::ResyncRead(read) => self.served_since(read, peer),
@@ -162,7 +160,7 @@ impl Resource {
         }
     }
 
-    /// Asks the peer for a sign of life.
+    /// Sends a keepalive ping and starts its timeout.
     pub(super) fn ping(&mut self, peer: usize) {
         let now = self.now;
         if let Some(link) = self.peers[peer].link_mut() {
@@ -171,8 +169,8 @@ impl Resource {
         }
     }
 
-    /// Sends a ping and returns its number. When it is answered ([`Self::is_answered`]), the peer has read all we sent before
-    /// on the meta stream, and we have read all it sent there before its answer.
+    /// Sends a ping and returns its number. Once it is acknowledged ([`Self::is_answered`]), the peer has read all
+    /// earlier packets on the meta stream, and this node has read all that the peer sent there before the ack.
     pub(super) fn numbered_ping(&mut self, peer: usize) -> u64 {
         let Some(link) = self.peers[peer].link_mut() else { return 0 };
         link.pings += 1;
@@ -181,7 +179,7 @@ impl Resource {
         number
     }
 
-    /// Whether the ping of that number has come back.
+    /// True if the ping with this number has been acknowledged.
     pub(super) fn is_answered(&self, peer: usize, ping: u64) -> bool {
         self.peers[peer].link().is_some_and(|link| link.pings_answered >= ping)
     }
@@ -189,7 +187,7 @@ impl Resource {
     pub(super) fn on_ping_ack(&mut self, peer: usize) {
         if let Some(link) = self.peers[peer].link_mut() {
             link.ping_sent = None;
-            // One that nobody asked for answers nothing.
+            // An unsolicited PingAck does not count.
             link.pings_answered = link.pings.min(link.pings_answered + 1);
         }
         self.on_ping_ack_for_unheard(peer);

@@ -1,4 +1,5 @@
-//! Every law that the machine can see for itself, asserted. Tests and the simulator call it after each event.
+//! Asserts every invariant that the state machine can check locally. Tests and the simulator run the check after each
+//! event.
 
 use super::Resource;
 use super::request::Local;
@@ -6,13 +7,13 @@ use super::verify::is_verify;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
 impl Resource {
-    /// Panics if a law of the machine is broken.
+    /// Checks the state machine's invariants.
     ///
     /// # Panics
     ///
-    /// See above: that is its purpose.
+    /// If an invariant is violated.
     pub fn check(&self) {
-        // Not on through the vacant places behind the last one.
+        // `take` avoids scanning the vacant slab entries after the last write.
         let writes = || self.writes.iter().take(self.writes.len());
         for (_, write) in writes() {
             assert!(write.held.is_some() != write.completed, "a write holds its interval until it is completed");

@@ -1,4 +1,4 @@
-//! A peer: the connection to it, and what we know of it, volume by volume.
+//! Per-peer state: the connection, and what this node knows about each of the peer's volumes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,27 +29,27 @@ use crate::model::units::Sector;
 use crate::wire::framing::{Features, PacketReader};
 use crate::wire::packet::{Divergence, Packet, Protocol, Sizes, Uuids};
 
-/// What is expected next on the data stream of a young connection.
+/// The handshake phase: which packet is expected next on the data stream.
 #[derive(Debug)]
 pub(super) enum Phase {
     Features,
     Challenge([u8; 64]),
     Response([u8; 64]),
     Protocol,
-    /// Only between members of a cluster.
+    /// The cluster handshake, used only between cluster members.
     Introduction,
-    /// Handshake packets are through: replication packets flow.
+    /// The handshake packets are done, and replication packets flow.
     Up,
 }
 
 impl Phase {
-    /// Whether the peer has shown that it may be talked to, and has heard our rules.
+    /// True if the peer has authenticated and the local connection options have been sent.
     pub(super) const fn is_authenticated(&self) -> bool {
         matches!(self, Self::Protocol | Self::Introduction | Self::Up)
     }
 }
 
-/// Both sockets and what was agreed on them.
+/// An established connection: both sockets and the parameters negotiated on them.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) data: SocketId,
@@ -59,71 +59,73 @@ pub(super) struct Link {
     pub(super) phase: Phase,
     pub(super) version: u32,
     pub(super) features: Features,
-    /// We decide ties against ourselves (we accepted meta).
+    /// The resolve-conflicts flag: this node accepted the meta socket, and ties are decided against it.
     pub(super) resolve: bool,
     /// The peer's settings as it sent them.
     pub(super) peer_protocol: Option<Protocol>,
-    /// The start of its daemon, if it is a member of a cluster and has said so.
+    /// The incarnation of the peer's daemon, if it sent a cluster handshake.
     pub(super) start: Option<Incarnation>,
     pub(super) opened: Instant,
     pub(super) last_received: Instant,
     pub(super) ping_sent: Option<Instant>,
-    /// Pings sent and answered: they bear no numbers, but come back in order.
+    /// The number of pings sent. Pings carry no number, but are acknowledged in order.
     pub(super) pings: u64,
     pub(super) pings_answered: u64,
-    /// Bytes queued on, and taken by, the data socket.
+    /// Total bytes queued on the data socket. `data_sent` counts those that it has accepted.
     pub(super) data_queued: u64,
     pub(super) data_sent: u64,
-    /// The same of the meta stream.
+    /// Total bytes queued on the meta socket. `meta_sent` counts those that it has accepted.
     pub(super) meta_queued: u64,
     pub(super) meta_sent: u64,
     pub(super) data_progress: Instant,
     pub(super) throttled: bool,
-    /// Replies that the socket has not taken: the place of each in the stream, and its bytes; and their sum.
+    /// Replies that the socket has not accepted yet: the end offset in the stream and the size of each. `reply_bytes`
+    /// is their sum.
     pub(super) replies: VecDeque<(u64, u64)>,
     pub(super) reply_bytes: u64,
-    /// Pieces of reads that the peer has been asked for, and when.
+    /// The read pieces requested from the peer, with the time of each request.
     pub(super) reads_asked: BTreeSet<(Instant, usize)>,
-    /// A write is "handed to the socket" when this much has been taken (protocol A).
+    /// For protocol A: the value of `data_sent` at which each write counts as handed to the socket.
     pub(super) handed: VecDeque<(u64, usize)>,
-    /// A write that came before something the peer said earlier on the other stream, and when; what is behind it waits too.
+    /// A write that overtook an earlier packet of the meta stream, with its arrival time. The data stream behind it
+    /// waits too.
     pub(super) early: Option<(Instant, VolumeNumber, Packet)>,
-    /// The peer has said goodbye: its end of the streams follows.
+    /// True if the peer has announced a disconnect and will close the streams.
     pub(super) leaving: bool,
-    /// It has agreed to outdate itself as we leave.
+    /// True if the peer has agreed to outdate its disks on disconnect.
     pub(super) outdated: bool,
-    /// A split brain was found, and what we have said of it is for the peer to act upon: it ends the connection.
+    /// True if a split brain was found and the peer must act on the local operator's decision by ending the connection.
     pub(super) awaits_verdict: bool,
 }
 
-/// Where the connection stands.
+/// The socket-level state of the connection to a peer.
 #[derive(Debug)]
 pub(super) enum Connection {
-    /// Not looking for the peer.
+    /// Not connected and not trying to connect.
     Off,
-    /// Looking for it.
+    /// Dialling and accepting sockets.
     Establishing(Box<Establish>),
     /// Both sockets are up.
     Linked(Box<Link>),
 }
 
-/// Whether the handler before a resync has been asked.
+/// The state of the before-resync handler for the next resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum BeforeResync {
     #[default]
     Unasked,
     Running(HandlerId, Handler),
-    /// It lets the resync begin.
+    /// The handler allows the resync, or is not configured.
     Passed,
 }
 
-/// One volume towards one peer.
+/// The replication state of one volume with one peer.
 #[derive(Debug)]
 pub(super) struct PeerVolume {
-    /// Meaningful while linked: WFReportParams or above.
+    /// The volume's connection state. Valid only while linked, as WFReportParams or above.
     pub(super) conn: ConnectionState,
     pub(super) pdsk: DiskState,
-    /// What the disk remembered when it was attached, until there is a connection.
+    /// How this node last went down, from the metadata at attach. Reset on connect.
     pub(super) parting: Parting,
     pub(super) user_isp: bool,
     pub(super) peer_isp: bool,
@@ -132,74 +134,79 @@ pub(super) struct PeerVolume {
     pub(super) uuids: Option<Uuids>,
     /// The record of its disk, while it has none attached.
     pub(super) detached_disk: LastDisk,
-    /// What it did alone under these, if it told that.
+    /// What the peer changed while disconnected, if it reported that with `uuids`.
     pub(super) divergence: Option<Divergence>,
     pub(super) sizes: Option<Sizes>,
     pub(super) records: RecordExchange,
-    /// The parameters of the resync controller, as the peer told them last.
+    /// The resync controller parameters that the peer last sent.
     pub(super) told_resync: Option<ResyncSettings>,
-    /// How many of our blocks differ, as the peer was told last.
+    /// The number of out-of-sync blocks last reported to the peer.
     pub(super) told_blocks: Option<u64>,
-    /// For how many sectors our disk has room, as the peer was told last; 0 without one.
+    /// The local disk's capacity in sectors, as last reported to the peer. 0 without a disk.
     pub(super) told_room: u64,
-    /// What the source of the next resync has changed, until that has its name.
+    /// The bits from the source of the next resync, kept separate until that resync has its UUID.
     pub(super) their_bits: Option<Box<Bitmap>>,
-    /// A resync was given up on this link: late words of it may still come, on either stream.
+    /// True if a resync was aborted on this link, so its late packets may still arrive on either stream.
     pub(super) gave_up_resync: bool,
-    /// The id of a resync is told when our ping of this number has come back, so that nothing old is taken for an answer.
+    /// The ping whose ack must arrive before the resync UUID is sent, so that no old packet is mistaken for a reply.
     pub(super) start_after_ping: Option<u64>,
-    /// Our own bits when the handshake compared.
+    /// The bitmap exchange in progress, if any.
     pub(super) exchange: Option<Exchange>,
-    /// The resync that has been decided on discards writes of ours: they are kept before our bitmap is sent.
+    /// True if the coming resync discards local data, which must be saved in an undo snapshot before the local bitmap
+    /// is sent.
     pub(super) keeps_first: bool,
     /// The only reason for that is that a verify found differences.
     pub(super) keeps_only_differences: bool,
-    /// What the peer said of itself when a split brain was found that nothing has solved since; it outlives connections.
+    /// The peer's side of an unresolved split brain. It outlives connections.
     pub(super) split_brain: Option<SplitBrain>,
     pub(super) resync: Option<Resync>,
     pub(super) before_resync: BeforeResync,
-    /// We go on alone, but replies are frozen: the new generation begins when they thaw without the peer.
+    /// True if a new generation is deferred because replies are frozen. It starts if they thaw without the peer.
     pub(super) generation_due: bool,
     pub(super) verify: Option<Verify>,
-    /// The block from which a verify goes on that stopped early; it outlives connections.
+    /// The block at which an interrupted verify resumes. It outlives connections.
     pub(super) verify_from: u64,
-    /// When the last verify ended that compared every block.
+    /// When the last verify that compared every block ended.
     pub(super) verified: Option<Instant>,
-    /// The device has grown, and what was added is going to be resynced: without bitmaps being exchanged, from Connected, so that
-    /// writes are mirrored all the while. Until the resync is named the target is as good as its source.
+    /// True if the device has grown and the added space awaits its resync. That starts from Connected without a bitmap
+    /// exchange, so writes stay mirrored. Until it has its UUID, the target is as good as the source.
     pub(super) sync_added: bool,
-    /// Both were Inconsistent and the peer has been forced: its next state is to be considered.
+    /// True if both disks were Inconsistent and the peer was forced UpToDate, so its next P_STATE must trigger a
+    /// comparison.
     pub(super) consider_resync: bool,
-    /// A resync between equal generations has been named, and the target has not shown that it knows.
+    /// True if a resync between equal generations has its UUID, but the target has not shown that it received it.
     pub(super) unheard_equal_start: bool,
-    /// We were source of a resync that may have ended there, and have not gone on alone since.
+    /// True if this node was source of a resync that may have finished on the target, and has not started a generation
+    /// since.
     pub(super) target_may_be_done: bool,
-    /// The peer was Primary without a good disk when the connection ended. It may come back as it was, with applications that have
-    /// read here; it must see then whether somebody else has been Primary meanwhile. Nothing in the superblock
-    /// tells it, so it is assumed of a disk that is attached alone, unless a manager sees to it that no such Primary is left.
+    /// True if the peer was Primary without a good disk when the connection ended. It may return with applications that
+    /// have read from this disk, and must then be able to see whether another node was Primary meanwhile. The
+    /// superblock does not record this, so it is assumed for a disk attached while disconnected, unless a cluster
+    /// manager rules out such a Primary.
     pub(super) may_be_read_there: bool,
-    /// It was Primary beside us on the last connection: what it has written may be younger than what we have sent.
+    /// True if the peer was also Primary on the last connection, so its writes may be newer than those sent from here.
     pub(super) wrote_too: bool,
-    /// The last generation that it is known to have had, on whichever connection.
+    /// The peer's last known generation, from any connection.
     pub(super) last_generation: Option<GenerationId>,
-    /// We have agreed to the peer's giving its disk back: what it says of that disk meanwhile is said too late.
+    /// True if this node has agreed to the peer's detach, so states that still show that disk are stale.
     pub(super) detach_agreed: bool,
-    /// We have declared both disks equal, and the peer has not said anything since it heard of that.
+    /// True if this node has skipped the initial sync, and the peer has sent no state that reflects it yet.
     pub(super) declared_equal: bool,
-    /// The peer attaches while we are being promoted by force: it is answered when our data is declared good.
+    /// The P_STATE of an attaching peer, deferred until the local disk can be compared, for example during a forced
+    /// promotion.
     pub(super) deferred_state: Option<StateWord>,
-    /// The id of the resync that is about to begin here.
+    /// The UUID of the resync that is about to begin here.
     pub(super) sync_id: Option<GenerationId>,
     /// Ranges sent to the target and not confirmed, by first sector.
     pub(super) serving: BTreeMap<u64, usize>,
-    /// Sectors that applications wrote, and read here, since the last tick of the resync.
+    /// Sectors that applications wrote, or read locally, since the last resync tick.
     pub(super) application_sectors: u64,
-    /// Where the last write of the peer began.
+    /// The first sector of the peer's last write.
     pub(super) last_received: Option<Sector>,
     pub(super) sparing: Sparing,
-    /// Counter of packets that carry a sequence number.
+    /// The counter for the sequence numbers of outgoing packets.
     pub(super) sequence: u32,
-    /// The same of the peer, as far as we have read it.
+    /// The highest sequence number received from the peer.
     pub(super) peer_sequence: u32,
     /// Largest request to send, bytes.
     pub(super) max_request_bytes: u32,
@@ -209,13 +216,14 @@ pub(super) struct PeerVolume {
     pub(super) unacked: u64,
     /// Sectors of writes that were sent and are not confirmed with their epoch.
     pub(super) in_flight_sectors: u64,
-    /// We are Ahead, or were when our disk went: the peer lacks writes, whatever it says of a resync before them.
+    /// True if this node is Ahead, or was when it lost its disk. The peer lacks writes, whatever it reports about an
+    /// earlier resync.
     pub(super) went_ahead: bool,
-    /// While we are Ahead.
+    /// The progress towards the resync while this node is Ahead.
     pub(super) catch_up: CatchUp,
-    /// We went Ahead of a resync that has a name: the next one goes by the same.
+    /// True if this node went Ahead during a resync, whose UUID the next resync reuses.
     pub(super) keeps_name: bool,
-    /// The source has gone Ahead since it said the name of its resync: taking it begins nothing.
+    /// True if the source went Ahead after it sent its resync UUID, so adopting that UUID starts no resync.
     pub(super) name_is_overtaken: bool,
     pub(super) unheard: Unheard,
     /// When the replication state last changed, or a piece of the bitmap was sent or received.
@@ -287,18 +295,18 @@ impl PeerVolume {
         }
     }
 
-    /// The peer's current generation, or the last that was heard of.
+    /// The peer's current generation or, if it has not sent one, its last known one.
     pub(super) fn known_generation(&self) -> Option<GenerationId> {
         self.uuids.as_ref().map(|uuids| uuids.current).or(self.last_generation)
     }
 
-    /// Nothing is compared before the peer has told its generations again.
+    /// Clears the peer's UUIDs, so that nothing is compared until it sends them again.
     pub(super) fn forget_uuids(&mut self) {
         self.last_generation = self.known_generation();
         self.uuids = None;
     }
 
-    /// A new connection begins: nothing of the old one counts.
+    /// Resets all state that belongs to one connection.
     pub(super) fn forget_connection(&mut self) {
         self.conn = ConnectionState::WfReportParams;
         self.forget_uuids();
@@ -338,51 +346,53 @@ pub(super) struct Peer {
     pub(super) settings: PeerSettings,
     /// Used in place of the algorithms in `settings`.
     pub(super) digests: Digests,
-    /// WFReportParams and below; above it the volumes' own states count.
+    /// The connection state up to WFReportParams. Above that, each volume has its own.
     pub(super) conn: ConnectionState,
     pub(super) connection: Connection,
     pub(super) role: Role,
     pub(super) volumes: Vec<PeerVolume>,
-    /// Why we are StandAlone, or why the last attempt failed.
+    /// Why this node is StandAlone, or why the last connection attempt failed.
     pub(super) reason: Option<String>,
-    /// Why the last caller was turned away. If it was the peer, it may have given up since.
+    /// Why the last incoming connection was refused. If it came from the peer, the peer may have stopped trying since.
     pub(super) turned_away: Option<String>,
     /// Why the last connection ended. It is added to the reason of each failed attempt to connect again.
     pub(super) last_loss: Option<String>,
-    /// Its last sign of life on a connection that has ended.
+    /// When data was last received on the previous connection.
     pub(super) last_seen: Option<Instant>,
     pub(super) discard_my_data: bool,
-    /// An operator, ours or the peer's, has changed what a handshake compares, and none has found it the same since.
+    /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
     pub(super) has_new_terms: bool,
-    /// What our operator has decided about a split brain, as long as the command waits.
+    /// The local operator's split-brain resolution, while its command waits.
     pub(super) decided: Option<Decided>,
-    /// StandAlone since a split brain was found, with a peer that could be told what its operator decides: we listen for that.
+    /// True if this node is StandAlone after a split brain, but accepts a resolution connection from the peer.
     pub(super) listens: bool,
-    /// Who has come to say it.
+    /// The split-brain resolution connection in progress, if any.
     pub(super) audience: Option<Box<Audience>>,
-    /// What this node loses need not be kept.
+    /// True if data that this node discards needs no undo snapshot.
     pub(super) without_undo: bool,
     pub(super) log: TransferLog,
     pub(super) receive: ReceiveEpochs,
-    /// Bytes of its writes that have come and are not on the disk.
+    /// Bytes of peer writes received and not yet written to disk.
     pub(super) received_bytes: u64,
-    /// What it wants to read and nobody has begun to.
+    /// The peer's queued reads that have not started, each with its volume.
     pub(super) wishes: VecDeque<(usize, Wish)>,
-    /// Bytes that it reads: of a resync until they are confirmed, else until they are answered.
+    /// Bytes being read for the peer. Resync reads count until they are confirmed, others until the reply is sent.
     pub(super) serving_bytes: u64,
-    /// A flush of the front receive epoch: disks that have not answered.
+    /// The number of disks still flushing for the oldest receive epoch.
     pub(super) flushes_pending: usize,
-    /// A change that we have asked the peer to agree to.
+    /// The state change request sent to the peer that awaits its reply.
     pub(super) request: Option<super::state_request::PeerRequest>,
-    /// Its answer is still to come on the other stream, but what it allows has begun already.
+    /// True if the reply to a state change request is still to come on the other stream, but the change has already
+    /// begun.
     pub(super) request_overtaken: bool,
-    /// The run of `fence-peer` whose answer counts.
+    /// The `fence-peer` run whose result is awaited.
     pub(super) fence: Option<HandlerId>,
-    /// How the last one ended, for people.
+    /// How the last `fence-peer` run ended, for display.
     pub(super) fence_words: Option<String>,
-    /// The manager was told that it lacks something, and still counts its copy.
+    /// True if the cluster manager was notified that this peer lacks writes, and has not yet removed it from the
+    /// in-sync set.
     pub(super) loss_told: bool,
-    /// What it lacks, if it is back before the manager has answered.
+    /// The writes kept for retransmission in case the peer returns before the manager replies.
     pub(super) kept: Option<super::resend::Kept>,
 }
 
@@ -420,7 +430,7 @@ impl Peer {
         }
     }
 
-    /// It reads so much less.
+    /// Subtracts a finished read from `serving_bytes`.
     pub(super) fn count_served(&mut self, bytes: u64) {
         self.serving_bytes = self.serving_bytes.saturating_sub(bytes);
     }

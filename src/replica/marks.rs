@@ -1,17 +1,17 @@
-//! How far something had come, and when: the marks from which rates are computed.
+//! Progress samples from which resync and verify rates are computed.
 //!
-//! As DRBD has them: eight marks, at least three seconds apart.
+//! As in DRBD, there are eight marks, at least three seconds apart.
 
 use std::time::Duration;
 
 use crate::model::time::Instant;
 
-/// How many are kept.
+/// The number of marks kept.
 const MARKS: usize = 8;
-/// The least time between two.
+/// The minimum time between two marks.
 const APART: Duration = Duration::from_secs(3);
 
-/// When, and how many blocks were left then.
+/// A ring of progress marks, each a time and the number of blocks left then.
 #[derive(Debug)]
 pub(super) struct Marks {
     marks: [(Instant, u64); MARKS],
@@ -19,12 +19,12 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Nothing is done yet.
+    /// Creates the marks at the start of a run with `left` blocks to do.
     pub(super) fn new(now: Instant, left: u64) -> Self {
         Self { marks: [(now, left); MARKS], newest: 0 }
     }
 
-    /// Something has been done.
+    /// Records progress, unless the newest mark is younger than `APART`.
     pub(super) fn note(&mut self, now: Instant, left: u64) {
         if now.since(self.marks[self.newest].0) >= APART {
             self.newest = (self.newest + 1) % MARKS;
@@ -32,7 +32,7 @@ impl Marks {
         }
     }
 
-    /// The mark before the last: three to six seconds old once it runs that long.
+    /// The second newest mark, which is three to six seconds old once the run has lasted that long.
     pub(super) fn recent(&self) -> (Instant, u64) {
         self.marks[(self.newest + MARKS - 1) % MARKS]
     }

@@ -1,26 +1,26 @@
-//! Internal metadata follows the end of a device that has grown.
+//! Moves internal metadata to the new end of a device that has grown.
 //!
 //! ```text
 //!  old place: bitmap | log | superblock                      new place: bitmap | log | superblock | end of the device
-//!  1 nothing of the metadata is being written     2 the new superblock's block is blank
-//!  3 both sizes are remembered, newest first      4 the log is copied, as it is on the disk; every page of the bitmap written
-//!  5 the superblock, without its magic            6 the superblock                7 the old superblock's block is blank
-//!  8 the new size alone is remembered
+//!  1 wait until no metadata write is in flight    2 zero the new superblock's block
+//!  3 record both sizes, newest first              4 copy the on-disk log; write every page of the bitmap
+//!  5 write the superblock without its magic       6 write the superblock          7 zero the old superblock's block
+//!  8 record only the new size
 //! ```
 //!
-//! Every step is stable before the next one begins, or is made so by the flush before step 6. From step 1 to step 6 nothing is
-//! written to the old place, so it stays a true state of the disk: bits that have changed in memory meanwhile belong to extents
-//! that the log names. Writes into extents that it names go on; others wait for their record, and those for step 6.
+//! Every step is durable before the next begins, or becomes so with the flush before step 6. From step 1 to step 6
+//! nothing is written to the old location, so it stays valid: bits changed in memory meanwhile belong to extents in the
+//! activity log. Writes to those extents continue. Other writes wait for their log record, which waits for step 6.
 //!
-//! Where a crash leaves the disk: until step 6 the new place has no magic, and who attaches the disk finds the old one by the
-//! older of the sizes that are remembered; after it the new place is found first. Step 5 is there because a superblock is
-//! larger than a sector and has no checksum: the write of step 6 changes one sector only. Step 2 is there because the new place
-//! may hold the superblock of an earlier life.
+//! After a crash before step 6, the new location has no magic, and the attach finds the old one through the older
+//! recorded size. After step 6 the new location is found first. Step 5 exists because a superblock spans several
+//! sectors and has no checksum: step 6 then changes only one sector. Step 2 exists because the new location may hold a
+//! stale superblock.
 //!
-//! The old place becomes part of the data when the device grows, which is after the last step: that is why it is blanked, and
-//! why the new metadata may not overlap it.
+//! The old location becomes part of the data when the volume grows, after the last step. That is why it is zeroed, and
+//! why the new metadata must not overlap it.
 //!
-//! Not here: when the device grows (`resize`), which place counts at an attach (`attach`).
+//! `resize` grows the volume, and `attach` chooses between the locations.
 
 use bytes::Bytes;
 
@@ -39,35 +39,36 @@ use crate::model::units::SECTOR_BYTES;
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 
-/// A move under way.
+/// A metadata move in progress.
 #[derive(Debug)]
 pub(super) struct Move {
-    /// What the engine found.
+    /// The newly measured device sizes.
     facts: DeviceFacts,
-    /// Where it goes.
+    /// The layout at the new location.
     layout: Layout,
-    /// Where the superblock that counts no more is.
+    /// The byte offset of the superblock that becomes obsolete.
     old_superblock: u64,
-    /// The disk's room until the move is over, sectors: data behind it could meet the blank for the old superblock.
+    /// The disk's usable size in sectors until the move ends. Data beyond it could be overwritten when the old
+    /// superblock is zeroed.
     pub(super) room: u64,
-    /// Bits were set that the superblock must not overtake, perhaps in pages that are copied already.
+    /// True if bits were set that must be on disk before the superblock, possibly in pages already copied.
     pub(super) has_new_bits: bool,
     step: Step,
 }
 
 #[derive(Debug)]
 enum Step {
-    /// What is being written ends first.
+    /// Waiting for metadata writes in flight to finish.
     Waiting,
     BlankNew,
     RememberBoth,
     ReadLog,
     WriteLog,
-    /// This page comes next.
+    /// Writing the bitmap. Holds the next page to write.
     Pages(usize),
-    /// A snapshot's store must know first what the superblock is going to say.
+    /// Waiting until the undo snapshot's store has recorded the contents of the coming superblock.
     Announcing,
-    /// The block that comes next, and the version of the superblock that it is.
+    /// Writing the superblock without its magic. Holds the complete block to write next, and its version.
     Unnamed(Box<[u8; METADATA_BLOCK_BYTES]>, u64),
     Superblock(u64),
     BlankOld,
@@ -75,22 +76,22 @@ enum Step {
 }
 
 impl Move {
-    /// Whether nothing of the metadata may be written but by the move.
+    /// True while all other metadata writes must wait for the move.
     pub(super) fn holds_writes(&self) -> bool {
         !matches!(self.step, Step::BlankOld | Step::RememberNew)
     }
 }
 
-/// What the measured sizes mean for the metadata.
+/// Whether newly measured device sizes require the metadata to move.
 #[derive(Debug)]
 pub(super) enum Place {
-    /// It stays where it is; there may be room for a larger bitmap behind it.
+    /// The metadata stays in place, possibly with room for a larger bitmap.
     Stays(Layout),
-    /// It belongs to another place.
+    /// The metadata must move to this layout.
     Moves(Layout),
 }
 
-/// Where the metadata of a disk belongs now that its devices have these sizes.
+/// Computes where a disk's metadata belongs for the device sizes in `facts`, or refuses those sizes.
 pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
     let old = &disk.layout;
     let too_small = |sentence| Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
@@ -110,7 +111,7 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
             Refusal::configuration(ConfigurationRefusal::MetaDiskTooSmall, format!("its metadata: {error}"))
         })?;
     if layout.superblock == old.superblock && layout.bitmap == old.bitmap && layout.activity_log == old.activity_log {
-        // Metadata on a device of its own that has shrunk keeps what its bitmap needs, or is refused.
+        // External metadata on a shrunken device is refused unless its bitmap still fits.
         return match layout.usable_sectors < disk.superblock.effective_size_sectors {
             true => Err(Refusal::configuration(
                 ConfigurationRefusal::MetaDiskTooSmall,
@@ -135,7 +136,7 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
 }
 
 impl Resource {
-    /// The metadata goes to a new place; `place_is_settled` follows, or `move_failed`.
+    /// Starts moving the metadata to `layout`. Ends in `place_is_settled` or `move_failed`.
     pub(super) fn begin_move(&mut self, volume: usize, facts: DeviceFacts, layout: Layout) {
         let number = self.volumes[volume].settings.number;
         let disk = self.volumes[volume].disk.as_mut().expect("whose metadata moves");
@@ -150,7 +151,7 @@ impl Resource {
         self.stirred = true;
     }
 
-    /// A crash came between the last steps of a move: what it left is done.
+    /// Runs the last steps of a move that a crash interrupted.
     pub(super) fn finish_earlier_move(&mut self, volume: usize, old_superblock: u64) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
@@ -160,7 +161,7 @@ impl Resource {
         self.blank(volume, old_superblock);
     }
 
-    /// Only what is remembered is not as it should be.
+    /// Records the metadata's location when it is already in the right place and only the record is outdated.
     pub(super) fn remember_place(&mut self, volume: usize) {
         let disk = self.volumes[volume].disk.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
@@ -176,7 +177,7 @@ impl Resource {
         self.remember(volume, RememberedSizes::only(facts.data_bytes));
     }
 
-    /// Begins a move that waits, as soon as nothing of the metadata is being written.
+    /// Advances a waiting move, which starts once no metadata write is in flight.
     pub(super) fn settle_move(&mut self, volume: usize) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Announcing)) {
@@ -193,7 +194,7 @@ impl Resource {
         }
     }
 
-    /// A disk that is given back waits for a move that has begun; one that has not begins no more. True if it has to wait.
+    /// Cancels a move that has not started. Returns true if one has started, so that the close must wait for it.
     pub(super) fn close_waits_for_move(&mut self, volume: usize) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
         if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Waiting)) {
@@ -209,25 +210,26 @@ impl Resource {
 
     fn remember(&mut self, volume: usize, sizes: RememberedSizes) {
         let ticket = self.ticket(Pending::Move(volume));
-        // The disk is not asked for anything.
+        // This is not a disk operation, so `disk-timeout` does not apply.
         self.pending[ticket.0 as usize].since = None;
         self.volumes[volume].in_flight += 1;
         self.actions.push(Action::Remember { volume, ticket, sizes });
     }
 
-    /// A step has ended.
+    /// Handles the I/O completion of one step of the move.
     pub(super) fn on_move_io(&mut self, volume: usize, result: Result<Bytes, DiskError>) {
         let is_failed = self.volumes[volume].disk_state == DiskState::Failed;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         if is_failed && disk.closing.is_none() {
-            // The move stays where it is: the superblock in memory may be that of the new place, and must not reach the old one.
+            // Leave the move pending: the in-memory superblock may describe the new location, and must not be written
+            // to the old one.
             return;
         }
         let Some(moving) = disk.writer.moving.as_ref() else { return };
         match result {
             Ok(bytes) => self.take_step(volume, bytes),
             Err(error) => match moving.step {
-                // Nothing has been done that counts.
+                // Nothing has taken effect yet.
                 Step::RememberBoth => self.move_failed(volume, &error),
                 // The next attach tries again.
                 Step::RememberNew => {
@@ -279,7 +281,7 @@ impl Resource {
         }
     }
 
-    /// Step 4; once more if a flush has failed during it.
+    /// Starts step 4, the copy of the log and bitmap. Repeated if a flush fails during it.
     fn begin_copy(&mut self, volume: usize) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let Some(moving) = disk.writer.moving.as_mut() else { return };
@@ -288,7 +290,8 @@ impl Resource {
         self.disk_operation(volume, Pending::Move(volume), DiskOperation::Read { area: Area::Metadata, offset, bytes });
     }
 
-    /// The bitmap as it is in memory now, piece by piece; what changes after that is dirty again.
+    /// Writes the next chunk of the in-memory bitmap to the new location. Pages that change afterwards become dirty
+    /// again.
     fn write_moved_pages(&mut self, volume: usize, first: usize) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         let end = (first + PAGES_PER_WRITE).min(disk.bitmap.page_count());
