@@ -1,14 +1,15 @@
-//! In which order a volume's metadata reaches its disk.
+//! Orders the writes of a volume's metadata.
 //!
-//! Three kinds of writes: the superblock (always the newest contents, one write at a time, preceded by a flush and itself
-//! stable), bitmap pages (plain writes, made stable by the flush that precedes the next superblock or record), and activity
-//! records (one at a time, only after the pages of the extents they evict; preceded by a flush and themselves stable).
+//! There are three kinds. The superblock is written with its newest contents, one write at a time, with preflush and
+//! FUA. Bitmap pages are plain writes, made durable by the flush before the next superblock or record. Activity log
+//! records are written one at a time with preflush and FUA, after the bitmap pages of the extents that they evict.
 //!
-//! "Only after it is durable" is a [`Then`]: what to do when the superblock as it is *now*, or every page that is dirty *now*,
-//! has been written.
+//! A [`Then`] is a continuation. It runs once the superblock as it is *now*, or every page that is dirty *now*, has
+//! been written.
 //!
-//! Invariants: no two writes of the same page, superblock or log block are in flight at once; a record is begun only when
-//! every page it depends on has been written; after a failed flush neither it nor a superblock before all pages have been anew.
+//! Invariants: no two writes of the same page, superblock or log block are in flight at once. A record starts only when
+//! every page it depends on has been written. After a failed flush, no record or superblock is written until all pages
+//! have been rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,62 +30,62 @@ use crate::model::ids::CommandId;
 use crate::model::state::DiskState;
 use crate::model::units::{BlockIndex, EXTENT_BLOCKS};
 
-/// Neighbouring pages written by one operation: 256 KiB, a size every disk takes at once.
+/// The most adjacent bitmap pages in one write: 256 KiB, which every disk accepts as one request.
 pub(super) const PAGES_PER_WRITE: usize = 64;
-/// Page writes in flight at once.
+/// The most bitmap writes in flight at once.
 const PAGE_WRITES_MAX: usize = 8;
 
-/// What follows when something is durable.
+/// A continuation that runs once the superblock or the dirty bitmap pages have been written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Then {
-    /// Answer the operator.
+    /// Reply to this admin command.
     Answer(CommandId),
-    /// All bits are out: answer the operator when the superblock is.
+    /// The bitmap of an invalidate is written: write the superblock, then reply.
     Invalidated(CommandId),
-    /// The superblock says that the disk is in use: the attach is done.
+    /// The superblock marks the disk as in use: continue the attach.
     Attached,
     /// Promotion is durable: applications may write.
     Promoted,
     /// A forced generation is durable: tell the peer, then take the role.
     Forced,
-    /// Bits are out: write the superblock of a Secondary.
+    /// The bitmap is written: write the superblock of a Secondary.
     DemotedPages,
     /// The role Secondary is durable.
     Demoted,
-    /// Bitmap pages of the source are out: begin as source towards this peer.
+    /// The source's bitmap is written: start the resync to this peer.
     SourcePages(usize),
-    /// The resync's id is durable at the source: tell the target.
+    /// The resync UUID is durable on the source: send it to the target.
     SourceReady(usize),
-    /// The target's cleared bits are out: write the common generation.
+    /// The target's cleared bits are written: write the common generation.
     TargetPagesFinal(usize),
-    /// Bitmap pages of the target are out: take the resync's generation.
+    /// The target's bitmap is written: adopt the resync UUID.
     TargetPages(usize),
-    /// The target's superblock names the resync: foreign writes may begin.
+    /// The target's superblock has the resync UUID: the source's writes may begin.
     TargetReady(usize),
-    /// The target's data, bitmap and generation are final: tell the peer.
+    /// The target's data, bitmap and generation are final: notify the peer.
     TargetFinished(usize),
-    /// Pages are out: write the final superblock of a clean close.
+    /// The bitmap is written: continue the clean close, or the attach.
     ClosePages,
-    /// The clean superblock is out: let go of the disk.
+    /// The clean superblock is written: release the disk.
     Closed,
-    /// The bits that a new generation begins with are out: the superblock, which has waited, may name it.
+    /// The bits that a new generation starts with are written: the waiting superblock may now record it.
     ChangesCounted,
-    /// The pages that a failed flush may have lost are out again: superblock and record, which have waited, may count on them.
+    /// The pages that a failed flush may have lost are rewritten: the waiting superblock and log record may proceed.
     PagesRestored,
-    /// The new generation is durable: tell the peer of it.
+    /// The new generation is durable: send it to the peer.
     TellPeers,
-    /// The bits of what was added are out: the superblock may say that the device has so many sectors.
+    /// The bits for the added space are written: the superblock may record this size in sectors.
     SizePages(u64),
-    /// It says so.
+    /// The superblock with this size in sectors is durable.
     SizeDurable(u64),
-    /// Every bit that the activity log vouched for is out: the superblock may say that no Primary writes here any more.
+    /// Every bit that the activity log covered is written: the superblock may clear PRIMARY_IND.
     RoleOver(u64),
 }
 
-/// Pages that must have been written: page → smallest submission that counts.
+/// The bitmap pages that must be written first: page → lowest submission number that satisfies the wait.
 type PagesNeeded = BTreeMap<usize, u64>;
 
-/// An activity record on its way.
+/// An activity log record that is waiting for bitmap pages or being written.
 #[derive(Debug)]
 struct RecordInFlight {
     record: Bytes,
@@ -93,7 +94,7 @@ struct RecordInFlight {
     writing: bool,
 }
 
-/// The order of metadata writes of one disk.
+/// Tracks and orders the metadata writes of one disk.
 #[derive(Debug, Default)]
 pub(super) struct MetadataWriter {
     /// Version of the superblock in memory that must reach the disk.
@@ -102,7 +103,8 @@ pub(super) struct MetadataWriter {
     /// The last version that changed more than the disk record.
     last_change: u64,
     durable: u64,
-    /// The version that has last set PRIMARY_IND. The activity log counts only with that flag: no write begins before.
+    /// The superblock version that last set PRIMARY_IND. The activity log is replayed only with that flag, so no write
+    /// starts until it is durable.
     log_counts_from: u64,
     superblock_waiters: Vec<(u64, Then)>,
     pages_wanted: BTreeSet<usize>,
@@ -112,27 +114,27 @@ pub(super) struct MetadataWriter {
     submissions: u64,
     page_waiters: Vec<(PagesNeeded, Then)>,
     record: Option<RecordInFlight>,
-    /// A flush has failed, and what had been written before is not on its way again yet.
+    /// True if a flush has failed and the bitmap pages written before it are not yet queued again.
     pub(super) may_have_lost: bool,
     role_over: RoleOver,
     role_overs: u64,
-    /// The metadata is on its way to another place of its device: nothing else of it is written meanwhile.
+    /// The metadata move in progress, if any. It blocks all other metadata writes.
     pub(super) moving: Option<Box<Move>>,
 }
 
-/// Whether PRIMARY_IND may be cleared: only after the bits that the activity log stood for are on the disk.
+/// The progress towards clearing PRIMARY_IND, which must wait until the bits that the activity log covered are on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum RoleOver {
-    /// Nobody has asked since a Primary wrote here.
+    /// Clearing has not been requested since a Primary last wrote here.
     #[default]
     Unasked,
-    /// The bits are on their way.
+    /// The bitmap pages are being written.
     Waiting,
     Done,
 }
 
 impl MetadataWriter {
-    /// Something is wanted or waited for. This is asked after each event, and mostly nothing is.
+    /// True if any metadata write or continuation is pending. Checked after each event, and usually false.
     fn has_work(&self) -> bool {
         self.moving.is_some()
             || self.wanted != self.durable
@@ -155,7 +157,7 @@ impl MetadataWriter {
         self.wanted
     }
 
-    /// `then` follows when the superblock as it is now is durable.
+    /// Runs `then` once the current in-memory superblock is durable.
     pub(super) fn after_superblock(&mut self, then: Then) {
         self.superblock_waiters.push((self.wanted, then));
     }
@@ -164,7 +166,7 @@ impl MetadataWriter {
         self.page_waiters.iter().any(|(_, then)| *then == pages_of)
     }
 
-    /// The bitmap has become shorter: nobody waits for what it does not have any more.
+    /// Stops waiting for pages from index `pages` on, after the bitmap has shrunk.
     fn forget_pages_from(&mut self, pages: usize) {
         if self.pages_wanted.last().is_none_or(|last| *last < pages) {
             return;
@@ -176,13 +178,13 @@ impl MetadataWriter {
         }
     }
 
-    /// Whether the superblock in memory is the one on the disk.
+    /// True if every superblock change is durable, ignoring changes of the disk record alone.
     pub(super) fn superblock_is_durable(&self) -> bool {
         self.durable >= self.last_change
     }
 
-    /// A resync with this peer is given up: what it waited for must not begin the next one, whose bitmaps are still to be
-    /// merged and whose id is another one.
+    /// Drops the continuations of an aborted resync with this peer. They must not start the next one, which has another
+    /// UUID and must merge bitmaps first.
     pub(super) fn forget_resync(&mut self, peer: usize) {
         let stale =
             [Then::SourcePages(peer), Then::SourceReady(peer), Then::TargetPages(peer), Then::TargetReady(peer)];
@@ -190,24 +192,24 @@ impl MetadataWriter {
         self.superblock_waiters.retain(|(_, then)| !stale.contains(then));
     }
 
-    /// What an earlier promotion has waited for does not count for the next one.
+    /// Drops an earlier promotion's `Then::Forced`, so that it does not count for the next promotion.
     pub(super) fn forget_forced(&mut self) {
         self.superblock_waiters.retain(|(_, then)| *then != Then::Forced);
     }
 
-    /// Everything that waits; the disk is gone, so it waits for nothing.
+    /// Removes and returns all pending continuations, because the disk is gone.
     pub(super) fn take_waiters(&mut self) -> Vec<Then> {
         let pages = std::mem::take(&mut self.page_waiters).into_iter().map(|(_, then)| then);
         pages.chain(std::mem::take(&mut self.superblock_waiters).into_iter().map(|(_, then)| then)).collect()
     }
 
-    /// Nothing of the metadata is being written.
+    /// True if no metadata write is in flight.
     pub(super) fn is_idle(&self) -> bool {
         let record = self.record.as_ref().is_some_and(|record| record.writing);
         self.writing.is_none() && self.page_writes == 0 && !record
     }
 
-    /// Whether what is to be written must wait for the metadata's new place.
+    /// True if metadata writes must wait for a metadata move.
     fn is_held(&self) -> bool {
         self.moving.as_ref().is_some_and(|moving| moving.holds_writes())
     }
@@ -217,7 +219,7 @@ impl MetadataWriter {
         self.wanted
     }
 
-    /// That version has been written, in another way than usual.
+    /// Records that superblock `version` was written by a metadata move rather than by this writer.
     pub(super) fn superblock_was_written(&mut self, version: u64) {
         self.durable = self.durable.max(version);
     }
@@ -226,21 +228,22 @@ impl MetadataWriter {
         self.durable >= version
     }
 
-    /// Whether a crash would find a superblock that does not tell yet of the Primary that writes, here or without a disk there.
+    /// True while PRIMARY_IND is not yet durable for a local or diskless remote Primary, so that the activity log would
+    /// be ignored after a crash.
     pub(super) fn is_log_void(&self) -> bool {
         !self.is_durable(self.log_counts_from)
     }
 }
 
 impl Disk {
-    /// `then` follows when every page that is dirty now has been written.
+    /// Runs `then` once every bitmap page that is dirty now has been written.
     pub(super) fn after_pages(&mut self, then: Then) {
         let dirty: Vec<usize> = self.bitmap.dirty_pages().collect();
         let needed = self.need_pages(dirty.into_iter(), true);
         self.writer.page_waiters.push((needed, then));
     }
 
-    /// Whether pages may be missing that were written once. They are written again.
+    /// Rewrites all bitmap pages if a failed flush may have lost some. Returns true until they are written.
     pub(super) fn restores_pages(&mut self) -> bool {
         if std::mem::take(&mut self.writer.may_have_lost) {
             self.bitmap.mark_all_dirty();
@@ -249,8 +252,8 @@ impl Disk {
         self.writer.waits_for(Then::PagesRestored)
     }
 
-    /// What PRIMARY_IND says: the truth, except that it stays until the bits are on the disk, because the activity log
-    /// counts only with it.
+    /// The value for PRIMARY_IND: `primary_here`, except that the flag stays set until the bitmap is on disk, because
+    /// the activity log is replayed only with it.
     fn keeps_primary_mark(&mut self, primary_here: bool) -> bool {
         let marked = self.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
         match (primary_here, self.writer.role_over) {
@@ -278,7 +281,7 @@ impl Disk {
         needed
     }
 
-    /// The pages of extents that leave the log: dirty ones must be written, those in flight must arrive.
+    /// The bitmap pages of evicted extents that a log record must wait for: those that are dirty or in flight.
     fn need_evicted(&mut self, plan: &Plan) -> PagesNeeded {
         let mut needed = PagesNeeded::new();
         for extent in &plan.evicted {
@@ -313,7 +316,7 @@ fn encode_record(plan: &Plan) -> Bytes {
 }
 
 impl Resource {
-    /// Begins every metadata write that may begin.
+    /// Starts every metadata write that may start, and runs the continuations that are due.
     #[inline]
     pub(super) fn settle_disk(&mut self, volume: usize) {
         if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.writer.has_work() || !disk.log.is_content()) {
@@ -411,7 +414,7 @@ impl Resource {
         let mut admitted = Vec::new();
         disk.log.record_written(&mut admitted);
         if self.volumes[volume].has_disk() {
-            // Otherwise the disk has been given up meanwhile, and those who waited went on without it.
+            // Otherwise the disk was dropped meanwhile, and the waiting writes continued without it.
             self.run_admitted(volume, &admitted);
         }
     }
@@ -419,7 +422,7 @@ impl Resource {
     fn begin_pages(&mut self, volume: usize) {
         loop {
             let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-            // Pages behind the end of a device that has shrunk are nobody's.
+            // Skip pages beyond the end of a device that has shrunk.
             let pages = disk.bitmap.page_count();
             disk.writer.forget_pages_from(pages);
             if disk.writer.page_writes >= PAGE_WRITES_MAX || disk.writer.is_held() {
@@ -471,7 +474,7 @@ impl Resource {
     fn finish_page_waiters(&mut self, volume: usize) {
         while let Some(disk) = self.volumes[volume].disk.as_mut() {
             if disk.writer.is_held() {
-                // What has gone to the new place does not count before that does.
+                // Pages written to the new location count only once that location is valid.
                 return;
             }
             let Some(index) = disk.writer.page_waiters.iter().position(|(needed, _)| needed.is_empty()) else {
@@ -482,7 +485,7 @@ impl Resource {
         }
     }
 
-    /// Writes changed pages from time to time, so that a crash forgets little of a resync's progress.
+    /// Writes dirty bitmap pages periodically, so that a crash loses little of a resync's progress.
     pub(super) fn on_write_back_timer(&mut self, volume: usize) {
         let now = self.now;
         let state = &mut self.volumes[volume];
@@ -496,7 +499,8 @@ impl Resource {
         }
     }
 
-    /// The superblock in memory has changed; flags follow the state. Returns its version.
+    /// Updates the superblock's flags from the state and schedules its write. Returns its version, or `None` without a
+    /// disk.
     pub(super) fn superblock_changed(&mut self, volume: usize) -> Option<u64> {
         self.stirred = true;
         let begins = self.refresh_flags(volume);
@@ -508,8 +512,8 @@ impl Resource {
         Some(version)
     }
 
-    /// A Primary without a disk writes here. The flags of a disk that negotiates do not follow its state yet, so the superblock
-    /// may not tell of that Primary.
+    /// Makes sure that PRIMARY_IND is set before a diskless Primary writes here. The flags of a Negotiating disk do not
+    /// track its state yet.
     pub(super) fn let_log_count(&mut self, volume: usize) {
         let state = &self.volumes[volume];
         let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
@@ -518,16 +522,16 @@ impl Resource {
         }
     }
 
-    /// The disk went away before `then` could follow: whoever waits for an answer gets one.
+    /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
     pub(super) fn do_without_disk(&mut self, then: Then) {
         match then {
             Then::Answer(id) | Then::Invalidated(id) => self.answer(id, Err(StateRefusal::IsDiskless.into())),
             Then::DemotedPages | Then::Demoted => self.demoted_on_disk(),
-            // `promotion_lost_disk` has seen to these.
+            // `promotion_lost_disk` has handled these.
             Then::Promoted | Then::Forced => {}
             Then::Attached | Then::ClosePages | Then::Closed | Then::RoleOver(_) => {}
             Then::ChangesCounted | Then::PagesRestored | Then::TellPeers => {}
-            // `abandon_resize` has seen to these.
+            // `abandon_resize` has handled these.
             Then::SizePages(_) | Then::SizeDurable(_) => {}
             Then::SourcePages(_) | Then::SourceReady(_) => {}
             Then::TargetPages(_) | Then::TargetReady(_) | Then::TargetPagesFinal(_) | Then::TargetFinished(_) => {}
@@ -560,15 +564,15 @@ impl Resource {
         }
     }
 
-    /// The superblock's flags, from the state (drbd-metadata: "Flags: when set, when cleared").
+    /// Recomputes the superblock's flags from the state (drbd-metadata: "Flags: when set, when cleared").
     ///
-    /// True if from now on writes of a Primary may be under way here.
+    /// Returns true if this newly sets PRIMARY_IND.
     fn refresh_flags(&mut self, volume: usize) -> bool {
         let facts = self.flag_facts(volume);
         let state = self.volumes[volume].disk_state;
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
         if matches!(disk.closing, Some(Closing::Writing | Closing::Closed)) {
-            // The last words of a clean close stand.
+            // Keep the final flags of a clean close.
             return false;
         }
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);

@@ -1,23 +1,25 @@
-//! One resource: its volumes, its peers, its role. The machine that decides what is written where, and when it is answered.
+//! The replication state machine of one resource, with its volumes, peers and role. It decides what is written where,
+//! and when it is acknowledged.
 //!
-//! One owner, one loop: everything that happens comes in through [`Resource::handle`], everything that is asked of the world
-//! goes out as actions, in the order of beginning. The same code runs under `engine` and under the simulator.
+//! It has one owner and one loop. All events enter through [`Resource::handle`], and all I/O leaves as actions, in the
+//! order in which it must start. The same code runs under `engine` and under the simulator.
 //!
-//! One write, from the top: `request` (the life of a request) → `conflicts` (who must wait) → `activity` (is its extent hot)
-//! → the local disk and `transfer` (to the peer) → completions and acknowledgements → the reply. The peer's side of it is
+//! A write passes through `request` (admission) → `conflicts` (range locks) → `activity` (activity log) → the local
+//! disk and `transfer` (to the peer) → completions and acknowledgements → the reply. The receiving side is
 //! `peer_write`.
 //!
 //! ```text
 //! establish ─ handshake ─ decision ─┬─ no sync ──────────────────────────────▶ Connected
-//!  two sockets  who are   what to   └─ bitmap_exchange ─ resync_source/target ─▶ Connected
-//!               you       sync
+//!  two sockets  options,  resync    └─ bitmap_exchange ─ resync_source/target ─▶ Connected
+//!               UUIDs     direction
 //! ```
 //!
-//! Invariants (asserted by [`Resource::check`]): nothing overlapping is in flight; a write runs only in a hot extent; only the
-//! front epoch of the peer's writes runs; no reply leaves while the generation that it needs is not durable.
+//! Invariants (asserted by [`Resource::check`]): no overlapping writes are in flight; a write runs only in a hot
+//! extent; only the oldest epoch of the peer's writes runs; no reply is sent while the generation that it needs is not
+//! durable.
 //!
-//! Not here: bytes (`wire`, `metadata`), what a bitmap or a log slot is (`bitmap`, `activity_log`), which generation wins
-//! (`generation`), sockets and files (`engine`).
+//! Other modules handle encodings (`wire`, `metadata`), the data structures (`bitmap`, `activity_log`), generation
+//! comparison (`generation`), and sockets and files (`engine`).
 
 pub mod action;
 pub mod block_status;
@@ -138,8 +140,8 @@ use crate::model::ids::{RequestId, Ticket};
 use crate::model::state::{Role, StateWord};
 use crate::model::time::{Instant, earlier};
 
-/// Encoded heads are split off a buffer of that size; a new one is taken when it is used up, hundreds of packets later.
-/// Without a size to begin with, each packet would get a buffer of its own.
+/// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
+/// preallocation each packet would allocate its own.
 const HEADS_BYTES: usize = 16 << 10;
 
 /// A replicated resource on this node.
@@ -151,13 +153,13 @@ pub struct Resource {
     suspended: bool,
     /// I/O frozen because no copy of the data can be reached.
     suspended_no_data: bool,
-    /// We have left a peer that has the data, to be back soon.
+    /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
     rejoin: Option<rejoin::Rejoin>,
-    /// `Down` was asked for: no new connection, no new request.
+    /// True while `Down` runs: no new connection or request is accepted.
     going_down: bool,
     volumes: Vec<Volume>,
     peers: Vec<Peer>,
-    /// Requests being answered, each split into pieces.
+    /// Application write requests in progress, each split into pieces.
     requests: Slab<request::Parent>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
     writes: Slab<request::Write>,
@@ -167,50 +169,51 @@ pub struct Resource {
     peer_reads: Slab<peer_read::PeerRead>,
     resync_reads: Slab<resync_source::SourceRead>,
     resync_writes: Slab<resync_target::TargetWrite>,
-    /// Handlers asked for so far.
+    /// The number of handler runs requested so far, from which their IDs are taken.
     handlers_run: u64,
-    /// Blocks on their way through a verify.
+    /// The blocks that an online verify is comparing.
     comparisons: Slab<comparison::Comparison>,
     /// Blocks on their way through an online repair.
     repair_runs: Slab<repair_run::Run>,
-    /// Resyncs begun so far.
+    /// The number of resyncs started so far.
     resyncs: u64,
-    /// What to do when a ticket comes back.
+    /// The disk operations in flight, by ticket.
     pending: Slab<Ticketed>,
-    /// The same, of the stores of snapshots.
+    /// The snapshot store operations in flight, by ticket.
     stores: Slab<snapshot::StorePending>,
     undo_reads: Slab<snapshot_read::UndoRead>,
     commands: Commands,
     door: Door,
-    /// The manager was told that our own disk has fallen behind, and still counts it.
+    /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
+    /// in-sync set.
     own_loss_told: bool,
-    /// What the manager knows of each peer; nothing until it has said so.
+    /// The cluster manager's data about each peer. Empty until `Event::Acquainted`.
     expected: Vec<Expectation>,
-    /// Whether the replica here counts, once the manager has said it.
+    /// Whether the local replica is in the in-sync set. `None` until the cluster manager has said.
     is_counted: Option<bool>,
     nbd_port: nbd_port::NbdPort,
-    /// Answers that wait for the lease to be renewed.
+    /// Replies that wait for the lease to be renewed.
     held_replies: Vec<(RequestId, Result<Vec<Bytes>, RequestError>)>,
     random: Random,
     now: Instant,
     /// Encoded headers; split off packet by packet.
     out: BytesMut,
-    /// Owners whose interval has become free; they run at the end of the event.
+    /// Owners whose range lock has been granted, with their volumes. They run at the end of the event.
     ready: VecDeque<(usize, Owner)>,
-    /// Something may be possible now that was not when `settle` last looked.
+    /// True if the state changed in a way that needs another pass of `settle`.
     stirred: bool,
-    /// Words of targets whose resync was given up before it could end: volume, peer.
+    /// Deferred peer states from aborted resyncs, still to be applied: volume, peer, state.
     late_words: VecDeque<(usize, usize, StateWord)>,
     /// Where actions go while an event is handled.
     actions: Vec<Action>,
 }
 
 impl Resource {
-    /// A resource as configured: Secondary, diskless, without a connection.
+    /// Creates a resource from its settings: Secondary, Diskless and StandAlone.
     ///
     /// # Panics
     ///
-    /// If there are more than [`PEERS_MAX`] peers; who reads the configuration refuses that with a sentence.
+    /// If there are more than [`PEERS_MAX`] peers. The code that reads the configuration rejects that with an error.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
         assert!(settings.peers.len() <= PEERS_MAX, "more peers than the protocol's rules cover");
@@ -257,7 +260,7 @@ impl Resource {
         }
     }
 
-    /// The door: one event in, actions out. `now` was read after the event was reaped.
+    /// Handles one event and appends the resulting actions. `now` must have been read after the event was reaped.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         self.now = now;
         std::mem::swap(&mut self.actions, actions);
@@ -299,7 +302,7 @@ impl Resource {
         }
     }
 
-    /// Lets everything that has become possible begin; nothing here waits.
+    /// Starts all work that has become possible, and repeats until nothing changes. Never blocks.
     fn settle(&mut self) {
         loop {
             let before = self.actions.len();
@@ -339,7 +342,7 @@ impl Resource {
         }
     }
 
-    /// When to call with [`Event::Timer`] at the latest.
+    /// The latest time at which the caller must deliver [`Event::Timer`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = earlier(self.disk_deadline(), self.rejoin_deadline());

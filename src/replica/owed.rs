@@ -1,15 +1,15 @@
-//! Writes that were answered and that no disk may have any more.
+//! Retransmission of acknowledged writes that may no longer be on any disk.
 //!
-//! A Primary without a good copy of its own answers a write when the peer has it, perhaps only in its cache. If the connection
-//! ends before the peer has confirmed the write's epoch, nobody can tell whether it is still there: a peer that has lost power
-//! looks like one that was out of reach. Such a write is *owed*: it is kept with its contents, and sent again before anything
-//! else goes to the peer. What cannot be sent again is *missing*, and a flush says so. To a peer that is Primary too, or comes back
-//! with another generation, nothing is sent again, since it may have written there; but that the first has not crashed can be seen, and
-//! then it has everything.
+//! A Primary without a good local disk acknowledges a write once the peer has it, possibly only in its cache. If the
+//! connection ends before the peer confirms the write's epoch, the write may be lost, since a power failure looks like
+//! a network failure. Such a write *awaits retransmission* (`owed`): it is kept with its data, and resent before
+//! anything else goes to the peer. A write that cannot be resent is *missing*, and flushes fail to report that. Nothing
+//! is resent to a peer that was Primary too or returns with another generation, since it may have overwritten the
+//! range. A Primary peer's crash is detectable, though, and without one it has every write.
 //!
-//! Invariants: owed writes are in the order in which they were sent; none is in an epoch of the link that is up.
+//! Invariants: these writes are kept in the order in which they were sent, and none is in an epoch of the current link.
 //!
-//! Not here: writes that were not answered (`completion`); they wait for data, or fail.
+//! `completion` handles unacknowledged writes, which wait for data or fail.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -17,7 +17,7 @@ use super::request::{Local, Net, Write};
 use crate::model::state::DiskState;
 
 impl Resource {
-    /// Whether a write that applications count on was only there, and is not known to be stable.
+    /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
     pub(super) fn is_only_there(&self, write: usize, peer: usize) -> bool {
         let state = &self.writes[write];
         state.completed
@@ -25,21 +25,21 @@ impl Resource {
             && !self.is_saved_here(write)
     }
 
-    /// The connection is gone before the peer has confirmed a write. True if it is owed: then it stays in its epoch, so that
-    /// it is not forgotten.
+    /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
+    /// number, which prevents it from being retired.
     pub(super) fn owe(&mut self, write: usize, peer: usize) -> bool {
         if !self.is_only_there(write, peer) {
             return false;
         }
         let Write { volume, range, .. } = self.writes[write];
         self.mark_out_of_sync(volume, range);
-        // Our disk may not have it either, and is compared before it counts.
+        // The local disk may lack it too, and is compared before it is trusted.
         self.writes[write].local = Local::Absent;
         self.volumes[volume].owed.push(write);
         true
     }
 
-    /// What is owed goes to a peer that can take it, before anybody reads or writes there, a resync too.
+    /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
     pub(super) fn send_owed(&mut self, volume: usize) {
         if self.volumes[volume].owed.is_empty() || self.is_undecided(volume) {
             return;
@@ -53,7 +53,7 @@ impl Resource {
         };
         let Some(peer) = (0..self.peers.len()).find(is_good) else { return };
         if self.peers[peer].volumes[volume].wrote_too {
-            // One of its own may have come after ours.
+            // One of the peer's own writes may be newer.
             return self.give_up_owed(volume);
         }
         let owed = std::mem::take(&mut self.volumes[volume].owed);
@@ -65,13 +65,13 @@ impl Resource {
         self.release_frozen(volume);
     }
 
-    /// Sends writes of a connection that has ended once more. Flushes wait for them.
+    /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
     pub(super) fn send_in_order(&mut self, peer: usize, writes: Vec<usize>) {
         let mut last = None;
         for write in writes {
             let epoch = self.leave_epoch(write, peer);
             if epoch != last {
-                // One that was sent after an answer still comes after what was answered.
+                // A write issued after another's reply must stay ordered after it.
                 self.close_epoch(peer);
             }
             last = epoch;
@@ -93,7 +93,7 @@ impl Resource {
         self.send_write(write, volume, peer);
     }
 
-    /// Nobody will get what is owed.
+    /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
     pub(super) fn give_up_owed(&mut self, volume: usize) {
         if !self.volumes[volume].owed.is_empty() {
             self.note_missing(volume);
@@ -101,7 +101,8 @@ impl Resource {
         }
     }
 
-    /// What is owed is needed no more. Reads and flushes have waited for it.
+    /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
+    /// for them.
     pub(super) fn forget_owed(&mut self, volume: usize) {
         let owed = std::mem::take(&mut self.volumes[volume].owed);
         if owed.is_empty() {
@@ -117,7 +118,7 @@ impl Resource {
         self.settle_flushes();
     }
 
-    /// An answered write is on no disk. Every flush that may cover it says so, and the next one.
+    /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
     pub(super) fn note_missing(&mut self, volume: usize) {
         let state = &mut self.volumes[volume];
         state.is_missing_writes = true;

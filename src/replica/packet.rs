@@ -1,4 +1,4 @@
-//! What each packet of the peer means: one call per kind.
+//! Dispatches each packet from the peer to its handler.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -130,7 +130,8 @@ impl Resource {
             Packet::WriteAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Written),
             Packet::NegAck(ack) if ack.block_id == BlockId::RESYNC => self.on_resync_ack(volume, peer, &ack, false),
             Packet::NegAck(_) if self.has_served_all(volume, peer) || self.target_may_be_equal(volume, peer) => {
-                // Its superblock may say that it is as good as ours; and a generation begun now it might take, or not.
+                // The peer's superblock may claim data as good as this node's, and it may or may not adopt a generation
+                // started now.
                 let reason = "it fails a write at the beginning or the end of its resync";
                 self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
             }
@@ -157,7 +158,7 @@ impl Resource {
         }
     }
 
-    /// The peer's word on one of our writes.
+    /// Handles the peer's positive or negative acknowledgement of a local write.
     fn on_write_ack(&mut self, volume: usize, peer: usize, ack: &BlockAck, net: Net) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.on_net(write, peer, net);
@@ -165,14 +166,14 @@ impl Resource {
         }
     }
 
-    /// A write during a resync: the block is in sync now.
+    /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
     fn on_write_in_sync(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             let range = self.writes[write].range;
             match self.writes[write].local {
                 _ if self.view(volume, peer).conn == ConnectionState::Ahead => self.announce_again(volume, peer, range),
                 super::request::Local::Done => self.clear_bits(volume, peer, range),
-                // Once it is written here as well.
+                // Clear the bits once the local write is done too.
                 super::request::Local::Running => self.writes[write].in_sync_with = Some(peer),
                 _ => {}
             }

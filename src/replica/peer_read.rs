@@ -1,7 +1,7 @@
-//! Reads that a peer without a usable disk sends to us.
+//! Serves reads for a peer that has no usable disk.
 //!
-//! Its writes that came before may still wait here for their epoch (protocols A and B answer them on the way): a read waits
-//! for those that it overlaps, so that whoever was answered reads what was written.
+//! The peer's earlier writes may still wait here for their epoch, although protocols A and B have already acknowledged
+//! them. A read waits for those that it overlaps, so that it returns every acknowledged write.
 
 use bytes::Bytes;
 
@@ -16,14 +16,14 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
-/// A read of the peer, until our disk has answered.
+/// A read for the peer, from its arrival until the local disk completes it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PeerRead {
     volume: usize,
     peer: usize,
     range: SectorRange,
     block_id: BlockId,
-    /// The connection it came from, by its data socket.
+    /// The data socket of the connection that the read came from.
     socket: crate::model::ids::SocketId,
     held: Option<Held>,
 }
@@ -47,14 +47,14 @@ impl Resource {
         }
     }
 
-    /// Reads of this connection that our disk works on.
+    /// The number of the peer's non-resync reads on this connection that are queued or running.
     pub(super) fn peer_reads(&self, volume: usize, peer: usize) -> u64 {
         let is_counted = |read: &PeerRead| (read.volume, read.peer) == (volume, peer) && self.is_awaited(*read);
         let wishes = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && !wish.is_for_resync());
         (self.peer_reads.iter().filter(|(_, read)| is_counted(read)).count() + wishes.count()) as u64
     }
 
-    /// Nothing that came before is in the way: read, if anybody still waits.
+    /// Starts a peer read once its range is free, unless its connection has ended.
     pub(super) fn start_peer_read(&mut self, key: usize) {
         let read = self.peer_reads[key];
         let (volume, range) = (read.volume, read.range);

@@ -1,11 +1,11 @@
-//! The peer's writes on our disk.
+//! Applies the peer's writes to the local disk.
 //!
 //! ```text
 //! Data ─ (protocol B: acknowledge receipt) ─▶ interval free AND epoch at the front ─▶ (hot extent, if the peer has no disk)
 //!      ─▶ disk ─▶ (protocol C: acknowledge) ─▶ epoch complete ─▶ flush ─▶ acknowledge the epoch
 //! ```
 //!
-//! What was received is written whole even if the connection ends meanwhile: its sender may have been told "received". Only
+//! Every received write is completed even if the connection ends, because its receipt may have been acknowledged. Only
 //! then may a new connection begin, or this node be promoted.
 
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use crate::wire::packet::{
     AfterSplitBrain, BarrierId, BlockId, Data, DataFlags, Packet, Pattern, ReplicationProtocol, TRIM_BYTES_MAX, Trim,
 };
 
-/// A write of the peer.
+/// A write received from the peer.
 #[derive(Debug)]
 pub(super) struct PeerWrite {
     pub(super) volume: usize,
@@ -42,29 +42,31 @@ pub(super) struct PeerWrite {
     interval_free: bool,
     epoch_open: bool,
     started: bool,
-    /// The writer had no disk when it sent this: its own copy misses it, so it was marked on receipt, before bitmaps could
-    /// be exchanged, and runs under the protection of our activity log.
+    /// True if the sender had no usable disk. Its own replica misses the write, so the range was marked out of sync on
+    /// receipt, before any bitmap exchange, and the local activity log covers it.
     pub(super) for_diskless: bool,
     /// The writer had no disk at all, not even one that was being compared.
     from_diskless: bool,
-    /// It met a write of ours and is not to be done here.
+    /// Set if the write conflicts with a local write and is not performed here.
     pub(super) contest: Option<Contest>,
-    /// Waits for its extents to become hot.
+    /// True while the write waits for its activity log extents.
     waiting_for_log: bool,
-    /// Its connection is gone: nobody wants an acknowledgement.
+    /// True if the write's connection has ended, so no acknowledgement is sent.
     pub(super) orphaned: bool,
-    /// This disk is not compared yet, or has never taken the name of the resync: it must not be written, its range stays different.
+    /// True if the write must fail and its range stay out of sync, because this disk is not compared yet or never
+    /// adopted the resync UUID.
     void: bool,
-    /// The incarnation of the disk in whose activity log it is pinned.
+    /// The incarnation of the disk in whose activity log the write is pinned.
     pub(super) pin: Option<u64>,
 }
 
-/// Whether the sender of a write takes our disk for another one.
+/// True if the sender of a write has an outdated view of the local disk, so that the write must be refused.
 fn is_mistaken(view: View) -> bool {
     match view.disk {
-        // For the one before, and this one may have missed the writes between.
+        // The sender means the previous disk, and this one may have missed the writes in between.
         DiskState::Negotiating => view.pdsk == DiskState::UpToDate,
-        // For current: without a disk it compares nothing, and hears better a moment later. Ours would be the only copy of the write.
+        // A diskless sender compares nothing and briefly assumes that this disk is current. It would hold the only copy
+        // of the write.
         DiskState::Outdated | DiskState::Consistent => {
             view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent
         }
@@ -93,8 +95,8 @@ impl Resource {
         self.receive_write(volume, peer, range, Content::Zeroes { unmap }, zeroes.flags, zeroes.block_id);
     }
 
-    /// One block over a whole range, which is written out unless it is all zero: disks have no such command. Peers know that we
-    /// would rather not have it (`Sizes`).
+    /// Handles WRITE_SAME by expanding the block over the range, unless it is all zeroes; disks have no such command.
+    /// `Sizes` tells peers not to send it.
     pub(super) fn on_write_same(&mut self, volume: usize, peer: usize, pattern: &Pattern) {
         let Trim { sector, bytes, flags, block_id, .. } = pattern.range;
         if !self.digest_is_right(peer, &pattern.digest, &pattern.block) {
@@ -102,7 +104,7 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         let range = SectorRange::from_bytes(sector, bytes.into());
-        // What is refused is not worth the memory.
+        // Do not allocate for a write that will be refused.
         let is_on_device = range.end().0 <= self.volumes[volume].device_sectors;
         let count = if is_on_device { bytes as usize / pattern.block.len() } else { 0 };
         let content = match pattern.block.iter().all(|byte| *byte == 0) {
@@ -190,8 +192,9 @@ impl Resource {
         }
     }
 
-    /// The disk of a Primary goes, and may have failed writes that are answered because we have them. Which ones, only its activity log
-    /// knows. One block stands for them here, durable before the new generation is: no policy must take this copy for one without changes.
+    /// Marks one block out of sync when the Primary loses its disk, so that no split-brain policy treats this replica
+    /// as unchanged. That disk may have failed writes that were acknowledged from this one, and only its activity log
+    /// knows which. The bit is durable before the new generation.
     pub(super) fn count_as_changed(&mut self, volume: usize, peer: usize) {
         let has_policy = self.peers[peer].settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
         let last = self.peers[peer].volumes[volume].last_received.take();
@@ -209,7 +212,8 @@ impl Resource {
         self.peer_writes[write].volume
     }
 
-    /// Below version 100 the connection's protocol says which acknowledgement is due.
+    /// The flags of a received write. Before protocol version 100, the connection's replication protocol implies the
+    /// ack flags.
     fn effective_flags(&self, peer: usize, flags: DataFlags) -> DataFlags {
         if self.version(peer) >= 100 {
             return flags;
@@ -221,7 +225,7 @@ impl Resource {
         }
     }
 
-    /// Its content is not needed.
+    /// Frees the payload of a peer write that will not be performed.
     pub(super) fn drop_content(&mut self, write: usize) {
         let state = &mut self.peer_writes[write];
         let (peer, bytes) = (state.peer, state.content.bytes());
@@ -231,7 +235,7 @@ impl Resource {
         self.regulate(peer);
     }
 
-    /// Its sectors are free.
+    /// Continues a peer write whose range lock has been granted.
     pub(super) fn admit_peer_write(&mut self, write: usize) {
         self.peer_writes[write].interval_free = true;
         self.try_start_peer_write(write);
@@ -263,12 +267,12 @@ impl Resource {
 
     pub(super) fn gate_holds_peer_writes(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
-        // A disk that is given up may never end its superblock, and takes no write.
+        // A dropped disk may never finish its superblock write, and accepts no writes anyway.
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
         disk.writer.is_log_void() || state.peer_write_gate.is_some_and(|version| !disk.writer.is_durable(version))
     }
 
-    /// The superblock that foreign writes wait for is durable (or the reason to wait is gone).
+    /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
     pub(super) fn open_peer_write_gate(&mut self, volume: usize) {
         if self.gate_holds_peer_writes(volume) {
             return;
@@ -283,7 +287,8 @@ impl Resource {
         }
     }
 
-    /// Everything it waited for is there: to the disk, unless a resync has begun while it waited for the log.
+    /// Submits a peer write to the disk, unless a resync began while it waited for the activity log. Fails it if the
+    /// disk cannot accept it.
     pub(super) fn start_peer_write(&mut self, write: usize) {
         let state = &mut self.peer_writes[write];
         state.waiting_for_log = false;
@@ -386,7 +391,8 @@ impl Resource {
         }
     }
 
-    /// Every disk of the resource: an epoch spans volumes. One that is being closed has its writes, too.
+    /// Flushes every disk of the resource, because an epoch spans volumes. That includes a closing disk, which holds
+    /// writes too.
     fn flush_epoch(&mut self, peer: usize) {
         let disks: Vec<usize> = (0..self.volumes.len())
             .filter(|volume| self.volumes[*volume].holds_writes() && self.volumes[*volume].flushes_data())
@@ -419,7 +425,7 @@ impl Resource {
         self.perform_epoch_steps(peer, steps);
     }
 
-    /// The connection is gone: what was received is still written, in order, but nobody is told.
+    /// Orphans a lost peer's writes: they are still written, in order, but not acknowledged.
     pub(super) fn give_up_peer_writes(&mut self, peer: usize) {
         for (_, write) in self.peer_writes.iter_mut().filter(|(_, write)| write.peer == peer) {
             write.orphaned = true;
@@ -434,33 +440,33 @@ impl Resource {
         self.perform_epoch_steps(peer, steps);
     }
 
-    /// The source's writes wait from here on until the superblock names its resync; the name is still to come.
+    /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
     pub(super) fn hold_peer_writes(&mut self, volume: usize, peer: usize) {
         self.volumes[volume].peer_write_gate = Some(u64::MAX);
         self.peers[peer].volumes[volume].sync_id = None;
         self.regulate(peer);
     }
 
-    /// Nothing will name the resync any more that writes of its source wait for: a disk that calls itself consistent under
+    /// Fails the source's held writes when the resync UUID will never arrive. A disk that claims to be consistent under
     /// its old generation must not get them.
     pub(super) fn give_up_unnamed_resync(&mut self, volume: usize, peer: usize) {
         if self.volumes[volume].peer_write_gate != Some(u64::MAX) {
             return;
         }
         for (_, write) in self.peer_writes.iter_mut().filter(|(_, it)| it.volume == volume && it.peer == peer) {
-            // For one that is on the disk's way already this has no meaning.
+            // This has no effect on a write already submitted to the disk.
             write.void = true;
         }
         self.volumes[volume].peer_write_gate = None;
         self.open_peer_write_gate(volume);
     }
 
-    /// Whether everything that was received has been written.
+    /// True if every write received from this peer has been written.
     pub(super) fn is_drained(&self, peer: usize) -> bool {
         self.peers[peer].receive.is_idle() && !self.peer_writes.iter().any(|(_, write)| write.peer == peer)
     }
 
-    /// The disk is gone: the peer's writes that waited for its log fail.
+    /// Fails the peer writes that waited for the activity log of a disk that is gone.
     pub(super) fn fail_waiting_peer_writes(&mut self, volume: usize) {
         let waiting: Vec<usize> = self
             .peer_writes
@@ -474,7 +480,7 @@ impl Resource {
         }
     }
 
-    /// The peer wrote a range that it will not send.
+    /// Handles P_OUT_OF_SYNC: the peer wrote a range that it will not replicate.
     pub(super) fn on_out_of_sync(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         if range.end().0 > self.volumes[volume].device_sectors {
@@ -486,7 +492,7 @@ impl Resource {
         self.note_their_change(volume, peer, range);
     }
 
-    /// Confirms one of our epochs.
+    /// Handles P_BARRIER_ACK, which confirms one of this node's write epochs.
     pub(super) fn on_barrier_ack(&mut self, peer: usize, barrier: BarrierId, writes: u32) {
         match self.peers[peer].log.confirm(barrier, writes) {
             Ok(writes) => self.on_epoch_confirmed(peer, writes),
@@ -494,7 +500,7 @@ impl Resource {
         }
     }
 
-    /// A payload of a peer's read, digest included.
+    /// The data integrity digest for the payload of a reply to the peer's read.
     pub(super) fn digest_for(&self, peer: usize, payload: &Bytes) -> Bytes {
         self.integrity_digest(peer, payload)
     }

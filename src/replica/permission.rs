@@ -1,23 +1,23 @@
-//! The one door that every acknowledgement passes.
+//! The reply gate (`Door`), which every acknowledgement to a client passes.
 //!
-//! Without the manager, DRBD's own rules decide who may write: fencing shuts the door while a Primary with the policy
-//! resource-and-stonith does not know what its lost peer does (`fencing`). Under the manager nothing leaves without its grant, and
-//! nothing after the end of the lease on this node's clock. The order on losing a replica is the same with and without it: freeze
-//! replies, ask, make the new generation durable, reply.
+//! Without a cluster manager, DRBD's rules decide which node may write. The gate closes while a Primary with
+//! `resource-and-stonith` does not know the state of its lost peer (`fencing`). Under a manager, a reply needs a grant
+//! and a lease that is unexpired on this node's clock. In both cases, losing a replica takes the same steps: freeze
+//! replies, ask for permission, make the new generation durable, reply.
 
 use super::mutant;
 use crate::model::time::Instant;
 
-/// What the manager has granted.
+/// The cluster manager's permission for this node to serve the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The first of the grants that this process has had in a row: nobody else has written since.
+    /// The epoch of the first grant in this process's unbroken run of grants. No other node has written since.
     pub tenure: u64,
-    /// Nothing is answered at or after this instant, unless a later end has been heard of.
+    /// The end of the lease. Nothing is acknowledged from this instant on, unless the lease is renewed.
     pub lease_end: Instant,
-    /// Whether our own copy counts: a disk that has failed under us does not.
+    /// True if the local replica is in the in-sync set. A failed local disk is not.
     pub counts_own: bool,
-    /// The peers whose copies count, a bit for each index: what is answered must be there.
+    /// The peers in the in-sync set, one bit per peer index. Every acknowledged write must be on them.
     pub counted_peers: u32,
 }
 
@@ -27,15 +27,15 @@ impl Grant {
     }
 }
 
-/// Who may acknowledge, until when.
+/// The reply gate: decides whether this node may acknowledge requests, and until when.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Door {
-    /// Nothing leaves without a grant.
+    /// True under a cluster manager, where no reply is sent without a grant.
     is_managed: bool,
     grant: Option<Grant>,
-    /// Nothing leaves until it is known that a lost peer is not in use, whoever may count.
+    /// True if replies are held until a lost peer is known not to be in use, regardless of the in-sync set.
     frozen: bool,
-    /// The tenure is over: what is left is answered with errors, which may always leave.
+    /// True if the tenure has ended. Remaining requests get errors, which may always be sent.
     is_over: bool,
 }
 
@@ -44,43 +44,43 @@ impl Door {
         Self { is_managed, ..Self::default() }
     }
 
-    /// Whether a reply may leave at `now`, a clock read after the events it answers were reaped.
+    /// True if a reply may be sent at `now`, which must have been read after the completions were reaped.
     pub(super) fn is_open(self, now: Instant) -> bool {
         self.is_over || (!self.frozen && !self.is_lapsed(now))
     }
 
-    /// Whether the manager's lease has ended, or has not begun. It may be renewed, and all that waits goes on.
+    /// True if the lease has expired or not begun. A renewal resumes everything that waits.
     pub(super) fn is_lapsed(self, now: Instant) -> bool {
         let has_ended = |grant: Grant| grant.lease_end <= now && !(mutant(116) && grant.counted_peers == 0);
         self.is_managed && !self.is_over && self.grant.is_none_or(has_ended)
     }
 
-    /// Whether somebody else than DRBD's rules decides who may write.
+    /// True if a cluster manager, rather than DRBD's rules, decides which node may write.
     pub(super) fn is_managed(self) -> bool {
         self.is_managed
     }
 
-    /// Whether it is shut until the peer is fenced.
+    /// True if the gate is closed until the peer is fenced.
     pub(super) fn is_frozen(self) -> bool {
         self.frozen
     }
 
-    /// Whether nothing is answered with success any more.
+    /// True if the tenure has ended, so no request succeeds any more.
     pub(super) fn is_over(self) -> bool {
         self.is_over
     }
 
-    /// Shuts it until the peer is fenced, or opens it again.
+    /// Closes the gate until the peer is fenced, or reopens it.
     pub(super) fn freeze(&mut self, frozen: bool) {
         self.frozen = frozen;
     }
 
-    /// Whether a peer's copy must have what is answered. Without a grant nobody can say that it need not.
+    /// True if this peer must have every acknowledged write. Under a manager but without a grant, that is assumed.
     pub(super) fn counts(self, peer: usize) -> bool {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts(peer))
     }
 
-    /// The same of our own.
+    /// Like `counts`, for the local replica.
     pub(super) fn counts_own(self) -> bool {
         self.is_managed && !self.is_over && self.grant.is_none_or(|grant| grant.counts_own)
     }
@@ -89,12 +89,12 @@ impl Door {
         self.grant.map(|grant| grant.tenure)
     }
 
-    /// Takes what the manager grants now.
+    /// Stores the cluster manager's current grant.
     pub(super) fn grant(&mut self, grant: Option<Grant>) {
         self.grant = grant;
     }
 
-    /// Ends the tenure, or lets the next one come.
+    /// Ends the tenure, which drops the grant and any freeze. `false` allows the next tenure.
     pub(super) fn set_over(&mut self, is_over: bool) {
         self.is_over = is_over;
         if is_over {

@@ -1,8 +1,8 @@
-//! Becoming Primary and Secondary.
+//! Promotion to Primary and demotion to Secondary.
 //!
 //! ```text
-//! promote: rules ─▶ (peer agrees, volume by volume) ─▶ (forced: new generation durable, told) ─▶ role ─▶ superblock ─▶ writes
-//! demote:  nobody has it open ─▶ nothing under way, every epoch confirmed ─▶ role ─▶ pages, superblock ─▶ done
+//! promote: rules ─▶ (peer agrees, volume by volume) ─▶ (forced: new generation durable, sent) ─▶ role ─▶ superblock ─▶ writes
+//! demote:  no client has it open ─▶ no I/O in flight, every epoch confirmed ─▶ role ─▶ pages, superblock ─▶ done
 //! ```
 
 use super::Resource;
@@ -17,7 +17,7 @@ use crate::model::ids::CommandId;
 use crate::model::mutants::mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// Whether the handler `fence-peer` has been asked about an absent peer.
+/// The progress of the `fence-peer` run for an absent peer during a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fence {
     Unasked,
@@ -25,60 +25,61 @@ enum Fence {
     Answered,
 }
 
-/// What the rules say of a promotion.
+/// The result of checking a promotion against the state rules.
 enum Judgement {
     Go,
-    /// First it must be known what this peer does.
+    /// This peer must be fenced first.
     Fence(usize),
     Refuse(Refusal),
 }
 
-/// A promotion under way.
+/// A promotion in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Promotion {
     id: CommandId,
     force: bool,
-    /// Volumes whose data is declared good.
+    /// Per volume: true if `--force` declares its data UpToDate.
     forced: Vec<bool>,
-    /// Volumes whose consistent data is current, since the peer is known not to be in use.
+    /// Per volume: true if its Consistent disk becomes UpToDate because the peer is known not to be in use.
     raised: Vec<bool>,
     fence: Fence,
-    /// The peer's disk is declared old, against what the handler says.
+    /// True if `--force` treats the peer's disk as Outdated despite the fence handler's result.
     outdates_peer: bool,
-    /// A refusal for the peer's being Primary is tried once more after a sign of life.
+    /// True if a refusal because the peer is Primary has had its one retry after a ping.
     retried: bool,
     waiting_for_ping: bool,
-    /// The dead Primary's last writes, or a handshake, must come to their end first.
+    /// True while the promotion waits for the lost Primary's last writes, or for a handshake.
     waiting_for_drain: bool,
-    /// Superblocks of forced generations that are not durable yet.
+    /// The number of superblocks with forced generations that are not durable yet.
     superblocks_left: usize,
-    /// Nobody waits for it any more: it ends where it can still be ended.
+    /// True if the caller stopped waiting. The promotion is cancelled if that is still possible.
     given_up: bool,
 }
 
 impl Promotion {
-    /// Who asked.
+    /// The command that requested the promotion.
     pub(super) fn id(&self) -> CommandId {
         self.id
     }
 
-    /// Whether it waits for a handler. The peer may come back meanwhile.
+    /// True while the promotion waits for fencing. The peer may reconnect meanwhile.
     pub(super) fn is_fencing(&self) -> bool {
         self.fence == Fence::Asked
     }
 
-    /// Whether a volume is current from the promotion on, whatever it is now.
+    /// True if the promotion makes this volume UpToDate, whatever its state is now.
     fn makes_current(&self, volume: usize) -> bool {
         self.forced[volume] || self.raised[volume]
     }
 
-    /// What the peer's disk is taken for.
+    /// The state that the promotion assumes for the peer's disk.
     fn believed(&self, view: View) -> DiskState {
         let is_away = view.conn < ConnectionState::Connected && view.pdsk > DiskState::Outdated;
         if self.outdates_peer && is_away { DiskState::Outdated } else { view.pdsk }
     }
 
-    /// Whoever asked has gone. A promotion that comes true behind his back would be a second opinion about who is Primary.
+    /// Marks the promotion as abandoned by its caller. Completing it anyway would leave the caller wrong about which
+    /// node is Primary.
     pub(super) fn give_up(&mut self) {
         self.given_up = true;
     }
@@ -102,7 +103,7 @@ impl Resource {
                 Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
             return self.answer(id, Err(refusal));
         }
-        // One that has failed for the disk of one volume may have left the superblock of another on its way.
+        // An earlier promotion that failed on one volume's disk may have left another volume's superblock in flight.
         self.volumes.iter_mut().filter_map(|volume| volume.disk.as_mut()).for_each(|disk| disk.writer.forget_forced());
         self.commands.promotion = Some(Promotion {
             id,
@@ -120,13 +121,14 @@ impl Resource {
         self.judge_promotion();
     }
 
-    /// The rules, for every volume towards every peer.
+    /// Checks the pending promotion for every volume and peer, then proceeds, fences, waits or refuses.
     fn judge_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         let handshakes = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer));
         let ends = |peer: usize| self.is_drained(peer) || self.may_write_beside(peer) || mutant(26);
         if handshakes || !(0..self.peers.len()).all(ends) {
-            // The dead Primary's last writes must be on the disk before ours; and what a handshake compares must not move.
+            // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
+            // handshake.
             promotion.waiting_for_drain = true;
             self.commands.promotion = Some(promotion);
             return;
@@ -201,18 +203,18 @@ impl Resource {
         Judgement::Go
     }
 
-    /// What the rules have against the role, with all that the promotion has been granted.
+    /// The state rules' objection to the promotion of one volume, after applying the overrides decided so far.
     fn state_against(&self, promotion: &Promotion, volume: usize, peer: usize) -> Option<StateRefusal> {
         let old = self.view(volume, peer);
         let is_current = promotion.makes_current(volume);
         let disk = if is_current { DiskState::UpToDate } else { old.disk };
         let wanted = View { role: Role::Primary, disk, pdsk: promotion.believed(old), ..old };
         let code = transition(old, wanted, self.rules(volume), Origin::Wish).err()?;
-        // Of data that is declared good, only what the peer does is still a question.
+        // For data that the promotion makes UpToDate, only the peer's fencing state still matters.
         (!is_current || code == StateRefusal::PrimaryNop).then_some(code)
     }
 
-    /// Whether a disk becomes current as soon as it is known that an absent peer is not in use.
+    /// True if the disk becomes UpToDate as soon as the absent peer is known not to be in use.
     fn may_be_raised(&self, view: View) -> bool {
         let has_policy = self.peers.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
         has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
@@ -248,7 +250,7 @@ impl Resource {
                 } else if disk == DiskState::Diskless {
                     format!("attach {resource}/{number}")
                 } else if is_connected && view.pdsk <= DiskState::Failed {
-                    // Forced here, what was acknowledged and is only on the peer's disk would be given up.
+                    // Forcing this node would discard acknowledged writes that only the peer's disk has.
                     let sentence = format!("{sentence}, where the disk that is not attached may hold newer data");
                     let next = format!(
                         "attach {resource}/{number}    (on {name}; if that disk is permanently lost: shimai \
@@ -278,7 +280,7 @@ impl Resource {
         }
     }
 
-    /// Asks the peer about each volume in turn; when all agree, goes on.
+    /// Asks the peer to agree to the promotion, one volume at a time starting at `from`, then promotes.
     fn agree_on_promotion(&mut self, from: usize) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
         for volume in from..self.volumes.len() {
@@ -294,11 +296,11 @@ impl Resource {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
             return self.agree_on_promotion(volume + 1);
         }
-        // It was given up meanwhile: the peer has taken us for a Primary.
+        // The promotion was cancelled meanwhile, but the peer now considers this node Primary.
         self.tell_role();
     }
 
-    /// The peer may have agreed to a role that we do not take.
+    /// Resends the state of all volumes, because the peer may have agreed to a promotion that does not happen.
     fn tell_role(&mut self) {
         for volume in 0..self.volumes.len() {
             for peer in 0..self.peers.len() {
@@ -309,7 +311,7 @@ impl Resource {
         }
     }
 
-    /// Ends a promotion that nobody waits for, unless data has been declared good or the role been taken already.
+    /// Cancels an abandoned promotion, unless it has already forced data or changed the role.
     fn end_abandoned_promotion(&mut self) {
         let is_early = |promotion: &Promotion| promotion.given_up && promotion.superblocks_left == 0;
         if self.role == Role::Primary || !self.commands.promotion.as_ref().is_some_and(is_early) {
@@ -319,7 +321,7 @@ impl Resource {
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, "the promotion was cancelled"));
     }
 
-    /// A promotion has not come true: peers that have agreed to it hear that.
+    /// Fails the pending promotion, and notifies peers that may have agreed to it.
     pub(super) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.tell_role();
@@ -327,19 +329,19 @@ impl Resource {
         }
     }
 
-    /// The connection ended while the peer was asked: judge again.
+    /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
     pub(super) fn restart_promotion(&mut self) {
         self.commands.rejudge_promotion = true;
     }
 
-    /// A sign of life, or its absence: a refused promotion is tried once more.
+    /// Retries a refused promotion once the ping that it waited for has a result.
     pub(super) fn retry_promotion(&mut self) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
             self.commands.rejudge_promotion = true;
         }
     }
 
-    /// Called at the end of each event.
+    /// Advances or finishes the pending promotion. Called at the end of each event.
     pub(super) fn settle_promotion(&mut self) {
         self.end_abandoned_promotion();
         let waits = self.commands.promotion.as_ref();
@@ -363,13 +365,13 @@ impl Resource {
         }
     }
 
-    /// Everybody agrees. Data that is declared good gets its new generation first.
+    /// Performs a promotion that all peers have agreed to. Forced volumes first get a new generation.
     fn promote(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         if let Some(volume) =
             (0..self.volumes.len()).find(|volume| !promotion.makes_current(*volume) && !self.reaches_data(*volume))
         {
-            // The disk went while the peer was asked.
+            // The disk was lost while the peer's agreement was pending.
             let disk = self.volumes[volume].disk_state;
             let number = self.volumes[volume].settings.number;
             let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
@@ -377,7 +379,8 @@ impl Resource {
         }
         let is_rival = |peer: &usize| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
         if let Some(peer) = (0..self.peers.len()).find(is_rival) {
-            // A word of ours made it forget that it had agreed, and we have agreed to its wish before its answer came.
+            // A local P_STATE made the peer forget its agreement, and this node agreed to the peer's promotion before
+            // the reply arrived.
             return self.fail_promotion(self.explain_promotion(0, peer, StateRefusal::TwoPrimaries));
         }
         let needs_peer =
@@ -387,7 +390,8 @@ impl Resource {
             let sentence = "a volume is growing, and the data is on the peer; try again";
             return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
         }
-        // A handshake may have found it good meanwhile: a generation that its peer does not get would part equal copies.
+        // A handshake may have made the disk UpToDate meanwhile. A new generation that the peer lacks would then
+        // separate equal replicas.
         let is_forced =
             |volume: &usize| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
         let forced: Vec<usize> = (0..self.volumes.len()).filter(is_forced).collect();
@@ -414,14 +418,14 @@ impl Resource {
         views.any(|view| view.conn > ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
     }
 
-    /// Whether somebody reachable has current data.
+    /// True if the local disk or a connected peer's disk is UpToDate.
     pub(super) fn reaches_data(&self, volume: usize) -> bool {
         let remote = (0..self.peers.len()).map(|peer| self.view(volume, peer));
         self.volumes[volume].disk_state == DiskState::UpToDate
             || remote.into_iter().any(|it| it.conn >= ConnectionState::Connected && it.pdsk == DiskState::UpToDate)
     }
 
-    /// A forced generation is durable: the peer must know it before it learns of the role.
+    /// Continues once a forced generation is durable. The peer must receive it before the new role.
     pub(super) fn forced_generation_is_durable(&mut self, volume: usize) {
         self.tell_generation(volume);
         let Some(promotion) = self.commands.promotion.as_mut() else { return };
@@ -431,7 +435,7 @@ impl Resource {
         }
     }
 
-    /// Whether this volume's data is about to be declared good.
+    /// True if a forced promotion is about to make this volume UpToDate.
     pub(super) fn is_being_forced(&self, volume: usize) -> bool {
         let promotion = self.commands.promotion.as_ref();
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
@@ -443,7 +447,7 @@ impl Resource {
             for peer in 0..self.peers.len() {
                 let view = self.view(volume, peer);
                 let forced = promotion.forced[volume] && view.disk >= DiskState::Inconsistent;
-                // A lone node's consistent data becomes current by being promoted.
+                // A disconnected node's Consistent disk becomes UpToDate through the promotion.
                 let raised = promotion.raised[volume] && view.disk == DiskState::Consistent;
                 let disk = if forced || raised { DiskState::UpToDate } else { view.disk };
                 let pdsk = promotion.believed(view);
@@ -453,14 +457,14 @@ impl Resource {
         self.role = Role::Primary;
         self.tell_role_of_further_volumes();
         self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
-        // Applications may write behind that end from now on.
+        // From now on, applications may write beyond the size that the shrink requested.
         self.volumes.iter_mut().for_each(|volume| volume.unanswered_shrink = None);
         self.commands.promotion = Some(promotion);
         for volume in (0..self.volumes.len()).filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);
         }
         if self.door.is_frozen() {
-            // The peer went while all was being made ready.
+            // The peer was lost while the promotion was being prepared.
             (0..self.peers.len()).for_each(|peer| self.fence_lost_peer(peer));
         }
         (0..self.peers.len()).for_each(|peer| self.stop_waiting_for_added(peer));
@@ -475,7 +479,7 @@ impl Resource {
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
                 self.part_from_reader(volume, peer);
                 if self.door.counts(peer) {
-                    // It may be our successor by now: the record says whether the data goes on here.
+                    // The peer may hold a newer grant by now, so the cluster log decides whether this node continues.
                     self.go_on_alone(volume, peer);
                 } else {
                     self.begin_generation_alone(volume, peer);
@@ -487,7 +491,7 @@ impl Resource {
         self.volumes[volume].after_superblock(Then::Promoted);
     }
 
-    /// Whether the role is not durable yet: no request may begin.
+    /// True if no request may start, because the Primary role is not durable yet or a demotion is pending.
     pub(super) fn promotion_is_pending(&self, volume: usize) -> bool {
         self.role_is_pending(volume) || self.commands.demotion.is_some()
     }
@@ -503,7 +507,7 @@ impl Resource {
         self.settle_blocked(volume);
     }
 
-    /// A disk is gone while its forced generation was being written: there is nothing left to declare good.
+    /// Fails a forced promotion whose disk was lost while its generation was being written.
     pub(super) fn promotion_lost_disk(&mut self, volume: usize) {
         self.volumes[volume].promotion_gate = None;
         let waits = self.commands.promotion.as_ref();
@@ -538,19 +542,19 @@ impl Resource {
         self.commands.demotion = Some(id);
     }
 
-    /// Called at the end of each event: demote when nothing is under way.
+    /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
     pub(super) fn settle_demotion(&mut self) {
         let is_stuck = self.has_lost_every_copy();
         let has_a_successor = self.door.is_managed() && !self.door.is_over() && (is_stuck || !self.reaches_all_data());
         let left = self.commands.leaving_clients.filter(|_| has_a_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
-            // Nothing that waits for data will be answered here, and who follows has it.
+            // Requests that wait for data can never complete here, and the successor has the data.
             self.abdicate(id);
         }
         let Some(id) = self.commands.demotion else { return };
-        // Whoever wrote it has gone without a flush that would have waited for it.
+        // The clients left without a flush that would have waited for these writes.
         (0..self.volumes.len()).for_each(|volume| self.give_up_owed(volume));
-        // What a handshake compares, the role too, must not move.
+        // The role must not change during a handshake.
         let busy = (0..self.peers.len()).any(|peer| self.is_shaking_hands(peer))
             || self.awaits_manager()
             || (0..self.volumes.len()).any(|volume| !self.is_quiet(volume))
@@ -563,7 +567,7 @@ impl Resource {
         self.commands.demotion = None;
         let leaves_clients = self.door.is_over() || self.commands.leaving_clients == Some(id);
         if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
-            // Somebody came meanwhile. What a Primary has is not given up.
+            // A client opened a volume meanwhile. A Primary's data is never discarded.
             self.peers.iter_mut().for_each(|peer| peer.discard_my_data = false);
             return self.answer(id, Err(refusal));
         }
@@ -574,7 +578,7 @@ impl Resource {
         self.thaw_for_demotion();
         for volume in 0..self.volumes.len() {
             if self.door.is_over() {
-                // Writes that waited for the log or for each other have reached this disk since, and no other.
+                // Writes that waited for the log or for each other have since reached only this disk.
                 self.mark_unanswered(volume);
             }
             if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -600,7 +604,7 @@ impl Resource {
         }
         self.commands.demoted.push((id, disks.len()));
         for volume in &disks {
-            // Bits first: the log vouches for them only while PRIMARY_IND is set.
+            // Write the bitmap first: the activity log covers it only while PRIMARY_IND is set.
             if let Some(disk) = self.volumes[*volume].disk.as_mut() {
                 disk.after_pages(Then::DemotedPages);
             }

@@ -1,5 +1,5 @@
-//! Everything random comes from a seed: SHA-256 over the seed and a counter. Good enough for challenges that a peer must not
-//! predict, and the same history for the same seed.
+//! Seeded randomness: SHA-256 over the seed and a counter. It is strong enough for authentication challenges, and the
+//! same seed reproduces the same run.
 
 use sha2::{Digest as _, Sha256};
 

@@ -1,38 +1,38 @@
-//! How much to ask for in the next tick of a resync: DRBD's dynamic controller.
+//! DRBD's dynamic resync rate controller, which decides how much to request in each tick.
 //!
-//! Keeps `want` sectors on their way and spreads each correction over a planning horizon (drbd-semantics: "Rate control"). With
-//! `c-plan-ahead 0` the rate is fixed.
+//! It keeps `want` sectors in flight and spreads each correction over a planning horizon (drbd-semantics: "Rate
+//! control"). With `c-plan-ahead 0` the rate is fixed.
 
 use std::time::Duration;
 
 use super::settings::ResyncSettings;
 
-/// Time between two decisions.
+/// The interval between two runs of the controller.
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
-/// Sectors in one KiB/s over one tick: 2 sectors a KiB, ten ticks a second.
+/// Converts a rate in KiB/s to sectors per tick: 2 sectors per KiB, ten ticks per second.
 const fn sectors_per_tick(rate_kib: u32) -> i64 {
     rate_kib as i64 * 2 / 10
 }
 
-/// The most in one tick: without a `c-max-rate` there is no limit.
+/// The most sectors per tick. Unlimited without a `c-max-rate`.
 fn ceiling(settings: &ResyncSettings) -> i64 {
     if settings.max_rate_kib == 0 { i64::MAX } else { sectors_per_tick(settings.max_rate_kib) }
 }
 
-/// The controller's memory.
+/// The state of the resync rate controller.
 #[derive(Debug)]
 pub(super) struct Controller {
     settings: ResyncSettings,
-    /// One correction per future tick, a ring; sectors.
+    /// A ring with one correction in sectors per future tick.
     plan: Vec<i64>,
     head: usize,
     plan_total: i64,
-    /// Sectors asked for and not arrived.
+    /// Sectors requested and not yet received.
     in_flight: i64,
     /// Sectors arrived since the last tick.
     arrived: i64,
-    /// What the last tick allowed; for status.
+    /// The sectors that the last tick allowed, for status output.
     budget: u64,
 }
 
@@ -42,18 +42,18 @@ impl Controller {
         Self { settings, plan: vec![0; steps], head: 0, plan_total: 0, in_flight: 0, arrived: 0, budget: 0 }
     }
 
-    /// Other settings count from now on. What was planned was planned by the old ones.
+    /// Switches to new settings, and discards the plan made under the old ones.
     pub(super) fn adopt(&mut self, settings: ResyncSettings) {
         let Self { in_flight, arrived, budget, .. } = *self;
         *self = Self { in_flight, arrived, budget, ..Self::new(settings) };
     }
 
-    /// Sectors have been asked for.
+    /// Records that sectors were requested.
     pub(super) fn requested(&mut self, sectors: u64) {
         self.in_flight += sectors as i64;
     }
 
-    /// Sectors have arrived (or been refused).
+    /// Records that requested sectors arrived or were refused.
     pub(super) fn arrived(&mut self, sectors: u64) {
         self.arrived += sectors as i64;
     }
@@ -63,12 +63,12 @@ impl Controller {
         ceiling(&self.settings).max(8) as u64
     }
 
-    /// How much to keep on its way by asking again as soon as something has arrived; 0: only ticks ask.
+    /// The sectors to keep in flight by requesting more as soon as data arrives. 0 means that only ticks send requests.
     pub(super) fn fill_sectors(&self) -> u64 {
         if self.settings.plan_ahead == 0 { 0 } else { u64::from(self.settings.fill_target) }
     }
 
-    /// What the last tick allowed, as a rate.
+    /// The last tick's budget as a rate in KiB/s.
     pub(super) fn want_kib_per_s(&self) -> u64 {
         self.budget * 10 / 2
     }

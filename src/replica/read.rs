@@ -1,10 +1,11 @@
-//! An application's read: from the local disk where that is good, else from the peer.
+//! Application reads: from the local disk where it is up to date, otherwise from the peer.
 //!
-//! While both copies are good `read-balancing` says who is asked. A local read error is tried again at the peer, and the peer's
-//! refusal locally; an error reaches the application only when every copy that could have the data has failed.
+//! While both replicas are UpToDate, `read-balancing` chooses. A local read error is retried on the peer, and the
+//! peer's refusal locally. The application gets an error only when every replica that could have the data has failed.
 //!
-//! The other copy may serve at any time, with every write that was answered and perhaps not those that were not. So what a read may have
-//! seen of a write is answered after that write: nobody sees data that is gone later.
+//! The other replica may take over at any time, with all acknowledged writes but possibly without the others. A read
+//! that may have seen a write is therefore acknowledged after that write, so that no client sees data that later
+//! disappears.
 
 use bytes::Bytes;
 
@@ -25,13 +26,13 @@ use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, ReadReply};
 
-/// One piece of a read.
+/// The largest piece that a read is split into.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// What a piece has come to.
+/// The state of one piece of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
-    /// Nobody has been asked, or everybody in vain.
+    /// Not issued yet, or every replica tried has failed.
     Waiting,
     Local,
     Remote {
@@ -47,28 +48,28 @@ impl Piece {
     }
 }
 
-/// A read under way.
+/// An application read in progress.
 #[derive(Debug)]
 pub(super) struct Read {
     id: RequestId,
     volume: usize,
-    /// Range, state, whether the local disk and the peer have failed it.
+    /// Per piece: its range, its state, whether it failed locally, and whether it failed on the peer.
     pieces: Vec<(SectorRange, Piece, bool, bool)>,
     left: usize,
     failed: Option<RequestError>,
 }
 
-/// A read that has its data, and may have seen writes that are not answered.
+/// A finished read whose reply waits for unacknowledged writes that it may have seen.
 #[derive(Debug)]
 pub(super) struct LateRead {
     id: RequestId,
     volume: usize,
     bytes: Vec<Bytes>,
-    /// Pieces of those writes.
+    /// The write pieces that it waits for.
     seen: Vec<usize>,
 }
 
-/// A piece of a read, in a ticket or a block id: which read, which piece.
+/// Packs the indexes of a read and one of its pieces into a key for tickets and block IDs.
 const fn key(read: usize, piece: usize) -> usize {
     read << 12 | piece
 }
@@ -108,19 +109,19 @@ impl Resource {
         self.reads[key >> 12].volume
     }
 
-    /// Reads of applications that are not answered.
+    /// The number of application reads without a reply.
     pub(super) fn reads_pending(&self, volume: usize) -> usize {
         let late = self.late_reads.iter().filter(|read| read.volume == volume).count();
         late + self.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
-    /// Pieces of reads that the peer has been asked for.
+    /// The number of read pieces requested from the peer and still outstanding.
     pub(super) fn remote_pieces(&self, volume: usize, peer: usize) -> u64 {
         let reads = self.reads.iter().filter(|(_, read)| read.volume == volume);
         reads.flat_map(|(_, read)| &read.pieces).filter(|(_, piece, ..)| piece.is_asked_of(peer)).count() as u64
     }
 
-    /// Whether our own copy of a range may be shown.
+    /// True if the local disk has current data for the whole range.
     fn may_read_locally(&self, volume: usize, range: SectorRange) -> bool {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return false };
@@ -130,7 +131,7 @@ impl Resource {
         let (first, end) = range.blocks_touched();
         let current = (0..self.peers.len()).find(|peer| self.view(volume, *peer).pdsk == DiskState::UpToDate);
         let Some(peer) = current.filter(|_| state.disk_state == DiskState::Inconsistent) else { return false };
-        // What that one has changed without us we know only in a resync.
+        // Only during a resync does the local bitmap include the peer's changes.
         if !matches!(self.view(volume, peer).conn, ConnectionState::SyncTarget | ConnectionState::PausedSyncT) {
             return false;
         }
@@ -145,8 +146,8 @@ impl Resource {
         })
     }
 
-    /// Whether the peer is to be asked although our own copy is good (`read-balancing`). It must have all that has been
-    /// answered: nothing there is marked as different or on its way.
+    /// True if `read-balancing` sends this read to the peer although the local disk is UpToDate. The peer must have
+    /// every acknowledged write: nothing in the range is out of sync or in flight.
     fn prefers_peer(&mut self, volume: usize, range: SectorRange) -> bool {
         let policy = self.volumes[volume].settings.read_balancing;
         if policy == ReadBalancing::PreferLocal || self.volumes[volume].disk_state != DiskState::UpToDate {
@@ -188,7 +189,7 @@ impl Resource {
     fn start_piece(&mut self, read: usize, piece: usize) {
         let Some(state) = self.reads.get(read) else { return };
         if self.role != Role::Primary {
-            // A demotion does not wait for reads, and a Secondary's disk may call itself UpToDate and be old.
+            // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
             return self.end_piece(read, piece, Err(RequestError::NotPrimary));
         }
         let volume = state.volume;
@@ -205,7 +206,7 @@ impl Resource {
         }
         if let Some(peer) = self.good_peer(volume).filter(|_| !remote_failed) {
             if !self.volumes[volume].owed.is_empty() {
-                // It must not see what was there before them.
+                // The read must not overtake the writes awaiting retransmission.
                 self.reads[read].pieces[piece].1 = Piece::Waiting;
                 return self.volumes[volume].frozen.push(Frozen::Read(key(read, piece)));
             }
@@ -223,7 +224,7 @@ impl Resource {
         self.end_piece(read, piece, Err(error));
     }
 
-    /// Notes when the peer was asked, for `ko-count`.
+    /// Records when a read piece was requested from the peer, for `ko-count`.
     fn note_asked(&mut self, read: usize, piece: usize, peer: usize) {
         let since = self.now;
         self.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
@@ -232,7 +233,7 @@ impl Resource {
         }
     }
 
-    /// The peer has answered, or never will.
+    /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
     fn forget_asked(&mut self, read: usize, piece: usize) {
         if let Piece::Remote { peer, since } = self.reads[read].pieces[piece].1
             && let Some(link) = self.peers[peer].link_mut()
@@ -241,7 +242,7 @@ impl Resource {
         }
     }
 
-    /// It waited for data: every copy that can be reached now is asked anew.
+    /// Retries a read piece that waited for data, on every replica that is reachable now.
     pub(super) fn restart_read(&mut self, key: usize) {
         let (read, piece) = (key >> 12, key & 0xfff);
         if self.suspended_no_data {
@@ -258,14 +259,15 @@ impl Resource {
         let (read, piece) = (key >> 12, key & 0xfff);
         let (volume, range) = (self.reads[read].volume, self.reads[read].pieces[piece].0);
         match result {
-            // A flush that has failed meanwhile may have taken answered writes with it.
+            // A flush that failed meanwhile may have lost acknowledged writes.
             Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
                 self.start_piece(read, piece)
             }
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
                 self.reads[read].pieces[piece].2 = true;
-                // No target has it better. And a mark of which it does not know would keep later writes from being announced.
+                // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
+                // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
                 if !(0..self.peers.len()).any(|peer| is_source(self.view(volume, peer))) {
                     self.mark_out_of_sync(volume, range);
@@ -306,7 +308,7 @@ impl Resource {
         }
     }
 
-    /// The connection is gone: what was asked there is tried here.
+    /// Restarts the read pieces that were outstanding at a lost peer.
     pub(super) fn give_up_remote_reads(&mut self, peer: usize) {
         let lost: Vec<(usize, usize)> = self
             .reads
@@ -352,14 +354,15 @@ impl Resource {
         }
     }
 
-    /// Pieces of our writes to a part of the range that are on their way to the copies.
+    /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
     fn unanswered_writes(&self, volume: usize, range: SectorRange) -> Vec<usize> {
         let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
         writes.filter(|write| self.writes[*write].local != Local::Waiting || self.writes[*write].is_repeated).collect()
     }
 
-    /// A piece of a write is answered. One that has failed may be on no copy that goes on, and is shown to nobody.
+    /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
+    /// surviving replica.
     pub(super) fn answer_late_reads(&mut self, write: usize, failure: Option<RequestError>) {
         if self.late_reads.is_empty() {
             return;
@@ -373,16 +376,16 @@ impl Resource {
         }
     }
 
-    /// A piece of a write is done anew: who has seen the first attempt, or sees it yet, waits for this one.
+    /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
     pub(super) fn hand_over_late_reads(&mut self, old: usize, new: usize) {
         self.writes[new].is_repeated = true;
         let seen = self.late_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }
 
-    /// Nothing is answered any more: the tenure is over.
+    /// Fails all reads in progress, because the tenure has ended.
     pub(super) fn fail_reads(&mut self) {
-        // A disk may take until the next one.
+        // A disk read may not complete until the next tenure.
         self.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
         for read in std::mem::take(&mut self.late_reads) {
             self.reply(read.id, Err(RequestError::NotPrimary));

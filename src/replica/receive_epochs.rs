@@ -1,14 +1,15 @@
-//! The receiver's side of write order: what may be written now, and when an epoch is acknowledged.
+//! Write ordering on the receiver: which peer writes may start, and when an epoch is acknowledged.
 //!
-//! The peer's writes between two barriers are an epoch; they may be done in any order, but nothing of a later epoch may
-//! reach the disk before the earlier one has been flushed. An epoch is acknowledged with the exact number of its writes,
-//! failed ones included; one without writes is not acknowledged.
+//! The peer's writes between two barriers form an epoch. They may run in any order, but no write of a later epoch may
+//! reach the disk before the earlier one is flushed. An epoch is acknowledged with the exact number of its writes,
+//! including failed ones. An empty epoch is not acknowledged.
 //!
 //! ```text
 //! writes of the front epoch run ─ barrier seen and all done ─▶ flush ─▶ BarrierAck ─▶ the next epoch's writes run
 //! ```
 //!
-//! Invariants: only the front epoch has running writes; at most one flush at a time; acknowledgements in order.
+//! Invariants: only the front epoch has running writes; at most one flush runs at a time; acknowledgements are sent in
+//! order.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ use crate::wire::packet::BarrierId;
 
 #[derive(Debug, Default)]
 struct Epoch {
-    /// Writes received, in all.
+    /// The total number of writes received.
     writes: u32,
     /// Writes that have ended.
     done: u32,
@@ -26,14 +27,14 @@ struct Epoch {
     waiting: Vec<usize>,
 }
 
-/// What to do next.
+/// An action that `ReceiveEpochs` asks its caller to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Begin this write.
     Start(usize),
     /// Flush every disk of the resource, then call [`ReceiveEpochs::flushed`].
     Flush,
-    /// Send this acknowledgement.
+    /// Send a BarrierAck with this barrier and write count.
     Acknowledge(BarrierId, u32),
 }
 
@@ -76,7 +77,7 @@ impl ReceiveEpochs {
         self.advance(steps);
     }
 
-    /// A write of epoch `number` has ended, well or badly.
+    /// Records that a write of epoch `number` has completed or failed.
     pub(super) fn ended(&mut self, number: u64, steps: &mut Vec<Step>) {
         let epoch = &mut self.epochs[(number - self.front) as usize];
         epoch.done += 1;
@@ -84,12 +85,12 @@ impl ReceiveEpochs {
         self.advance(steps);
     }
 
-    /// A write that has arrived will not begin: its place in the epoch is that of one under way.
+    /// Prevents a received write from being started. It still counts as outstanding in its epoch.
     pub(super) fn will_not_start(&mut self, number: u64, write: usize) {
         self.epochs[(number - self.front) as usize].waiting.retain(|other| *other != write);
     }
 
-    /// A write that did not begin has been taken back by its sender: the epoch never had it.
+    /// Removes a write that never started from its epoch's count, because the sender has withdrawn it.
     pub(super) fn withdraw(&mut self, number: u64, steps: &mut Vec<Step>) {
         let epoch = &mut self.epochs[(number - self.front) as usize];
         epoch.writes -= 1;
@@ -97,7 +98,7 @@ impl ReceiveEpochs {
         self.advance(steps);
     }
 
-    /// The flush that was asked for has ended well.
+    /// Acknowledges the front epoch after the requested flush, and starts the next epoch's writes.
     pub(super) fn flushed(&mut self, steps: &mut Vec<Step>) {
         let epoch = self.epochs.pop_front().expect("the flushed epoch is there");
         assert!(epoch.flushing && epoch.done == epoch.writes, "only a complete epoch is flushed");
@@ -110,15 +111,15 @@ impl ReceiveEpochs {
         self.advance(steps);
     }
 
-    /// The stream has ended: what waits may run as its turn comes; the open epoch needs no acknowledgement.
+    /// Closes the open epoch when the stream ends, so that the waiting writes still run in order.
     pub(super) fn end_of_stream(&mut self, steps: &mut Vec<Step>) {
         if self.epochs.back().is_some_and(|epoch| epoch.writes > 0) {
-            // Nobody reads the acknowledgement; the number only closes the epoch.
+            // The acknowledgement is never read; this barrier only closes the epoch.
             self.barrier(BarrierId([0; 4]), steps);
         }
     }
 
-    /// Barriers whose epochs are not over, with or without writes.
+    /// The number of closed epochs that are not finished, including empty ones.
     pub(super) fn barriers(&self) -> usize {
         self.epochs.len() - 1
     }
@@ -128,7 +129,7 @@ impl ReceiveEpochs {
         self.epochs.iter().filter(|epoch| epoch.writes > 0).count()
     }
 
-    /// Nothing is received and not acknowledged.
+    /// True if no received write awaits its epoch's acknowledgement.
     pub(super) fn is_idle(&self) -> bool {
         self.epochs.iter().all(|epoch| epoch.writes == 0)
     }

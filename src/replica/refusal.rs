@@ -1,4 +1,4 @@
-//! A refusal as an operator meets it: DRBD's number, a sentence, and the command that helps.
+//! Refused commands as the operator sees them: DRBD's error number, an explanation, and a suggested next command.
 
 use std::fmt;
 
@@ -7,15 +7,15 @@ use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 /// Why a command was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// DRBD's reason.
+    /// DRBD's error code.
     pub code: Code,
-    /// One sentence that names the facts.
+    /// A one-sentence explanation with the relevant facts.
     pub sentence: String,
-    /// A command that helps, without the program's name (`connect data`).
+    /// A suggested next command, without the program's name (`connect data`).
     pub next: Option<String>,
 }
 
-/// DRBD's two families of reasons.
+/// DRBD's two families of error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// A state that is not allowed.

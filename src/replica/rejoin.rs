@@ -1,12 +1,12 @@
-//! A Primary ends the connection to its only good copy, and will be back in a moment.
+//! Lets a Primary briefly disconnect from its only good replica and reconnect, without failing I/O.
 //!
-//! A disk has lost what was in its cache, and writes of the peer were among it. The peer marks what it had not heard to be
-//! stable when the connection ends, so it has to end. It also has to when a node is promoted while it waits for the resync of what
-//! a resize has added: only a handshake tells both who is the source. Until it is back this node may reach no copy of the data:
-//! its applications wait for that, whatever `on-no-data-accessible` says, but not for long.
+//! This is needed when a disk loses its cache with peer writes in it, because the peer marks its unconfirmed writes out
+//! of sync only on disconnect. It is also needed when a node is promoted while it waits for the resync after a resize,
+//! because only a handshake settles the source. Meanwhile this node may reach no replica. Its applications wait for a
+//! limited time, regardless of `on-no-data-accessible`.
 //!
-//! A peer that is Primary too has begun a generation meanwhile, which has everything that this node's applications have seen; so
-//! it is followed, however long it took.
+//! A peer that is also Primary starts a generation meanwhile, which contains everything that this node's applications
+//! have seen. That generation is accepted however long the reconnect takes.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::wire::packet::Uuids;
 
-/// For a new connection and its handshake.
+/// The timeout for the new connection and its handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What is expected of a peer that we have left.
+/// The state of a Primary that has disconnected deliberately and expects to reconnect.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rejoin {
-    /// Applications wait until then; `None`: that is over.
+    /// The time until which applications wait. `None` once it has passed.
     by: Option<Instant>,
-    /// It was Primary beside us.
+    /// True if the peer was Primary too, and so may have started a new generation.
     may_have_gone_on: bool,
 }
 
 impl Resource {
-    /// The connection has to begin anew: the disk has lost its cache and writes of the peer with it, say.
+    /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
     pub(super) fn part_to_rejoin(&mut self, peer: usize, reason: &str) {
         if self.role == Role::Primary {
-            // The first of several disks that fail at once has ended the connection.
+            // If several disks fail at once, the first has already ended the connection.
             let may_have_gone_on =
                 self.may_write_beside(peer) || self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on);
             self.rejoin = Some(Rejoin { by: Some(self.now + PATIENCE), may_have_gone_on });
@@ -41,19 +41,19 @@ impl Resource {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
     }
 
-    /// Whether a peer that we find again has gone on from the data that our applications know.
+    /// True if the reconnecting peer was Primary too, and its generation directly succeeds the `exposed` one.
     pub(super) fn has_gone_on_from(&self, exposed: GenerationId, theirs: &Uuids) -> bool {
-        // The bitmap of a source counts from the name of its resync: the generation that it leaves goes into the history.
+        // A source's bitmap UUID is the resync UUID, so its previous generation is in the history.
         let is_parent = exposed.same_as(theirs.bitmap) || exposed.same_as(theirs.history[0]);
         self.rejoin.is_some_and(|rejoin| rejoin.may_have_gone_on) && is_parent
     }
 
-    /// When applications have waited long enough.
+    /// The time at which applications stop waiting for the reconnect.
     pub(super) fn rejoin_deadline(&self) -> Option<Instant> {
         self.rejoin.and_then(|rejoin| rejoin.by)
     }
 
-    /// The peer has not come back in time: what waits for data is treated as the configuration says.
+    /// Applies `on-no-data-accessible` to waiting I/O if the peer has not reconnected in time.
     pub(super) fn settle_rejoin(&mut self) {
         if self.rejoin_deadline().is_none_or(|by| by > self.now) {
             return;

@@ -1,4 +1,4 @@
-//! The life of an application's request, from the door to the disk and the peer.
+//! The path of an application request, from admission to the disk and the peer.
 //!
 //! ```text
 //! Request ─ may it begin? ─▶ split into pieces ─▶ interval free? ─▶ extent hot? ─▶ submit ─┬─▶ local disk
@@ -6,10 +6,10 @@
 //!                                                                                          └─▶ bits set (and Out-of-sync)
 //! ```
 //!
-//! A piece is at most what the peer takes at once. What is not sent to the peer is marked out of sync *before* it is written
-//! anywhere, so that no moment exists in which a block differs and nobody knows.
+//! A piece is at most the peer's maximum request size. A write that is not sent to the peer is marked out of sync
+//! *before* it is written anywhere, so that no block ever differs unrecorded.
 //!
-//! Not here: what happens when the parts come back (`completion`).
+//! `completion` handles the results.
 
 use bytes::Bytes;
 
@@ -24,14 +24,14 @@ use crate::model::ids::RequestId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
 
-/// Data of one piece while no peer says otherwise: what protocol 100 takes.
+/// The largest data piece unless a peer has a lower limit: the maximum of protocol 100.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Zeroes of one piece: 17 extents, so that the smallest activity log (67 slots) takes it.
+/// The largest piece of zeroes. It touches at most 17 extents, which fit the smallest activity log (67 slots).
 const ZERO_PIECE_BYTES: u64 = 64 << 20;
-/// Zeroes of one piece towards a peer without the large discards: 4 MiB.
+/// The largest piece of zeroes for a peer without support for large discards: 4 MiB.
 pub(super) const ZERO_PIECE_BYTES_OLD: u64 = 4 << 20;
 
-/// A request that is being answered.
+/// An application write request in progress, which counts its outstanding pieces.
 #[derive(Debug)]
 pub(super) struct Parent {
     pub(super) id: RequestId,
@@ -39,7 +39,7 @@ pub(super) struct Parent {
     pub(super) error: Option<RequestError>,
 }
 
-/// What a write writes.
+/// The payload of a write: data or zeroes.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Data(Bytes),
@@ -47,7 +47,7 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// What it takes of our memory.
+    /// The bytes of memory that the payload occupies.
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::Data(payload) => payload.len() as u64,
@@ -56,7 +56,7 @@ impl Content {
     }
 }
 
-/// The local part of a write.
+/// The state of a write on the local disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Local {
     /// Not begun.
@@ -68,7 +68,7 @@ pub(super) enum Local {
     Failed,
 }
 
-/// A peer's part of a write.
+/// The state of a write on one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Net {
     /// Not sent: its bits are set.
@@ -82,7 +82,7 @@ pub(super) enum Net {
     Refused,
     /// The connection went away: its bits are set.
     Lost,
-    /// The peer writes the same sectors at the same time, and its write comes first: ours is done anew after it.
+    /// The peer's concurrent write to the same sectors goes first, and this write is retried after it.
     Retry,
 }
 
@@ -97,23 +97,24 @@ pub(super) struct Write {
     pub(super) held: Option<Held>,
     pub(super) local: Local,
     pub(super) net: [Net; PEERS_MAX],
-    /// The epoch it was sent in, until that is confirmed.
+    /// Per peer: the epoch in which the write was sent, until that is confirmed.
     pub(super) epoch: [Option<u64>; PEERS_MAX],
-    /// The incarnation of the disk in whose activity log it is pinned.
+    /// The incarnation of the disk in whose activity log the write is pinned.
     pub(super) pin: Option<u64>,
-    /// Waits for its extents to become hot.
+    /// True while the write waits for its activity log extents.
     pub(super) waiting_for_log: bool,
-    /// Answered (as far as this piece goes).
+    /// True once this piece no longer delays the reply.
     pub(super) completed: bool,
     /// Waits in `frozen`.
     pub(super) frozen: bool,
-    /// No copy that counts could take it, or the peer or the disk that has it was lost: unless our disk saves it, it is done anew.
+    /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
+    /// local disk has it.
     pub(super) starved: bool,
-    /// It is done anew: an earlier attempt may be on a disk.
+    /// True if this is a retry, so an earlier attempt may be on a disk.
     pub(super) is_repeated: bool,
-    /// The peer that has it, in a resync that counts it as in sync once it is written here too.
+    /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(super) in_sync_with: Option<usize>,
-    /// Writes of the peer that met this one and are not to be done here (see `concurrent_writes`).
+    /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
     pub(super) contenders: Vec<usize>,
 }
 
@@ -167,15 +168,15 @@ impl Resource {
             || self.is_undecided(volume)
     }
 
-    /// Whether nobody may write now because it is being decided (or made durable) whose data counts. Holds also for writes
-    /// that began before and waited for their sectors or the log.
+    /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
+    /// to admitted writes that waited for their range or the log.
     pub(super) fn is_undecided(&self, volume: usize) -> bool {
         use ConnectionState as C;
         let state = &self.volumes[volume];
         let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
         let exchanging = (0..self.peers.len()).any(|peer| {
             let view = self.view(volume, peer);
-            // As long as the future target may hold our very generation as good, nothing may be answered that it will lack.
+            // While the future target may hold the current generation as good, acknowledge no write that it would lack.
             let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].target_may_be_done;
             matches!(view.conn, C::WfBitMapT | C::WfSyncUuid | C::StartingSyncS) || (view.conn == C::WfBitMapS && equal)
         });
@@ -193,7 +194,7 @@ impl Resource {
         while self.volumes[volume].blocked.front().is_some_and(|request| !self.must_wait(request)) {
             let request = self.volumes[volume].blocked.pop_front().expect("just seen");
             self.begin_request(request);
-            // It may need a record in the log, and the disk has been looked after already.
+            // The request may need an activity log record, and `settle_disk` has already run in this pass.
             self.stirred = true;
         }
     }
@@ -228,10 +229,11 @@ impl Resource {
         }
     }
 
-    /// Answers an application. Nothing is answered with success while the lease is not live, and nothing after the tenure.
+    /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
+    /// tenure.
     pub(super) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
         let is_lapsed = self.door.is_lapsed(self.now);
-        // Nobody renews the lease of a Secondary: what was still on its disk when it stepped down would wait for ever.
+        // A Secondary's lease is never renewed, so I/O that was in flight at the demotion would wait forever.
         let is_over = self.door.is_over() || (is_lapsed && self.role != Role::Primary);
         let result = if is_over { result.and(Err(RequestError::NotPrimary)) } else { result };
         if result.is_ok() && is_lapsed {
@@ -243,7 +245,7 @@ impl Resource {
     fn begin_write(&mut self, id: RequestId, volume: usize, range: SectorRange, content: &Content, fua: bool) {
         let most = self.piece_sectors(volume, content);
         if !self.reaches_data(volume) {
-            // A write into old data would be neither here nor there.
+            // Fail the write: no up-to-date replica is reachable.
             return self.reply(id, Err(RequestError::NoData));
         }
         let pieces = range.sectors.div_ceil(most) as usize;
@@ -268,7 +270,7 @@ impl Resource {
         peers.map(limit).fold(most, u64::min) / SECTOR_BYTES
     }
 
-    /// What a peer takes in one packet, bytes.
+    /// The most bytes of this kind of content that the peer accepts in one packet.
     pub(super) fn piece_limit(&self, volume: usize, peer: usize, content: &Content) -> u64 {
         match content {
             Content::Data(_) => u64::from(self.peers[peer].volumes[volume].max_request_bytes),
@@ -287,8 +289,8 @@ impl Resource {
         }
     }
 
-    /// Nobody could take it, now somebody can: the same again, in the same place among the others. What is left of the first
-    /// attempt goes when its epoch is confirmed.
+    /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
+    /// queue. The first attempt is retired when its epoch is confirmed.
     pub(super) fn restart_write(&mut self, old: usize) {
         let state = &mut self.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
@@ -303,13 +305,13 @@ impl Resource {
         self.admit_write(write);
     }
 
-    /// Its sectors are free: make its extents hot, or wait for that.
+    /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
     pub(super) fn admit_write(&mut self, write: usize) {
         let Some(state) = self.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
         let waits_elsewhere = state.waiting_for_log || self.volumes[volume].postponed.contains(&write);
         if state.local != Local::Waiting || waits_elsewhere || !self.has_its_sectors(write) {
-            // It was told twice, or has let a write of the peer pass since.
+            // The write was woken twice, or has since let a peer write pass.
             return;
         }
         if !self.volumes[volume].has_disk() || self.is_undecided(volume) {
@@ -326,7 +328,7 @@ impl Resource {
         }
     }
 
-    /// It has been decided whose data counts. The disk in whose log it was pinned may have gone meanwhile.
+    /// Resumes a write that waited for `is_undecided` to clear. The disk in whose log it was pinned may be gone.
     fn resume_postponed(&mut self, write: usize) {
         let Write { volume, pin, .. } = self.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
@@ -343,7 +345,7 @@ impl Resource {
         state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
     }
 
-    /// What has to wait for its sectors again holds no extents meanwhile: others may wait for a place in the log.
+    /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
     pub(super) fn unpin(&mut self, write: usize) {
         let state = &mut self.writes[write];
         let (volume, range) = (state.volume, state.range);
@@ -352,12 +354,12 @@ impl Resource {
         }
     }
 
-    /// Everything it waited for is there: to the disk and to the peers.
+    /// Submits a write to the local disk and the peers, once it has its range and extents.
     pub(super) fn submit_write(&mut self, write: usize) {
         let Write { volume, range, .. } = self.writes[write];
         self.writes[write].waiting_for_log = false;
         if !self.has_its_sectors(write) {
-            // A write of the peer has passed it while it waited for the log.
+            // A peer write passed it while it waited for the log.
             return self.unpin(write);
         }
         if self.is_undecided(volume) {
@@ -372,7 +374,7 @@ impl Resource {
             self.submit_to_disk(write, volume, range);
         } else {
             self.writes[write].local = Local::Absent;
-            // A peer takes it: what our disk holds is old from now on.
+            // Only the peer gets this write, so the detached local disk is outdated from now on.
             let sent = self.writes[write].net.iter().any(|net| *net != Net::NotSent);
             self.volumes[volume].left_behind |= sent;
         }
@@ -385,7 +387,7 @@ impl Resource {
         }
         let view = self.view(volume, peer);
         if view.replicates() && self.piece_limit(volume, peer, &self.writes[write].content) < range.bytes() {
-            // It was cut before this peer was there, or before it was known how little it takes.
+            // The write was split before this peer connected or reported its limit.
             let reason = format!("a pending write of {} bytes exceeds the limit of this peer", range.bytes());
             self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
@@ -417,7 +419,7 @@ impl Resource {
         self.disk_operation(volume, Pending::LocalWrite(write), operation);
     }
 
-    /// Asks for a disk operation. One that would overwrite what a snapshot has not got yet waits.
+    /// Issues a disk operation. One that would overwrite data that the undo snapshot has not saved yet is held back.
     pub(super) fn disk_operation(&mut self, volume: usize, pending: Pending, operation: DiskOperation) {
         let ticket = self.ticket(pending);
         self.volumes[volume].in_flight += 1;
@@ -429,7 +431,7 @@ impl Resource {
         }
     }
 
-    /// Marks a range as different from every peer (and for slots that nobody owns). Returns how many bits are new.
+    /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
     pub(super) fn mark_out_of_sync(&mut self, volume: usize, range: SectorRange) -> u64 {
         self.spoil_resync_writes(volume, range);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return 0 };
@@ -440,7 +442,7 @@ impl Resource {
         after - before
     }
 
-    /// A replicated write is still unknown to slots that no peer owns yet.
+    /// Marks a replicated write in the other bitmap slots, which no peer owns yet.
     fn mark_unallocated(&mut self, volume: usize, peer: usize, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.bitmap.slots() > 1) else { return };
@@ -449,7 +451,7 @@ impl Resource {
         disk.bitmap.set_everywhere(first, end, Some(slot));
     }
 
-    /// The data of a flush or a write is to be complete on this node: nothing of the planted bug.
+    /// True only under the mutant that skips the local disk's part of a client flush.
     pub(super) fn skips_local_flush() -> bool {
         mutant(18)
     }
