@@ -1,17 +1,20 @@
-//! A counted peer is lost, and may be back before the record has gone on without it.
+//! Retransmits unconfirmed writes to an in-sync peer that reconnects before the cluster removes it from the in-sync
+//! set.
 //!
 //! ```text
-//! in step ─▶ connection lost: unconfirmed writes are kept ─┬─▶ the same daemon, the same generation ─▶ sent again ─▶ it counts as before
-//!                                                          └─▶ anything else ─▶ marked ─▶ as every loss (`tenure`)
+//! in sync ─▶ connection lost: unconfirmed writes are kept ─┬─▶ same daemon, same generation ─▶ resent ─▶ stays in the in-sync set
+//!                                                          └─▶ anything else ─▶ marked out of sync ─▶ ordinary loss (`tenure`)
 //! ```
 //!
-//! A resync would make the copy Inconsistent, and so needs the record; writes that are sent again do not. They are kept only as long as
-//! nothing else has happened: no bit is set, no generation begun, no write started. That is what lets the handshake find two equal copies.
+//! A resync would make the replica Inconsistent, and so needs a change in the cluster log; retransmission does not. The
+//! writes are kept only while nothing else happens: no bit is set, no generation or write is started. The handshake
+//! then finds two equal replicas.
 //!
-//! Invariants: kept writes are in the order in which they were sent, and stay in their epochs, so their extents stay hot. No two of them that
-//! were answered overlap: the peer counts while it gets them again, and would have the older one for a moment.
+//! Invariants: kept writes are in the order in which they were sent, and stay in their epochs, so their extents stay
+//! hot. No two acknowledged ones overlap, because the peer is in the in-sync set during the retransmission and would
+//! briefly have the older data.
 //!
-//! Not here: writes that only the peer had (`owed`).
+//! `owed` handles writes that only the peer had.
 
 use super::Resource;
 use super::action::{Action, LogLevel};
@@ -21,16 +24,17 @@ use crate::generation::{Outcome, Tuple, Verdict};
 use crate::model::member::Incarnation;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// What a peer has to get if it is back in time.
+/// The unconfirmed writes to resend if the peer reconnects in time.
 #[derive(Debug)]
 pub(super) struct Kept {
-    /// The start of its daemon that has the rest.
+    /// The incarnation of the peer's daemon that has all other writes.
     start: Incarnation,
     writes: Vec<usize>,
 }
 
 impl Resource {
-    /// The start of the peer's daemon, if it has all that is answered here and nothing else is going on. Asked before its link ends.
+    /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
+    /// before the link ends.
     pub(super) fn start_in_step(&self, peer: usize, link: &Link) -> Option<Incarnation> {
         let has_all = (0..self.volumes.len()).all(|volume| self.is_in_step(volume, peer));
         link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
@@ -41,7 +45,7 @@ impl Resource {
         (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 
-    /// Whether all that a peer can lack is what it has not confirmed.
+    /// True if nothing has changed since the peer was lost, so that it can lack only its unconfirmed writes.
     fn has_stood_still(&self, peer: usize) -> bool {
         let is_unchanged = |volume: usize| {
             let state = &self.volumes[volume];
@@ -54,14 +58,15 @@ impl Resource {
         waits && self.commands.demotion.is_none() && (0..self.volumes.len()).all(is_unchanged)
     }
 
-    /// A link has ended, with these writes unconfirmed. Returns those that are not kept.
+    /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
+    /// kept.
     pub(super) fn keep(&mut self, peer: usize, start: Option<Incarnation>, writes: Vec<usize>) -> Vec<usize> {
         let Some(start) = start.filter(|_| self.has_stood_still(peer) && !self.overlap(&writes)) else { return writes };
         self.peers[peer].kept = Some(Kept { start, writes });
         Vec::new()
     }
 
-    /// Whether one of these writes that was answered has replaced another.
+    /// True if any two acknowledged writes in the list overlap.
     fn overlap(&self, writes: &[usize]) -> bool {
         let answered = writes.iter().map(|write| &self.writes[*write]).filter(|write| write.completed);
         let mut places: Vec<_> =
@@ -70,16 +75,18 @@ impl Resource {
         places.windows(2).any(|pair| pair[1].0 < pair[0].1)
     }
 
-    /// Whether writes wait to be sent to some peer again. No other may begin before them.
+    /// True if writes await retransmission to any peer. No other write may start before them.
     pub(super) fn keeps_writes(&self) -> bool {
         self.peers.iter().any(|peer| peer.kept.is_some())
     }
 
-    /// Whether a handshake may end so with a peer whose loss is told: it must stay whole as long as it counts.
+    /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
+    /// set, so it may need no resync or UUID repair.
     pub(super) fn may_go_on_with(&self, peer: usize, verdict: Verdict, outcome: Outcome) -> bool {
         !self.peers[peer].loss_told || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
+    /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
     /// Called after each event.
     pub(super) fn settle_kept(&mut self, peer: usize) {
         let Some(kept) = &self.peers[peer].kept else { return };
@@ -118,14 +125,16 @@ impl Resource {
         self.stirred = true;
     }
 
-    /// What was kept is marked instead. For who is in the midst of a change of state: `stop_keeping` follows after the event.
+    /// Marks the kept writes out of sync instead of resending them. For use during a state change; `stop_keeping`
+    /// follows after the event.
     pub(super) fn mark_kept(&mut self, peer: usize) {
         if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
             self.give_up_writes(peer, writes);
         }
     }
 
-    /// The loss is one like any other. A handshake that has begun meanwhile was told too little.
+    /// Gives up retransmission and treats the loss as an ordinary one. A handshake begun meanwhile reported too few
+    /// changes, so its connection is dropped.
     pub(super) fn stop_keeping(&mut self, peer: usize) {
         self.mark_kept(peer);
         if self.peers[peer].kept.take().is_some() {

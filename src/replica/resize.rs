@@ -1,20 +1,20 @@
-//! A volume takes another size: as an operator wants it here, or as the peer says.
+//! Online resize of a volume, requested by the local operator or by the peer.
 //!
 //! ```text
-//!  asked here: measure ─▶ metadata moves ─▶ P_SIZES, c_size 0 ─▶ the peer has changed: P_SIZES ─▶ change, durable ─▶ answer
+//!  asked here: measure ─▶ metadata moves ─▶ P_SIZES, c_size 0 ─▶ the peer has changed: P_SIZES ─▶ change, durable ─▶ reply
 //!  asked there:           P_SIZES, c_size 0 ─▶ measure ─▶ metadata moves ─▶ change, durable ─▶ P_SIZES
-//!  grown:                 the Primary (of equals, the node with the conflict flag) is the source of what was added
+//!  grown:                 the Primary (with equal roles, the node with the conflict flag) is the source for the added space
 //! ```
 //!
-//! A change holds in memory at once, because the bitmaps of both nodes must have one length. What was added may be used when
-//! the superblock says so, durably: until then requests and writes of the peer that reach behind the old end wait. To grow: the
-//! new bits are set and out before the superblock has the new size; else a crash would take what is in their place for them.
-//! To shrink: the superblock alone.
+//! A new size applies in memory at once, because both nodes' bitmaps must have the same length. Requests and peer
+//! writes beyond the old end wait until the superblock with the new size is durable. When growing, the new bits are set
+//! and written before that superblock; otherwise stale bytes would be read as bits after a crash. Shrinking writes only
+//! the superblock.
 //!
-//! The node that asks grows last, so that nothing is ever mirrored to where the peer has nothing. A Primary that shrinks
-//! does so first, a Secondary last, for the same reason.
+//! The requesting node grows last, so that no write is mirrored beyond the peer's end. For the same reason a Primary
+//! shrinks first and a Secondary last.
 //!
-//! Not here: how metadata moves (`metadata_move`), sizes at a handshake (`handshake`), a disk that comes (`attach`).
+//! See also `metadata_move`, and `handshake` and `attach` for sizes on connect and attach.
 
 use super::Resource;
 use super::action::{Action, LogLevel};
@@ -31,10 +31,10 @@ use crate::model::units::{BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, SectorRange};
 use crate::wire::framing::Features;
 use crate::wire::packet::Sizes;
 
-/// The first version that knows of parts that need no resync.
+/// The first protocol version that supports `--assume-clean`.
 const ASSUME_CLEAN_VERSION: u32 = 93;
 
-/// What an operator wants.
+/// The arguments of a resize command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted {
     pub(super) sectors: Option<u64>,
@@ -43,7 +43,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// The limit that holds from then on; 0 for none.
+    /// The new size limit in sectors, rounded down to a block. 0 means none.
     fn limit(self) -> u64 {
         self.sectors.map_or(0, |sectors| sectors / BLOCK_SECTORS * BLOCK_SECTORS)
     }
@@ -54,7 +54,7 @@ impl Wanted {
     }
 }
 
-/// A resize that is not answered.
+/// A resize command in progress.
 #[derive(Debug)]
 pub(super) struct Resize {
     id: CommandId,
@@ -62,33 +62,33 @@ pub(super) struct Resize {
     /// The new size may cut off the contents.
     force: bool,
     stage: Stage,
-    /// If it shrinks: the limit that held before.
+    /// For a shrink, the previous size limit.
     limit_before: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Our devices are measured, our metadata moves.
+    /// Measuring the local devices and moving the local metadata.
     Measuring,
-    /// The peer has been asked.
+    /// Waiting for this peer's P_SIZES.
     Asking(usize),
-    /// Both have changed; ours becomes durable.
+    /// Both nodes have changed their size, and the local change is being made durable.
     Settling,
 }
 
-/// A size that holds in memory and is on its way to the disk.
+/// A size change that applies in memory and is not durable yet.
 #[derive(Debug)]
 pub(super) struct SizeChange {
-    /// The size that is durable: nobody uses what lies behind it.
+    /// The durable size in sectors. I/O beyond it waits.
     before: u64,
-    /// Who is to be told when it is durable, with which flags.
+    /// The peers to send P_SIZES to once the size is durable, each with its flags.
     tell: Vec<(usize, u16)>,
-    /// To whom what was added is resynced then.
+    /// The peer to resync the added space to once the size is durable.
     sync: Option<usize>,
 }
 
 impl Disk {
-    /// How large a device it has room for, sectors.
+    /// The largest device that this disk can hold, in sectors.
     pub(super) fn room(&self) -> u64 {
         let room = self.layout.usable_sectors.min(self.facts.data_bytes / SECTOR_BYTES);
         self.writer.moving.as_ref().map_or(room, |moving| moving.room)
@@ -101,12 +101,12 @@ impl Volume {
     }
 }
 
-/// The smaller of two limits, of which 0 is none.
+/// The smaller of two limits, where 0 means no limit.
 pub(super) fn stricter(one: u64, other: u64) -> u64 {
     [one, other].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
 }
 
-/// An operator's wish.
+/// A resize requested by the local operator.
 impl Resource {
     pub(super) fn resize(&mut self, id: CommandId, volume: usize, wanted: Wanted) {
         let force = self.volumes[volume].store.contents.forced_resize.take_if(|forced| *forced == id).is_some();
@@ -173,10 +173,10 @@ impl Resource {
         self.actions.push(Action::Measure { volume });
     }
 
-    /// The devices have been measured, and the metadata is where it belongs: the operator's resize goes on.
+    /// Continues the local operator's resize once the devices are measured and the metadata is in place.
     fn resize_here(&mut self, volume: usize) {
         let Some(Resize { wanted, force, .. }) = self.volumes[volume].resize else { return };
-        // Things may have changed while the metadata moved.
+        // Check again: the state may have changed while the metadata moved.
         let resize = self.volumes[volume].resize.take();
         let judged = self.may_resize(volume, wanted).and_then(|()| self.target_size(volume, wanted));
         let judged = judged.and_then(|sectors| match force {
@@ -207,7 +207,7 @@ impl Resource {
         self.send_sizes(volume, peer, Some(0), flags);
     }
 
-    /// How large the device shall be, as far as it depends on us.
+    /// The new size in sectors as far as this node can determine it, or why the resize is refused.
     fn target_size(&self, volume: usize, wanted: Wanted) -> Result<u64, Refusal> {
         use ConfigurationRefusal as C;
         let state = &self.volumes[volume];
@@ -257,7 +257,7 @@ impl Resource {
         }
     }
 
-    /// Both have changed: the operator is answered when ours is durable.
+    /// Replies to the resize command once the local size is durable. Both nodes have changed their size by now.
     fn settle_resize(&mut self, volume: usize) {
         self.set_resize_stage(volume, Stage::Settling);
         if self.volumes[volume].size_change.is_none() {
@@ -292,9 +292,9 @@ impl Resource {
         }
     }
 
-    /// The connection is gone: what the peer made of our question nobody knows. If it has grown, we do at the next handshake.
-    /// No handshake shrinks a good disk unasked, so a smaller limit is taken back: it holds if the peer has it, and else a Primary
-    /// that has shrunk grows again.
+    /// Aborts resizes after a disconnect, when the peer's outcome is unknown. If the peer has grown, this node follows
+    /// at the next handshake. A handshake never shrinks a good disk unasked, so a lowered limit is reverted: it applies
+    /// if the peer has it, and otherwise a Primary that has shrunk grows again.
     pub(super) fn give_up_resizes(&mut self, peer: usize) {
         for volume in 0..self.volumes.len() {
             let state = &mut self.volumes[volume];
@@ -334,7 +334,7 @@ impl Resource {
         }
     }
 
-    /// The peer's disk is gone before it has said how large it can be.
+    /// Fails a resize because the peer lost its disk before reporting its capacity.
     pub(super) fn peer_lacks_disk_to_resize(&mut self, volume: usize, peer: usize) {
         if self.volumes[volume].resize.as_ref().is_some_and(|resize| resize.stage == Stage::Asking(peer)) {
             self.answer_resize(volume, Err(self.needs_peer_disk(volume, peer)));
@@ -348,7 +348,7 @@ impl Resource {
             .next(format!("attach {}/{number}    (on {name})", self.settings.name))
     }
 
-    /// The disk is gone.
+    /// Aborts any resize of a volume whose disk is gone.
     pub(super) fn abandon_resize(&mut self, volume: usize) {
         let state = &mut self.volumes[volume];
         state.asked_for_room.clear();
@@ -358,14 +358,14 @@ impl Resource {
     }
 }
 
-/// The place of the metadata.
+/// Moving the metadata for a resize.
 impl Resource {
     pub(super) fn on_measured(&mut self, volume: usize, data_bytes: u64, metadata_bytes: u64) {
         let Some(disk) = self.volumes[volume].disk.as_ref().filter(|_| self.volumes[volume].has_disk()) else {
             return;
         };
         if disk.writer.moving.is_some() {
-            // Its end answers those who ask.
+            // The end of the running move continues all waiting requests.
             return;
         }
         let facts = DeviceFacts { data_bytes, metadata_bytes, ..disk.facts };
@@ -389,7 +389,7 @@ impl Resource {
         }
     }
 
-    /// The metadata is where it belongs: whoever waited for that goes on.
+    /// Continues the attach, peer requests or local resize that waited for the metadata to be in place.
     pub(super) fn place_is_settled(&mut self, volume: usize) {
         if self.volumes[volume].attach.is_some() {
             return self.settle_place(volume);
@@ -402,7 +402,8 @@ impl Resource {
         }
     }
 
-    /// The metadata stays where it was, and with it the size that the disk has room for.
+    /// Handles metadata that cannot move, so the disk's capacity is unchanged: fails the attach or local resize, and
+    /// replies to peers.
     pub(super) fn place_is_refused(&mut self, volume: usize, refusal: Refusal) {
         if self.volumes[volume].attach.is_some() {
             return self.refuse_place(volume, refusal);
@@ -418,9 +419,9 @@ impl Resource {
     }
 }
 
-/// What the peer says while connected.
+/// Size changes received from a connected peer.
 impl Resource {
-    /// P_SIZES from a peer that is connected, while we have a disk. It is stored already.
+    /// Handles P_SIZES from a connected peer while this node has a disk. The caller has already stored the packet.
     pub(super) fn on_new_sizes(&mut self, volume: usize, peer: usize, theirs: &Sizes) {
         let stage = self.volumes[volume].resize.as_ref().map(|resize| resize.stage);
         let asks = theirs.c_size == 0;
@@ -434,7 +435,7 @@ impl Resource {
         if theirs.c_size == self.volumes[volume].device_sectors {
             self.volumes[volume].limit_before_shrink = None;
         }
-        // Both operators at once: the wish of the node with the flag counts.
+        // If both operators resize at once, the size from the node with the conflict flag wins.
         if follows && !(asks && stage == Some(Stage::Asking(peer)) && holds_flag) && theirs.d_size > 0 {
             self.volumes[volume].user_sectors = theirs.u_size;
         }
@@ -466,7 +467,8 @@ impl Resource {
         }
     }
 
-    /// The device takes the size that both disks have room for, and that nobody has limited further; or the connection ends.
+    /// Resizes to the largest size that both disks and all limits allow, or ends the connection if that is not possible
+    /// now.
     fn follow_peer(&mut self, volume: usize, peer: usize, flags: u16, most: u64) {
         let state = &self.volumes[volume];
         let Some(disk) = state.disk.as_ref() else { return };
@@ -479,16 +481,16 @@ impl Resource {
         let sectors = stricter(both, user).min(most);
         let valuable = state.disk_state >= DiskState::Outdated;
         if valuable && sectors < device && sectors != user {
-            // A smaller disk is being attached there, which is refused; what is shared goes on.
+            // The peer is attaching a smaller disk, which is refused. The device keeps its size.
             return;
         }
         if sectors != device && self.peers.iter().any(|peer| peer.volumes[volume].exchange.is_some()) {
-            // No node takes another size then; a bitmap that changes its length in the middle means nothing.
+            // No node resizes at this point, and a bitmap that changes length midway is meaningless.
             let reason = format!("the size changed ({device} -> {sectors} sectors) during the bitmap exchange");
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         if sectors > device && self.view(volume, peer).conn.is_syncing() {
-            // For the peer the resync is over, and it waits for one of what was added, which nobody would begin.
+            // The peer considers the resync finished and waits for one of the added space, which would never start.
             let reason = format!("the size changed ({device} -> {sectors} sectors) during a resync");
             return self.lose_connection(peer, ConnectionState::NetworkFailure, &reason);
         }
@@ -509,7 +511,7 @@ impl Resource {
         self.tell_size(volume, peer, flags);
     }
 
-    /// The peer learns our size when it is durable.
+    /// Sends the local size to the peer once it is durable.
     fn tell_size(&mut self, volume: usize, peer: usize, flags: u16) {
         match self.volumes[volume].size_change.as_mut() {
             Some(change) => change.tell.push((peer, flags)),
@@ -517,7 +519,8 @@ impl Resource {
         }
     }
 
-    /// What was added differs: one of us is its source. The target is so at once, since the resync may be named any time.
+    /// Chooses the source for the resync of added space. The target enters WFSyncUUID at once, since the resync UUID
+    /// may arrive at any time.
     fn plan_sync_of_added(&mut self, volume: usize, peer: usize, flags: u16) {
         let view = self.view(volume, peer);
         if view.conn != ConnectionState::Connected {
@@ -538,7 +541,7 @@ impl Resource {
             }
         } else if !is_source && view.pdsk == DiskState::UpToDate && has_contents(view.disk) {
             if view.disk != DiskState::UpToDate && !self.has_feature(peer, Features::WORDS) {
-                // A kernel does not tell what it has written without us; one of ours connects anew.
+                // Kernel DRBD does not report what it wrote without this node. A shimai peer reconnects instead.
                 self.set_all_bits(volume, peer);
             }
             self.peers[peer].volumes[volume].sync_added = true;
@@ -547,9 +550,9 @@ impl Resource {
     }
 }
 
-/// The change.
+/// Applying a new size.
 impl Resource {
-    /// Gives the device a size, in memory now, on the disk as soon as may be.
+    /// Sets the device's size in memory and starts making it durable. If `differs`, added space is marked out of sync.
     pub(super) fn set_size(&mut self, volume: usize, sectors: u64, differs: bool) {
         let state = &mut self.volumes[volume];
         let before = state.device_sectors;
@@ -563,7 +566,7 @@ impl Resource {
         self.set_size_of_disk(volume, sectors, differs);
     }
 
-    /// The disk follows the device.
+    /// Applies a new device size to the disk's bitmap and superblock.
     pub(super) fn set_size_of_disk(&mut self, volume: usize, sectors: u64, differs: bool) {
         let state = &mut self.volumes[volume];
         let Some(disk) = state.disk.as_mut() else { return };
@@ -574,7 +577,7 @@ impl Resource {
         let old_end = disk.bitmap.blocks() * BLOCK_SECTORS;
         disk.bitmap.resize(sectors.div_ceil(BLOCK_SECTORS), differs);
         if differs && durable % BLOCK_SECTORS != 0 && sectors > durable && durable < old_end {
-            // The last block had been shorter.
+            // The last block was partial, so it has grown too.
             let last = durable / BLOCK_SECTORS;
             disk.bitmap.set_everywhere(BlockIndex(last), BlockIndex(last + 1), None);
         }
@@ -591,7 +594,7 @@ impl Resource {
 
     pub(super) fn size_pages_are_out(&mut self, volume: usize, sectors: u64) {
         if self.volumes[volume].device_sectors != sectors {
-            // It has changed again; that is on its way.
+            // The size has changed again, and that change has its own continuation.
             return;
         }
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -611,7 +614,7 @@ impl Resource {
                 self.send_sizes(volume, peer, None, flags);
             }
         }
-        // A full sync may have begun meanwhile, which takes what was added along.
+        // A full resync may have begun meanwhile, which includes the added space.
         if let Some(peer) = sync.filter(|peer| self.view(volume, *peer).conn == ConnectionState::Connected) {
             self.peers[peer].volumes[volume].sync_added = true;
             self.begin_source(volume, peer);
@@ -619,25 +622,26 @@ impl Resource {
         self.conclude_resize(volume);
     }
 
-    /// Whether a volume waits for the peer to begin the resync of what was added.
+    /// True if a volume waits for the peer to start the resync of added space.
     pub(super) fn waits_for_added(&self, peer: usize) -> bool {
         self.peers[peer].volumes.iter().any(|at| at.sync_added && at.conn == ConnectionState::WfSyncUuid)
     }
 
-    /// We have become Primary. A peer that hears of that before it grows takes us for the source of what is added.
+    /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
+    /// before it grows would expect this node to be the source.
     pub(super) fn stop_waiting_for_added(&mut self, peer: usize) {
         if self.waits_for_added(peer) {
             self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
         }
     }
 
-    /// Whether a resync of what was added is about to begin, though the state is still Connected.
+    /// True if a resync of added space is about to start, although the state is still Connected.
     pub(super) fn is_to_sync_added(&self, volume: usize, peer: usize) -> bool {
         let change = self.volumes[volume].size_change.as_ref();
         self.peers[peer].volumes[volume].sync_added || change.is_some_and(|change| change.sync == Some(peer))
     }
 
-    /// Whether a range reaches to where the disk does not know yet that it belongs to the device.
+    /// True if the range extends beyond the durable size while a resize is being written.
     pub(super) fn is_beyond_durable_end(&self, volume: usize, range: SectorRange) -> bool {
         self.volumes[volume].size_change.as_ref().is_some_and(|change| range.end().0 > change.before)
     }

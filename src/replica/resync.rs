@@ -1,12 +1,12 @@
-//! A resync: what both ends count, and how it ends.
+//! The resync state shared by source and target, and how a resync ends.
 //!
 //! ```text
 //! source: bitmaps merged ─▶ pages written ─▶ SyncSource, id durable ─ P_SYNC_UUID ─▶ serve reads ─▶ target's state ends it
-//! target: WFSyncUUID ─ P_SYNC_UUID ─▶ pages written ─▶ Inconsistent + id durable ─▶ ask, write, flush, acknowledge
+//! target: WFSyncUUID ─ P_SYNC_UUID ─▶ pages written ─▶ Inconsistent + id durable ─▶ request, write, flush, acknowledge
 //!                                                              └ no bits left ─▶ generation durable ─▶ P_STATE UpToDate
 //! ```
 //!
-//! A bit is cleared at the target only when the block is durable there, and at the source only when the target says so.
+//! The target clears a bit only when the block is durable there, and the source only on the target's acknowledgement.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,92 +25,93 @@ use crate::model::units::{BlockIndex, SectorRange};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
-/// A range that the target has asked for (or is about to).
+/// A range that the target has requested, or is about to request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) range: SectorRange,
     pub(super) held: Held,
-    /// When the source was asked.
+    /// When the request was sent, if it has been.
     pub(super) sent: Option<Instant>,
-    /// All zero is a good answer.
+    /// True for a thin request: the source may reply that the range is all zeroes.
     pub(super) thin: bool,
-    /// The source has said since that it wrote here: the answer is older than that.
+    /// True if the source has since announced a write to this range, so the reply is stale.
     pub(super) is_old: bool,
 }
 
 /// A resync of one volume with one peer.
 #[derive(Debug)]
 pub(super) struct Resync {
-    /// No two of this process have the same: disk operations of one that was given up belong to no other.
+    /// A number unique in this process, so that disk operations of an aborted resync are not attributed to another.
     pub(super) number: u64,
     pub(super) started: Instant,
-    /// The target says that it is done, before all its acknowledgements have come.
+    /// The target's report that it is done, if it arrived before all of the target's acknowledgements.
     pub(super) last_word: Option<LastWord>,
-    /// Bits when it began.
+    /// The number of out-of-sync blocks at the start.
     pub(super) total: u64,
     /// Blocks that could not be synced.
     pub(super) failed: u64,
     /// Blocks found equal by their checksums.
     pub(super) same: u64,
-    /// How long it was held, in all, and since when it is now.
+    /// The total duration of finished pauses. `held_since` is the start of the current one.
     held: Duration,
     held_since: Option<Instant>,
     pub(super) side: Side,
-    /// How many bits were left, and when.
+    /// Progress samples for the rate.
     pub(super) marks: Marks,
 }
 
-/// What a target has said of its end, on the one stream, while its acknowledgements come on the other.
+/// The P_STATE in which a target ends the resync, saved while its acknowledgements still arrive on the meta stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LastWord {
-    /// Our ping that tells whether more of them will come.
+    /// The ping whose ack shows that no more acknowledgements will come.
     pub(super) ping: u64,
     pub(super) word: StateWord,
-    /// It is as good as its source; else some blocks could not be synced, or it was done and has failed since.
+    /// True if the target reported UpToDate. Otherwise some blocks failed, or its disk failed after it finished.
     pub(super) is_good: bool,
 }
 
-/// A range that holds what the source has, and may not be durable yet.
+/// A range on the target that has the source's data but may not be durable yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Written {
     pub(super) range: SectorRange,
-    /// The source found the checksums equal and waits for nothing; an earlier resync may have written here all the same.
+    /// True if the checksums were equal, so the source expects no ack. An earlier resync may still have left unflushed
+    /// writes here.
     pub(super) was_equal: bool,
 }
 
-/// Which end we are.
+/// This node's role in a resync.
 #[derive(Debug)]
 pub(super) enum Side {
     Source,
     Target(Box<Target>),
 }
 
-/// What only the target keeps.
+/// The resync state that only the target needs.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) controller: Controller,
-    /// Where to look for the next bit.
+    /// The block at which the search for the next out-of-sync bit starts.
     pub(super) cursor: u64,
-    /// Ranges asked for, by first sector.
+    /// The outstanding requests, by first sector.
     pub(super) asked: BTreeMap<u64, Asked>,
     pub(super) asked_sectors: u64,
-    /// The superblock names this resync.
+    /// True once the superblock with this resync's UUID is durable.
     pub(super) is_named: bool,
-    /// When to ask for more; not before that.
+    /// The time of the next controller tick, which requests more ranges.
     pub(super) tick_at: Option<Instant>,
     /// Ranges that wait for a flush before their bits are cleared and they are acknowledged.
     pub(super) written: Vec<Written>,
     pub(super) flushing: Vec<Written>,
-    /// What may still be asked for before the next tick without going over `c-max-rate`, sectors.
+    /// The sectors that may still be requested before the next tick without exceeding `c-max-rate`.
     pub(super) allowance: u64,
-    /// Nothing is left: the ping behind our last acknowledgement.
+    /// The ping sent after the last acknowledgement, once no blocks are left.
     pub(super) ending: Option<u64>,
-    /// Nothing is asked for before this ping has come back: answers to a resync that was given up may still come.
+    /// The ping whose ack must arrive before the first request, because replies to an aborted resync may still come.
     pub(super) begins_after: Option<u64>,
 }
 
 impl Target {
-    /// Received, and not durable yet.
+    /// The sectors received and not durable yet.
     pub(super) fn unflushed_sectors(&self) -> u64 {
         self.written.iter().chain(&self.flushing).map(|written| written.range.sectors).sum()
     }
@@ -132,7 +133,7 @@ impl Resync {
         }
     }
 
-    /// Somebody holds it, or nobody any more. Progress is measured anew from there.
+    /// Records the start or end of a pause. Rate measurement restarts when it ends.
     fn set_held(&mut self, now: Instant, is_held: bool, left: u64) {
         match (self.held_since, is_held) {
             (None, true) => self.held_since = Some(now),
@@ -145,7 +146,7 @@ impl Resync {
         }
     }
 
-    /// How long it was held until `now`.
+    /// The total time paused up to `now`.
     pub(super) fn held(&self, now: Instant) -> Duration {
         self.held + self.held_since.map_or(Duration::ZERO, |since| now.since(since))
     }
@@ -163,13 +164,13 @@ impl Resync {
 }
 
 impl Resource {
-    /// Bits that are set for a peer.
+    /// The number of blocks out of sync with a peer.
     pub(super) fn bits_left(&self, volume: usize, peer: usize) -> u64 {
         let node = self.peers[peer].settings.node_id.index();
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bitmap.count(disk.slot(node)))
     }
 
-    /// Clears what is wholly covered by a range that is now the same on both nodes.
+    /// Clears the bits of all blocks that an in-sync range covers completely.
     pub(super) fn clear_bits(&mut self, volume: usize, peer: usize, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let device = self.volumes[volume].device_sectors;
@@ -184,7 +185,7 @@ impl Resource {
         }
     }
 
-    /// Marks whatever is touched by a range that differs from a peer's.
+    /// Marks every block that the range touches as out of sync with one peer.
     pub(super) fn set_bits(&mut self, volume: usize, peer: usize, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -194,7 +195,7 @@ impl Resource {
         }
     }
 
-    /// The state has changed, perhaps by a pause flag: time that is held is counted, a target that goes on asks again.
+    /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
     pub(super) fn pause_changed(&mut self, volume: usize, peer: usize, old: View, new: View) {
         use ConnectionState as C;
         let now = self.now;
@@ -212,8 +213,8 @@ impl Resource {
         }
     }
 
-    /// The source has heard that the target is done, well or not; whether the resync is over. Its last acknowledgements may be
-    /// behind that, on the other stream: a ping tells.
+    /// Handles the target's report that it has finished, successfully or not. Returns true if the resync is over.
+    /// Otherwise a ping reveals whether acknowledgements are still to come on the meta stream.
     pub(super) fn source_is_finished(&mut self, volume: usize, peer: usize, word: StateWord, is_good: bool) -> bool {
         if is_good && self.judge_end_of_source(volume, peer) {
             return true;
@@ -227,19 +228,19 @@ impl Resource {
         false
     }
 
-    /// Ends the source's side if every block is accounted for.
+    /// Ends the resync on the source and returns true if every block is synced or has failed.
     fn judge_end_of_source(&mut self, volume: usize, peer: usize) -> bool {
         let failed = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.failed);
         let left = self.bits_left(volume, peer);
         let is_over = left <= failed;
         if is_over {
-            // A block that was refused may have been taken later.
+            // A refused block may have been accepted later.
             self.end_resync(volume, peer, left == 0);
         }
         is_over
     }
 
-    /// Another acknowledgement has come, or a ping has come back: a target that said it is done may be.
+    /// Checks again whether a target that reported completion is done, after an acknowledgement or a ping ack.
     pub(super) fn rejudge_end_of_source(&mut self, volume: usize, peer: usize) {
         let resync = self.peers[peer].volumes[volume].resync.as_ref();
         let Some(LastWord { ping, is_good, .. }) = resync.and_then(|resync| resync.last_word) else { return };
@@ -258,18 +259,18 @@ impl Resource {
         }
     }
 
-    /// The number of the next resync.
+    /// Allocates the number for a new resync.
     pub(super) fn next_resync(&mut self) -> u64 {
         self.resyncs += 1;
         self.resyncs
     }
 
-    /// Ends a resync on this side: generations, then the state.
+    /// Ends a resync on the source: updates the generations if it was `clean`, then the state.
     pub(super) fn end_resync(&mut self, volume: usize, peer: usize, clean: bool) {
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let resync = self.peers[peer].volumes[volume].resync.take();
         self.peers[peer].volumes[volume].unheard_equal_start = false;
-        // What it has not confirmed by now it never will.
+        // The target will confirm nothing more.
         self.give_up_source_reads(volume, peer);
         if clean && let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
@@ -286,11 +287,11 @@ impl Resource {
         self.tell_unfenced(peer);
     }
 
-    /// The connection or a disk is gone: the resync stops where it is; its bits stay.
+    /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
     pub(super) fn give_up_resync(&mut self, volume: usize, peer: usize) {
         let at = &mut self.peers[peer].volumes[volume];
         at.exchange = None;
-        // The source keeps them, and tells them again before the next one.
+        // The source keeps these bits and resends them before the next resync.
         at.their_bits = None;
         at.start_after_ping = None;
         at.before_resync = BeforeResync::Unasked;
@@ -303,13 +304,13 @@ impl Resource {
         self.give_up_source_reads(volume, peer);
     }
 
-    /// Ranges that were asked for, and writes of what has come, are nobody's any more.
+    /// Drops the resync state, releasing the target's outstanding requests and abandoning its writes.
     pub(super) fn give_up_target(&mut self, volume: usize, peer: usize) {
         let at = &mut self.peers[peer].volumes[volume];
         let Some(mut resync) = at.resync.take() else { return };
         at.gave_up_resync = true;
         if let Some(LastWord { word, .. }) = resync.last_word {
-            // What it said of itself holds without the resync too.
+            // The target's reported state still applies without the resync.
             self.late_words.push_back((volume, peer, word));
         }
         if let Some(target) = resync.target() {
@@ -319,7 +320,7 @@ impl Resource {
         }
     }
 
-    /// A resync whose blocks all are set, asked for by an operator: no bitmap exchange.
+    /// Marks the whole volume out of sync, for a full resync without a bitmap exchange.
     pub(super) fn set_all_bits(&mut self, volume: usize, peer: usize) {
         self.doubt_backups(volume, None);
         let node = self.peers[peer].settings.node_id.index();
@@ -329,7 +330,8 @@ impl Resource {
         }
     }
 
-    /// The superblock that says Inconsistent says too that every bit counts: the pages take longer to write than it does.
+    /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
+    /// superblock that says Inconsistent.
     pub(super) fn need_full_sync(&mut self, volume: usize, peer: usize) {
         let index = self.generation_index(volume, peer);
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
@@ -337,14 +339,14 @@ impl Resource {
         }
     }
 
-    /// The next range to sync at or after a block: neighbouring bits, aligned growth, at most `most` sectors.
+    /// The next run of out-of-sync blocks at or after block `from`, limited to `most` sectors.
     pub(super) fn next_range(&self, volume: usize, peer: usize, from: u64, most: u64) -> Option<SectorRange> {
         let node = self.peers[peer].settings.node_id.index();
         let disk = self.volumes[volume].disk.as_ref()?;
         let slot = disk.slot(node);
         let first = disk.bitmap.next_set(slot, BlockIndex(from))?;
         let most_blocks = (most / crate::model::units::BLOCK_SECTORS).max(1);
-        // Not across a 16 MiB boundary, which both ends lock as one.
+        // Do not cross a 16 MiB boundary: both nodes lock in units of that size.
         let boundary = (first.0 / 4096 + 1) * 4096;
         let clear = disk.bitmap.next_clear(slot, first).map_or(disk.bitmap.blocks(), |block| block.0);
         let end = clear.min(boundary).min(first.0 + most_blocks);

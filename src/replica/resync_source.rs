@@ -1,7 +1,7 @@
-//! The source's end of a resync: the id of the resync, reads for the target, its acknowledgements.
+//! The source side of a resync: the resync UUID, reads for the target, and its acknowledgements.
 //!
-//! A served range is held from before it is read until the target has confirmed it, so that no write of an application can
-//! slip between the read and the target's write.
+//! A range stays locked from before it is read until the target confirms it, so that no application write can fall
+//! between the read and the target's write.
 
 use bytes::Bytes;
 
@@ -23,34 +23,34 @@ use crate::model::zeroes::is_zero;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, ReadReply};
 
-/// A read for the target.
+/// A resync request being served, until the target confirms it.
 #[derive(Debug)]
 pub(super) struct SourceRead {
     volume: usize,
     peer: usize,
     range: SectorRange,
     block_id: BlockId,
-    /// Of what the target has (checksum-based resync).
+    /// The digest of the target's data, in a checksum-based resync.
     digest: Option<Bytes>,
-    /// "All zero" is a good answer.
+    /// True for a thin request: an all-zero range is reported instead of sent.
     thin: bool,
     held: Option<Held>,
     reading: bool,
-    /// When it was answered with data, which the target has to confirm.
+    /// When the data was sent, which the target must confirm.
     answered: Option<Instant>,
-    /// The connection it came from is gone.
+    /// True if the read's resync or connection has ended.
     abandoned: bool,
 }
 
 impl SourceRead {
-    /// Whether that target waits for it.
+    /// True if this read serves that volume and peer, and is not abandoned.
     pub(super) fn is_for(&self, volume: usize, peer: usize) -> bool {
         (self.volume, self.peer, self.abandoned) == (volume, peer, false)
     }
 }
 
 impl Resource {
-    /// Bitmaps are merged and written (or all bits are set): name the resync, durably, then begin.
+    /// Starts a resync as source by making its UUID durable. The bitmaps are merged and written, or all bits are set.
     pub(super) fn begin_source(&mut self, volume: usize, peer: usize) {
         let conn = self.view(volume, peer).conn;
         if !self.is_about_to_be_source(volume, peer) {
@@ -58,13 +58,14 @@ impl Resource {
         }
         let both_count = self.role == Role::Primary && self.door.counts_own() && self.door.counts(peer);
         if both_count && self.begins_without_handshake(volume, peer) {
-            // If our disk failed during the resync, the record would go on with one that is Inconsistent. So that is struck off
-            // first, which ends the connection, and the next handshake begins the resync.
+            // If the local disk failed during the resync, only an Inconsistent replica would remain in the in-sync set.
+            // So the peer is removed from the set first. That ends the connection, and the next handshake starts the
+            // resync.
             self.on_replica_lost(peer);
             return;
         }
         if self.part_from_target(volume, peer) {
-            // The target hears of the generation that it is going to have before it hears of the resync.
+            // The target must learn its future generation before it learns of the resync.
             return self.after_superblock(volume, Then::SourcePages(peer));
         }
         if !self.may_begin_resync(volume, peer, Handler::BeforeResyncSource) {
@@ -84,14 +85,14 @@ impl Resource {
         self.after_superblock(volume, Then::SourceReady(peer));
     }
 
-    /// Whether a resync from here is due for a resize or an invalidation.
+    /// True if this node is about to be source of a resync for a resize or an invalidate.
     pub(super) fn begins_without_handshake(&self, volume: usize, peer: usize) -> bool {
         let conn = self.view(volume, peer).conn;
         matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS)
             && self.is_about_to_be_source(volume, peer)
     }
 
-    /// Whether it has been decided that we are the source, and nothing has come between.
+    /// True if this node was chosen as resync source, and the state still allows the resync to start.
     fn is_about_to_be_source(&self, volume: usize, peer: usize) -> bool {
         let view = self.view(volume, peer);
         match view.conn {
@@ -104,23 +105,24 @@ impl Resource {
         }
     }
 
-    /// The resync's id is durable: from here on writes are mirrored again, and the target may ask.
+    /// Enters SyncSource and sends the resync UUID, now that it is durable. Writes are mirrored again, and the target
+    /// may send requests.
     pub(super) fn source_is_ready(&mut self, volume: usize, peer: usize) {
         let view = self.view(volume, peer);
         if !self.is_about_to_be_source(volume, peer) {
             return;
         }
         if view.conn == ConnectionState::Connected && view.pdsk != DiskState::UpToDate {
-            // It would ask for what was added, and for what it knows to be bad, and then call itself current.
+            // The target would request only the added space and the blocks it knows are bad, then claim to be UpToDate.
             let reason = "the volume has grown beside a disk that lacks more than that: bitmaps are exchanged anew";
             return self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
         if self.part_from_target(volume, peer) {
-            // A promotion has begun a generation while the id was on its way to the disk: the target hears of that first.
+            // A promotion started a generation while the UUID was being written. The target must learn of that first.
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
         if self.peers[peer].volumes[volume].gave_up_resync {
-            // Acknowledgements of the former resync must not be taken for those of this one.
+            // Acknowledgements from the previous resync must not be attributed to this one.
             let ping = self.numbered_ping(peer);
             let at = &mut self.peers[peer].volumes[volume];
             (at.gave_up_resync, at.start_after_ping) = (false, Some(ping));
@@ -143,7 +145,7 @@ impl Resource {
         }
     }
 
-    /// The target asks for a range.
+    /// Handles the target's request for a range.
     pub(super) fn on_resync_request(
         &mut self,
         volume: usize,
@@ -161,10 +163,11 @@ impl Resource {
             return self.cancel_resync_read(volume, peer, range, request.block_id);
         }
         if !self.is_serving(volume, peer) {
-            // It was sent before the target gave up; an answer would be held until an acknowledgement that never comes.
+            // The request predates the abort of the resync. A reply would lock the range for an acknowledgement that
+            // never comes.
             return;
         }
-        // It has taken the resync's id, durably: nothing else is its current generation now.
+        // A request proves that the target has durably adopted the resync UUID as its current generation.
         self.peers[peer].volumes[volume].unheard_equal_start = false;
         self.peers[peer].volumes[volume].target_may_be_done = false;
         if self.volumes[volume].disk_state != DiskState::UpToDate {
@@ -194,7 +197,7 @@ impl Resource {
         }
     }
 
-    /// We have gone Ahead since it was asked for.
+    /// Cancels a resync read and returns true if this node has gone Ahead since the request.
     fn put_off_source_read(&mut self, read: usize) -> bool {
         let SourceRead { volume, peer, range, block_id, abandoned, .. } = self.resync_reads[read];
         let is_put_off = !abandoned && self.puts_off(volume, peer);
@@ -286,25 +289,25 @@ impl Resource {
         }
     }
 
-    /// Whether a resync from here runs, or is paused: what was asked before still arrives.
+    /// True if this node is SyncSource or PausedSyncS. Earlier requests still arrive during a pause.
     fn is_source(&self, volume: usize, peer: usize) -> bool {
         matches!(self.view(volume, peer).conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS)
     }
 
-    /// Whether the target may be done, and its word on the way.
+    /// True if this source has no bits left, so the target may be done and its P_STATE in flight.
     pub(super) fn has_served_all(&self, volume: usize, peer: usize) -> bool {
         self.is_source(volume, peer) && self.bits_left(volume, peer) == 0
     }
 
-    /// Whether we are the source, or have gone Ahead since: what was sent before is still confirmed.
+    /// True if this node is the source or has since gone Ahead, where data sent earlier is still confirmed.
     fn is_serving(&self, volume: usize, peer: usize) -> bool {
         self.is_source(volume, peer) || self.view(volume, peer).conn == ConnectionState::Ahead
     }
 
-    /// The target has written a range (or could not).
+    /// Handles the target's positive or negative acknowledgement of a resync range.
     pub(super) fn on_resync_ack(&mut self, volume: usize, peer: usize, ack: &BlockAck, good: bool) {
         if !self.is_serving(volume, peer) {
-            // A late word of a resync that is over; the bits stay.
+            // A late ack from a resync that has ended. The bits stay set.
             return;
         }
         let Some(read) = self.peers[peer].volumes[volume].serving.remove(&ack.sector.0) else {
@@ -330,7 +333,7 @@ impl Resource {
         }
     }
 
-    /// Since when that target has had it, and not confirmed it.
+    /// When this read's data was sent to `peer`, if it is still unconfirmed.
     pub(super) fn served_since(&self, read: usize, peer: usize) -> Option<Instant> {
         let read = &self.resync_reads[read];
         read.answered.filter(|_| read.peer == peer && !read.abandoned)
@@ -340,21 +343,21 @@ impl Resource {
         self.resync_reads[read].volume
     }
 
-    /// A range needed no transfer.
+    /// Counts a range whose checksums were equal, so that it needed no transfer.
     pub(super) fn note_same(&mut self, volume: usize, peer: usize, range: SectorRange) {
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
             resync.same += range.sectors.div_ceil(BLOCK_SECTORS);
         }
     }
 
-    /// Ranges and sectors that the target has been sent and has not confirmed.
+    /// The number of ranges and of sectors sent to the target and not yet confirmed.
     pub(super) fn served(&self, volume: usize, peer: usize) -> (u64, u64) {
         let serving = &self.peers[peer].volumes[volume].serving;
         let sectors = serving.values().map(|read| self.resync_reads[*read].range.sectors).sum();
         (serving.len() as u64, sectors)
     }
 
-    /// Ranges that the target has asked for and not been sent.
+    /// The number of ranges that the target has requested and that are not sent yet.
     pub(super) fn unserved(&self, volume: usize, peer: usize) -> u64 {
         let is_ours = |read: &SourceRead| read.volume == volume && read.peer == peer && !read.abandoned;
         let reads = self.resync_reads.iter().filter(|(_, read)| is_ours(read)).count() as u64;
@@ -371,7 +374,7 @@ impl Resource {
         }
     }
 
-    /// Nobody waits for what is being read, or is about to be.
+    /// Marks a running or ready resync read so that its result is dropped.
     fn abandon_source_read(&mut self, read: usize) {
         let state = &mut self.resync_reads[read];
         state.abandoned = true;
@@ -379,7 +382,7 @@ impl Resource {
         self.peers[peer].count_served(bytes);
     }
 
-    /// The connection or the disk is gone: nobody waits for these reads.
+    /// Drops all resync reads and queued requests of a volume, after the resync, connection or disk has ended.
     pub(super) fn give_up_source_reads(&mut self, volume: usize, peer: usize) {
         self.peers[peer].volumes[volume].serving.clear();
         self.forget_resync_wishes(volume, peer);
@@ -402,7 +405,7 @@ impl Resource {
         }
     }
 
-    /// Whether an owner is in the queue of those that may run.
+    /// True if the owner has been granted its range and waits in `ready`.
     pub(super) fn is_ready_to_run(&self, volume: usize, owner: Owner) -> bool {
         self.ready.contains(&(volume, owner))
     }
@@ -413,7 +416,7 @@ impl Resource {
         BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: at.sequence }
     }
 
-    /// The digest that our data carries on this connection.
+    /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.
     pub(super) fn integrity_digest(&self, peer: usize, payload: &Bytes) -> Bytes {
         let version = self.version(peer);
         match &self.peers[peer].digests.integrity {

@@ -1,7 +1,7 @@
-//! The target's end of a resync: it asks, writes, makes durable, acknowledges.
+//! The target side of a resync: it requests ranges, writes them, flushes, and acknowledges.
 //!
-//! Nothing foreign is written before the superblock says Inconsistent and names the resync. Written ranges are collected and
-//! flushed together; only then are their bits cleared and the source told.
+//! No data from the source is written before the superblock says Inconsistent and has the resync UUID. Written ranges
+//! are flushed in batches, and only then are their bits cleared and acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +31,12 @@ use crate::wire::auth::Hash;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, BlockRequest, Packet, ReadReply};
 
-/// Largest resync request: what a kernel source reads in one piece.
+/// The largest resync request, in sectors: what kernel DRBD reads in one piece.
 const ASK_SECTORS_MAX: u64 = 256;
-/// Application sectors in a tick above which the resync stays at its minimum rate.
+/// The application I/O per tick, in sectors, above which the resync is throttled to its minimum rate.
 const BUSY_SECTORS: u64 = 64;
 
-/// A write of the resync.
+/// A write of resync data on the target.
 #[derive(Debug)]
 pub(super) struct TargetWrite {
     volume: usize,
@@ -49,13 +49,13 @@ pub(super) struct TargetWrite {
 }
 
 impl Resource {
-    /// P_SYNC_UUID has come: write our bits, then take the resync's generation.
+    /// Handles P_SYNC_UUID: writes the local bitmap, then adopts the resync UUID.
     pub(super) fn on_sync_uuid(&mut self, volume: usize, peer: usize, id: GenerationId) {
         self.overtake_answer(volume, peer);
         let conn = self.view(volume, peer).conn;
         if !matches!(conn, ConnectionState::WfSyncUuid | ConnectionState::Behind) {
             if self.peers[peer].volumes[volume].gave_up_resync || !self.volumes[volume].has_disk() {
-                // It was on its way when our disk went.
+                // The packet was in flight when the local disk was lost.
                 return;
             }
             let reason = format!("unexpected start of a resync in state {conn}");
@@ -99,12 +99,13 @@ impl Resource {
         if !mutant(29) {
             generation::resync_started_target(generations, index, id, rules);
         }
-        // The pages are out: the bits speak for themselves.
+        // The bitmap is on disk, so the full-sync flag is no longer needed.
         disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
         self.peers[peer].volumes[volume].resync =
             Some(Resync::new(number, self.now, total, Side::Target(Box::new(target))));
-        // Inconsistent even if it is paused: the source's applications write here from now on.
-        // A source that has gone Ahead since sends what it mirrored before, but answers nothing until it says the next name.
+        // Inconsistent even if paused, because the source's application writes arrive from now on. A source that has
+        // since gone Ahead still sends earlier mirrored writes, but serves no request until it sends the next resync
+        // UUID.
         let overtaken = self.peers[peer].volumes[volume].name_is_overtaken;
         let conn = if overtaken { ConnectionState::Behind } else { ConnectionState::SyncTarget };
         self.change_fact(volume, peer, View { conn, disk: DiskState::Inconsistent, ..view });
@@ -114,8 +115,8 @@ impl Resource {
         self.log(LogLevel::Info, format!("began resync as target (will sync {} KiB [{total} bits set])", total * 4));
     }
 
-    /// What the target keeps, and the resync's number. From Behind, what was asked for before is still answered (or put off),
-    /// and what has come is still confirmed: the source waits for that.
+    /// The number and target state for a starting resync. From Behind the previous state continues, because earlier
+    /// requests still get replies or cancellations, and the source waits for acks of received data.
     fn begin_or_continue(&mut self, volume: usize, peer: usize, controller: Controller) -> (u64, Target) {
         let earlier = self.view(volume, peer).conn == ConnectionState::Behind;
         let at = &mut self.peers[peer].volumes[volume];
@@ -142,7 +143,7 @@ impl Resource {
         (self.next_resync(), target)
     }
 
-    /// The superblock is durable: ask.
+    /// Starts requesting ranges once the superblock with the resync UUID is durable.
     pub(super) fn target_is_ready(&mut self, volume: usize, peer: usize) {
         self.send_owed(volume);
         let ping = self.peers[peer].volumes[volume].gave_up_resync.then(|| self.numbered_ping(peer));
@@ -161,7 +162,7 @@ impl Resource {
         }
     }
 
-    /// A tenth of a second has passed: ask for as much as the controller says.
+    /// Runs the target's 100 ms tick if it is due: requests as much as the rate controller allows.
     pub(super) fn on_resync_tick(&mut self, volume: usize, peer: usize) {
         let now = self.now;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
@@ -183,15 +184,15 @@ impl Resource {
         self.try_finish_target(volume, peer);
     }
 
-    /// Whether applications use the disk so much that the resync must stay at its minimum rate, and it is above it.
+    /// True if the resync must be throttled: applications keep the disk busy, and it runs above `c-min-rate`.
     pub(super) fn is_busy_with_applications(&mut self, volume: usize, peer: usize) -> bool {
         let left = self.bits_left(volume, peer);
         let mark = self.peers[peer].volumes[volume].resync.as_ref().map(|resync| resync.marks.recent());
         mark.is_some_and(|mark| self.must_spare_applications(volume, peer, mark, left))
     }
 
-    /// The same of anything that reads or writes beside the applications; asked once a tick. `left` blocks are left, and as
-    /// many as `mark` says were left then.
+    /// Like `is_busy_with_applications`, for any background I/O. Call it once per tick. The rate is computed from the
+    /// blocks `left` now and at `mark`.
     pub(super) fn must_spare_applications(
         &mut self,
         volume: usize,
@@ -228,7 +229,7 @@ impl Resource {
             target.cursor = range.end().0.div_ceil(BLOCK_SECTORS);
             let is_asked = |asked: &Asked| asked.range.overlaps(range);
             if target.asked.range(..range.end().0).next_back().is_some_and(|(_, asked)| is_asked(asked)) {
-                // A refusal has moved the cursor back over what is still on its way.
+                // A cancelled request has moved the cursor back over ranges that are still outstanding.
                 continue;
             }
             self.ask_range(volume, peer, range, thin);
@@ -251,7 +252,7 @@ impl Resource {
         }
     }
 
-    /// Since when that source owes us an answer.
+    /// When the outstanding request for the range at sector `first` was sent.
     pub(super) fn asked_since(&self, volume: usize, peer: usize, first: u64) -> Option<Instant> {
         match &self.peers[peer].volumes[volume].resync.as_ref()?.side {
             Side::Target(target) => target.asked.get(&first)?.sent,
@@ -259,7 +260,7 @@ impl Resource {
         }
     }
 
-    /// Whether our checksums are sent along, so that equal blocks are not.
+    /// True if resync requests carry checksums, so that the source skips equal blocks.
     fn compares_checksums(&self, volume: usize, peer: usize) -> bool {
         let settings = &self.peers[peer].settings;
         let crashed = self.own_tuple(volume, peer).is_some_and(|tuple| tuple.crashed_primary)
@@ -277,7 +278,8 @@ impl Resource {
             && self.has_feature(peer, Features::THIN_RESYNC)
     }
 
-    /// Sectors of a range that is asked for as a whole, in case it is all zero (`rs-discard-granularity`).
+    /// The `rs-discard-granularity` in sectors, if it applies. Ranges of this size are requested whole, in case they
+    /// are all zeroes.
     fn granule(&self, volume: usize, peer: usize) -> Option<u64> {
         let most = u64::from(self.peers[peer].volumes[volume].max_request_bytes);
         let configured = self.volumes[volume].settings.discard_granularity;
@@ -288,7 +290,7 @@ impl Resource {
         (is_thin && granule > 0).then_some(granule)
     }
 
-    /// The next range to ask for, and whether it is one of the granules, which are asked for whole and alone.
+    /// The next range to request, and whether the request is thin. A granule is requested whole and alone.
     fn next_to_ask(&self, volume: usize, peer: usize, from: u64, most: u64) -> Option<(SectorRange, bool)> {
         let Some(granule) = self.granule(volume, peer) else {
             // The first range travels as data in any case. Otherwise the first sync of an empty volume would succeed over
@@ -303,7 +305,7 @@ impl Resource {
         Some((SectorRange { sectors, ..range }, thin))
     }
 
-    /// No write of our own is in the way: ask, with our checksum where that is configured.
+    /// Sends a resync request once no local write overlaps it, with the local checksum if that is configured.
     pub(super) fn send_resync_request(&mut self, volume: usize, first: u64) {
         let now = self.now;
         for peer in 0..self.peers.len() {
@@ -312,12 +314,12 @@ impl Resource {
                 continue;
             };
             let Some(asked) = target.asked.get_mut(&first) else { continue };
-            // A write that still waits here may be from before this resync, and have failed at the source: what is equal now would not
-            // stay so. Data that is asked for is written after it.
+            // A waiting peer write may predate this resync and have failed on the source, so equal checksums would not
+            // stay equal. Requested data is written after it.
             let mut waiting = self.peer_writes.iter().map(|(_, write)| write);
             let compares =
                 compares && !waiting.any(|write| write.volume == volume && write.range.overlaps(asked.range));
-            // With a checksum it is sent when that is known.
+            // A checksum request is sent only after the local read.
             asked.sent = (!compares).then_some(now);
             let Asked { range, thin, .. } = *asked;
             let number = self.peers[peer].volumes[volume].resync.as_ref().map_or(0, |resync| resync.number);
@@ -366,8 +368,8 @@ impl Resource {
         }
     }
 
-    /// Something has arrived: keep as much on its way as `c-fill-target` says, within the ceiling of this tick. A tick alone
-    /// would leave the link idle for most of a tenth of a second.
+    /// Requests more after a reply, to keep `c-fill-target` in flight within this tick's ceiling. Ticks alone would
+    /// leave the link idle for most of each 100 ms.
     fn top_up(&mut self, volume: usize, peer: usize) {
         let most = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_SECTORS / 2;
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
@@ -381,7 +383,7 @@ impl Resource {
         self.ask(volume, peer, budget, most);
     }
 
-    /// Takes a range out of those asked for. Its interval stays held.
+    /// Removes and returns the outstanding request that a reply matches. Its range stays locked.
     fn answered(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
         let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target)?;
         let asked = *target.asked.get(&sector).filter(|asked| asked.sent.is_some() && asked.range.bytes() == bytes)?;
@@ -391,14 +393,14 @@ impl Resource {
         Some(asked)
     }
 
-    /// The answer is to be written, and came on the data stream.
+    /// Like `answered`, for a reply on the data stream that is to be written.
     fn answered_with_data(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
         let asked = self.answered(volume, peer, sector, bytes)?;
         asked.sent.into_iter().for_each(|sent| self.hear_source(volume, peer, sent));
         Some(asked)
     }
 
-    /// The answer is nothing to write.
+    /// Like `answered`, for a reply with nothing to write. Releases the range.
     fn answered_without_data(&mut self, volume: usize, peer: usize, sector: u64, bytes: u64) -> Option<Asked> {
         let asked = self.answered(volume, peer, sector, bytes)?;
         self.release_interval(volume, asked.held);
@@ -408,14 +410,14 @@ impl Resource {
     fn unasked(&mut self, volume: usize, peer: usize, what: &str, sector: u64) {
         let at = &self.peers[peer].volumes[volume];
         if at.gave_up_resync || at.resync.is_none() {
-            // Of a resync that was given up: its late answers are harmless.
+            // Late replies from an aborted resync are harmless.
             return;
         }
         let reason = format!("{what} for sector {sector} that was not requested");
         self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
     }
 
-    /// Blocks of the source.
+    /// Handles resync data from the source.
     pub(super) fn on_resync_data(&mut self, volume: usize, peer: usize, reply: ReadReply) {
         if !self.digest_is_right(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
@@ -432,7 +434,7 @@ impl Resource {
         }
     }
 
-    /// The source's range is all zero.
+    /// Handles the source's reply that a requested range is all zeroes.
     pub(super) fn on_resync_deallocated(&mut self, volume: usize, peer: usize, sector: u64, bytes: u32) {
         match self.answered_with_data(volume, peer, sector, u64::from(bytes)) {
             Some(asked) => {
@@ -443,7 +445,8 @@ impl Resource {
         }
     }
 
-    /// Both have the same: nothing to write, but it may have come with a resync whose writes were never flushed.
+    /// Handles the reply that the checksums are equal. The range still needs a flush, since an earlier resync may have
+    /// written it without one.
     pub(super) fn on_resync_in_sync(&mut self, volume: usize, peer: usize, sector: u64, bytes: u32) {
         match self.answered_without_data(volume, peer, sector, u64::from(bytes)) {
             Some(asked) if asked.is_old => {
@@ -459,7 +462,7 @@ impl Resource {
         }
     }
 
-    /// The source could not read, or will not now.
+    /// Handles a refused request: the source could not read the range or, if `later`, cancelled it for now.
     pub(super) fn on_resync_refused(&mut self, volume: usize, peer: usize, sector: u64, bytes: u32, later: bool) {
         let Some(Asked { range, .. }) = self.answered_without_data(volume, peer, sector, u64::from(bytes)) else {
             return self.unasked(volume, peer, "a refusal", sector);
@@ -480,7 +483,8 @@ impl Resource {
         }
     }
 
-    /// Our own writes that waited for the answer wait on until it is written: it is older than they are.
+    /// Writes a resync reply. Local writes that waited for it keep waiting until it is written, because it is older
+    /// than they are.
     fn write_resync(&mut self, volume: usize, peer: usize, asked: Asked, content: Content) {
         let Asked { range, held, is_old, .. } = asked;
         if is_old {
@@ -545,7 +549,7 @@ impl Resource {
         (writes + written) as u64
     }
 
-    /// The source has written here anew: an answer that was under way says nothing of what it has now.
+    /// Marks outstanding requests as stale because the source has written to `range` again.
     pub(super) fn outdate_answers(&mut self, volume: usize, peer: usize, range: SectorRange) {
         if let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) {
             let asked = target.asked.range_mut(..range.end().0).map(|(_, asked)| asked);
@@ -553,7 +557,7 @@ impl Resource {
         }
     }
 
-    /// A range differs again before what a resync wrote there is durable: it must not be confirmed.
+    /// Fails unflushed resync writes that overlap a range which is out of sync again, so that they are not confirmed.
     pub(super) fn spoil_resync_writes(&mut self, volume: usize, range: SectorRange) {
         for peer in 0..self.peers.len() {
             let target = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target);
@@ -566,7 +570,7 @@ impl Resource {
         }
     }
 
-    /// A range stays different; the source is told, if it waits to hear of it.
+    /// Counts a resync range as failed, and sends a negative ack if the source expects one.
     fn fail_resync_range(&mut self, volume: usize, peer: usize, Written { range, was_equal }: Written) {
         if let Some(resync) = self.peers[peer].volumes[volume].resync.as_mut() {
             resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
@@ -596,7 +600,7 @@ impl Resource {
         self.flush_written(volume, peer);
     }
 
-    /// Makes what has been written durable, one flush at a time.
+    /// Flushes the ranges written so far, one flush at a time.
     fn flush_written(&mut self, volume: usize, peer: usize) {
         let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
         if target.written.is_empty() || !target.flushing.is_empty() {
@@ -613,11 +617,11 @@ impl Resource {
 
     pub(super) fn on_target_flushed(&mut self, volume: usize, peer: usize, number: u64, result: Result<(), DiskError>) {
         if result.is_err() && !self.volumes[volume].holds_writes() {
-            // The disk was given up before, and with it the resync; the peer knows.
+            // The disk was already dropped, which aborted the resync, and the peer knows.
             return;
         }
         if let Err(error) = result {
-            // This ends the connection. Where the disk stays, the resync begins anew.
+            // This ends the connection. If the disk stays attached, the resync restarts.
             return self.on_data_error(volume, &error, Attempt::Flush);
         }
         if self.peers[peer].volumes[volume].resync.as_ref().is_none_or(|resync| resync.number != number) {
@@ -626,7 +630,7 @@ impl Resource {
         let Some(target) = self.peers[peer].volumes[volume].resync.as_mut().and_then(Resync::target) else { return };
         for Written { range, was_equal } in std::mem::take(&mut target.flushing) {
             if was_equal {
-                // The source has cleared its own before it said so.
+                // The source cleared its bits before it reported equal checksums.
                 self.clear_bits(volume, peer, range);
                 continue;
             }
@@ -640,7 +644,8 @@ impl Resource {
         self.try_finish_target(volume, peer);
     }
 
-    /// Ends the resync when nothing is left: first a ping, so that every acknowledgement has been read.
+    /// Starts ending the resync when no blocks are left. A ping first makes sure that the source has read every
+    /// acknowledgement.
     pub(super) fn try_finish_target(&mut self, volume: usize, peer: usize) {
         let running = self.view(volume, peer).conn == ConnectionState::SyncTarget;
         let left = self.bits_left(volume, peer);
@@ -664,8 +669,8 @@ impl Resource {
         self.target(volume, peer).ending = Some(ping);
     }
 
-    /// A ping has come back: what was behind it has been read. A target that has nothing left is done, one that waited for
-    /// the echoes of a former resync asks; a source hears no more acknowledgements, or begins.
+    /// Continues the resync steps that wait for a ping ack. A target finishes, or starts requesting now that an aborted
+    /// resync's replies are drained. A source starts, or learns that no more acknowledgements will come.
     pub(super) fn on_ping_ack_for_resync(&mut self, peer: usize) {
         for volume in 0..self.volumes.len() {
             let answered = self.peers[peer].link().map_or(0, |link| link.pings_answered);
@@ -691,13 +696,14 @@ impl Resource {
 
     fn finish_target(&mut self, volume: usize, peer: usize) {
         let (now, left) = (self.now, self.bits_left(volume, peer));
-        // A source that has agreed to our detach goes on alone, and may have told us under which generation before we hear that.
+        // A source that agreed to this node's detach continues alone, and its new generation may arrive before the
+        // agreement.
         let may_be_left = self.commands.detaches(volume);
         if let Some(resync) =
             self.peers[peer].volumes[volume].resync.as_mut().filter(|resync| may_be_left || left > resync.failed)
             && let Some(target) = resync.target()
         {
-            // That, or a write of ours has failed here since: once more through the bitmap.
+            // In that case, or if a local write has failed since, make another pass over the bitmap.
             (target.ending, target.cursor, target.tick_at) = (None, 0, Some(now));
             return;
         }
@@ -722,12 +728,12 @@ impl Resource {
         self.run_handler(Handler::AfterResyncTarget, Some(volume), Some(peer));
     }
 
-    /// Cleared bits are out: now the superblock, then the peer is told.
+    /// Writes the superblock once the cleared bits are on disk. The peer is notified after that.
     pub(super) fn target_pages_are_final(&mut self, volume: usize, peer: usize) {
         self.after_superblock(volume, Then::TargetFinished(peer));
     }
 
-    /// The common generation is durable: the source may end its side.
+    /// Notifies the source that the resync is finished, once the common generation is durable.
     pub(super) fn target_is_finished(&mut self, volume: usize, peer: usize) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
@@ -737,7 +743,7 @@ impl Resource {
         }
     }
 
-    /// Whether data has the digest that its sender promised.
+    /// True if the payload matches the sender's data integrity digest, or has none.
     pub(super) fn digest_is_right(&self, peer: usize, digest: &Bytes, payload: &Bytes) -> bool {
         if digest.is_empty() {
             return true;
@@ -747,7 +753,7 @@ impl Resource {
         algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }
 
-    /// Writes of a resync that is given up: those on the disk's way end by themselves.
+    /// Abandons the writes of an aborted resync. Those already submitted still complete.
     pub(super) fn give_up_target_writes(&mut self, volume: usize) {
         for (_, write) in self.resync_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
             write.abandoned = true;

@@ -1,4 +1,4 @@
-//! A write on its way to the peer: the packet, its flags, its epoch.
+//! Sends a write to the peer: builds its packet and flags, and assigns its epoch.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BlockId, Data, DataFlags, Packet, ReplicationProtocol, Trim};
 
-/// Zeroes sent as data are cut from this.
+/// The buffer that is sliced when zeroes must be sent as data.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
@@ -22,8 +22,8 @@ impl Resource {
         }
     }
 
-    /// Both replicas must read as zeroes afterwards, so a discard goes as write-zeroes that may unmap. A kernel with an
-    /// integrity algorithm cannot take that packet; it gets data.
+    /// Chooses the packet type for zeroes. Both replicas must read as zeroes afterwards, so a discard is sent as
+    /// write-zeroes with unmap. Kernel DRBD cannot accept that packet with `data-integrity-alg`, and gets data.
     fn zero_packet(&self, peer: usize, unmap: bool) -> ZeroPacket {
         let integrity = self.peers[peer].digests.integrity.is_some();
         if self.has_feature(peer, Features::WZEROES) && !integrity {
@@ -106,13 +106,13 @@ impl Resource {
             flags = flags.with(DataFlags::MAY_SET_IN_SYNC).with(DataFlags::SEND_WRITE_ACK);
         }
         if self.volumes[volume].disk_state != DiskState::UpToDate && version >= 100 {
-            // The peer's is the only copy that counts: the write is answered when it is there.
+            // The peer has the only up-to-date replica, so the reply must wait for its disk.
             flags = flags.with(DataFlags::SEND_WRITE_ACK);
         }
         flags.in_version(version)
     }
 
-    /// Protocol A: the write is accepted once the socket has taken it.
+    /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
     fn note_handed(&mut self, write: usize, peer: usize) {
         if self.peers[peer].settings.protocol != ReplicationProtocol::A {
             return;
@@ -129,13 +129,13 @@ impl Resource {
         }
     }
 
-    /// Tells the peer that a range was written here only.
+    /// Sends P_OUT_OF_SYNC for a range that was written only locally.
     pub(super) fn send_out_of_sync(&mut self, volume: usize, peer: usize, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
     }
 
-    /// Ends the open epoch, if it has writes: whatever is sent from now on comes after them.
+    /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
     pub(super) fn close_epoch(&mut self, peer: usize) {
         if self.peers[peer].link().is_none() {
             return;

@@ -1,4 +1,4 @@
-//! What the configuration says of one resource, in the units the machine uses.
+//! The configuration of one resource, in the units that the state machine uses.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,48 +10,48 @@ use crate::model::ids::{NodeId, VolumeNumber};
 use crate::wire::auth::{DigestAlgorithm, HmacAlgorithm};
 use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
-/// The most peers a resource may have. Protocols 86..101 are spoken with one; the machine's tables are lists so that the
-/// rules of several peers can come without changing their shape.
+/// The most peers a resource may have. Protocols 86 to 101 support one; the state is kept in lists so that more can be
+/// added without restructuring.
 pub const PEERS_MAX: usize = 1;
 
-/// The newest protocol version that is spoken.
+/// The highest supported protocol version.
 pub const VERSION_MAX: u32 = 101;
 
-/// A resource.
+/// The settings of one resource.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its name.
+    /// The resource's name.
     pub name: String,
-    /// The own host.
+    /// The local host name.
     pub node_name: String,
-    /// The own node id.
+    /// The local node ID.
     pub node_id: NodeId,
-    /// Its volumes.
+    /// The resource's volumes.
     pub volumes: Vec<VolumeSettings>,
     /// The other hosts.
     pub peers: Vec<PeerSettings>,
-    /// Freeze instead of failing when no data is reachable (`on-no-data-accessible suspend-io`).
+    /// Suspend I/O instead of failing it when no data is reachable (`on-no-data-accessible suspend-io`).
     pub suspend_without_data: bool,
-    /// A cluster manager decides who may write: nothing is answered without its grant.
+    /// True if a cluster manager decides which node may write. No request is acknowledged without its grant.
     pub is_managed: bool,
-    /// `handlers`: what the shell is given. Who performs needs the text, the machine whether there is one.
+    /// `handlers`: the shell command of each. The state machine only checks which ones exist.
     pub handlers: BTreeMap<Handler, String>,
-    /// Seed of everything random: generation ids, challenges, jitter.
+    /// The seed for all randomness: generation UUIDs, challenges and jitter.
     pub seed: [u8; 32],
 }
 
-/// A volume.
+/// The settings of one volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSettings {
-    /// Its number.
+    /// The volume number.
     pub number: VolumeNumber,
-    /// Its minor, for status.
+    /// The device minor number, for status output.
     pub minor: u32,
-    /// Its device name, for status.
+    /// The device name, for status output.
     pub device_name: String,
-    /// Its backing device, for status.
+    /// The path of the backing device, for status output.
     pub backing_device: Option<String>,
-    /// Where its metadata is.
+    /// Where the metadata is stored.
     pub placement: Placement,
     /// `size`, sectors; 0 for none.
     pub size_sectors: u64,
@@ -63,18 +63,18 @@ pub struct VolumeSettings {
     pub disk_flushes: bool,
     /// `md-flushes`: flush and FUA for metadata.
     pub md_flushes: bool,
-    /// `disk-timeout`: how long an operation of the disk may take; zero: for ever.
+    /// `disk-timeout`: how long a disk operation may take. Zero means no limit.
     pub disk_timeout: Duration,
     /// `read-balancing`.
     pub read_balancing: ReadBalancing,
-    /// `rs-discard-granularity`: a resync asks for ranges of this size whether they are all zero; bytes, 0: never.
-    /// See also [`Self::AUTOMATIC_DISCARD`].
+    /// `rs-discard-granularity`: the size in bytes of resync ranges that are discarded on the target if all zeroes. 0
+    /// disables this. See also [`Self::AUTOMATIC_DISCARD`].
     pub discard_granularity: u64,
-    /// `resync-after`: whose resync comes first. Who runs several resources watches over that.
+    /// `resync-after`: the volume whose resync must run first. The code that runs the resources enforces it.
     pub resync_after: Option<ResyncAfter>,
     /// Resync controller.
     pub resync: ResyncSettings,
-    /// `split-brain-undo`: writes of ours that a resync discards are kept first.
+    /// `split-brain-undo`: save local data in an undo snapshot before a resync discards it.
     pub split_brain_undo: bool,
 }
 
@@ -82,7 +82,8 @@ impl VolumeSettings {
     /// A `discard_granularity` by which a resync keeps holes if the peer is shimai, and never discards otherwise.
     pub const AUTOMATIC_DISCARD: u64 = u64::MAX;
 
-    /// A volume whose configuration sets no option: internal metadata, minor and device of the volume's number, no disk.
+    /// The settings of a volume with no options set: internal metadata, minor and device name from the volume number,
+    /// and no backing device.
     #[must_use]
     pub fn with_defaults(number: VolumeNumber) -> Self {
         Self {
@@ -106,7 +107,7 @@ impl VolumeSettings {
     }
 }
 
-/// Another volume of this node.
+/// A reference to another volume on this node, for `resync-after`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResyncAfter {
     /// By its resource and number.
@@ -133,7 +134,7 @@ pub struct ResyncSettings {
 }
 
 impl ResyncSettings {
-    /// What they are where the configuration sets none.
+    /// The defaults, used where the configuration sets no value.
     pub const DEFAULT: Self = Self {
         rate_kib: 250,
         plan_ahead: 20,
@@ -144,19 +145,20 @@ impl ResyncSettings {
     };
 }
 
-/// Who answers reads while both copies are good.
+/// `read-balancing`: which replica serves reads while both are UpToDate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadBalancing {
-    /// Our disk. (`when-congested-remote` is the same: as on the kernels of today, nothing tells that a disk is congested.)
+    /// The local disk. `when-congested-remote` maps to this because, as on current kernels, disk congestion cannot be
+    /// detected.
     #[default]
     PreferLocal,
     /// The peer.
     PreferRemote,
-    /// Each in turn.
+    /// The local disk and the peer alternately.
     RoundRobin,
-    /// Who has less to do.
+    /// The replica with fewer pending requests.
     LeastPending,
-    /// Each a stripe of 2 to this power sectors, in turn.
+    /// Alternating stripes of 2^n sectors.
     Striping(u8),
 }
 
@@ -165,9 +167,9 @@ pub enum ReadBalancing {
 pub enum OnIoError {
     /// Report the error upwards (if the peer failed too) and become Inconsistent.
     PassOn,
-    /// Give the disk up and go on through the peer.
+    /// Detach the disk and continue through the peer.
     Detach,
-    /// The same, and the handler `local-io-error` is begun before the peer hears of it.
+    /// Like `Detach`, but start the `local-io-error` handler before the peer is notified.
     CallHandler,
 }
 
@@ -177,9 +179,9 @@ pub enum Fencing {
     /// Nothing.
     #[default]
     DontCare,
-    /// Runs the handler `fence-peer` and goes on meanwhile.
+    /// Runs the `fence-peer` handler and keeps serving meanwhile.
     ResourceOnly,
-    /// Freezes replies and new requests, runs `fence-peer`, and goes on when the peer is known not to be in use.
+    /// Freezes replies and new requests, runs `fence-peer`, and resumes once the peer is known not to be in use.
     ResourceAndStonith,
 }
 
@@ -191,7 +193,7 @@ pub enum OnCongestion {
     Block,
     /// The peer falls behind, and a resync follows.
     PullAhead,
-    /// The connection is given up.
+    /// The connection is dropped.
     Disconnect,
 }
 
@@ -200,25 +202,25 @@ pub enum OnCongestion {
 pub struct Congestion {
     /// `on-congestion`.
     pub policy: OnCongestion,
-    /// `congestion-fill`: sectors that were sent and are not confirmed; 0: no number is congestion.
+    /// `congestion-fill`: the sent but unconfirmed sectors at which the link is congested. 0 disables this test.
     pub fill_sectors: u64,
-    /// `congestion-extents`: extents with writes that are not confirmed.
+    /// `congestion-extents`: the number of extents with unconfirmed writes at which the link is congested.
     pub extents: u32,
 }
 
 impl Congestion {
-    /// What it is where the configuration says nothing.
+    /// The defaults, used where the configuration sets no value.
     pub const DEFAULT: Self = Self { policy: OnCongestion::Block, fill_sectors: 0, extents: 1237 };
 }
 
-/// A connection to another host.
+/// The settings of the connection to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerSettings {
-    /// Its name.
+    /// The peer's host name.
     pub name: String,
-    /// Its node id.
+    /// The peer's node ID.
     pub node_id: NodeId,
-    /// Whether our address sorts before the peer's: breaks the tie when both dial at once.
+    /// True if the local address sorts before the peer's. Breaks the tie when both dial at once.
     pub address_is_lower: bool,
     /// `protocol`.
     pub protocol: ReplicationProtocol,
@@ -232,13 +234,13 @@ pub struct PeerSettings {
     pub verify_alg: String,
     /// `csums-alg`.
     pub csums: Option<DigestAlgorithm>,
-    /// `csums-after-crash-only`: that digest in the resync after a Primary's crash, and in no other.
+    /// `csums-after-crash-only`: use `csums` only in the resync after a Primary's crash.
     pub csums_after_crash_only: bool,
     /// `use-rle`.
     pub use_rle: bool,
     /// `timeout`.
     pub timeout: Duration,
-    /// `ko-count`; 0: never.
+    /// `ko-count`. 0 disables the request timeout.
     pub ko_count: u32,
     /// `ping-int`.
     pub ping_interval: Duration,
@@ -248,7 +250,7 @@ pub struct PeerSettings {
     pub connect_interval: Duration,
     /// `max-epoch-size`, writes.
     pub epoch_writes_max: u32,
-    /// `barrier-delay`: how long the barrier behind a write that both disks have may wait for more of them.
+    /// `barrier-delay`: how long the barrier after a write that both disks have may be delayed, to batch more writes.
     pub barrier_delay: Duration,
     /// `resync-compression lz4`.
     pub compresses_resync: bool,
@@ -262,14 +264,15 @@ pub struct PeerSettings {
     pub allow_two_primaries: bool,
     /// `after-sb-0pri`, `-1pri`, `-2pri`: sent to the peer and compared with its own.
     pub after_split_brain: [AfterSplitBrain; 3],
-    /// `always-asbp`: ask these also where the bitmaps do not name all that differs; everything is copied then.
+    /// `always-asbp`: apply the `after-sb-*` policies even if the bitmaps do not cover all differences. A full resync
+    /// follows.
     pub always_ask: bool,
     /// `rr-conflict`: what happens where a Primary with usable data would become target.
     pub role_conflict: RoleConflict,
 }
 
 impl PeerSettings {
-    /// A connection whose configuration sets no option, to a peer whose address sorts after ours.
+    /// The settings of a connection with no options set, to a peer whose address sorts after the local one.
     #[must_use]
     pub fn with_defaults(name: &str, node_id: NodeId) -> Self {
         Self {

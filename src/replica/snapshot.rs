@@ -1,25 +1,26 @@
-//! What a resync is about to discard is kept: the state of this node's volume at that moment, as a snapshot.
+//! Undo snapshots: preserve the local volume's contents before a resync discards them.
 //!
 //! ```text
-//! target of a resync that discards writes of ours, the source's bitmap is here:
-//!   Opening ─▶ Draining ─▶ Copying (the union of both bitmaps) ─▶ Flushing ─▶ Sealing ─▶ live; our bitmap is sent
+//! target of a resync that discards local writes, once the source's bitmap has arrived:
+//!   Opening ─▶ Draining ─▶ Copying (the union of both bitmaps) ─▶ Flushing ─▶ Sealing ─▶ live; the local bitmap is sent
 //! live: a write to a block that is not in the store yet waits until its old content is durable there (`snapshot_copy`)
 //! ```
 //!
-//! An operator who has invalidated the disk has asked for every block. Only those that differed before are copied beforehand then, and
-//! where not even these can be kept the resync goes on without a snapshot: it was not a split brain alone that decided.
+//! After an `invalidate`, every block is resynced. Only those that differed before are copied in advance. If even that
+//! fails, the resync proceeds without a snapshot, because the operator asked for it.
 //!
-//! Until our bitmap is sent the source only marks what it writes, and nothing here is overwritten. So whatever ends the
-//! connection, the disk or the process before that leaves the disk as it was, and the unfinished snapshot is thrown away.
+//! Until the local bitmap is sent, the source only marks its writes and overwrites nothing here. Losing the connection,
+//! disk or process before then leaves the disk unchanged, and the unfinished snapshot is deleted.
 //!
-//! Blocks that a verify found to differ are kept in the same way. An online repair and a resync without a bitmap exchange make their
-//! snapshots while the peer's writes arrive (`Online`); a repair skips `Draining`, and holds writes only from `Holding` until the seal.
+//! Blocks that a verify found to differ are saved in the same way. An online repair and a resync without a bitmap
+//! exchange make their snapshots while the peer's writes arrive (`Online`); a repair skips `Draining`, and holds writes
+//! only from `Holding` until the seal.
 //!
-//! A snapshot is worth something as long as every write to its disk passes here. Which generation the disk names is known to
-//! the store *before* it is in the superblock; a disk that names another one when it is attached has been written elsewhere,
-//! and its snapshot is given up.
+//! A snapshot is valid only while every write to its disk passes through here. The store records the disk's generation
+//! *before* the superblock does. A disk attached with another generation was written elsewhere, and its snapshot is
+//! abandoned.
 //!
-//! Not here: files and their format (`engine`), who loses (`decision`).
+//! `engine` owns the files and their format, and `decision` chooses the losing node.
 
 use bytes::Bytes;
 
@@ -38,56 +39,56 @@ use crate::model::ids::Ticket;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::units::{BlockIndex, Sector};
 
-/// What is done with the store of a snapshot.
+/// An operation on the store of an undo snapshot.
 #[derive(Clone, Debug)]
 pub enum StoreOperation {
-    /// Make it, empty. Until it is sealed a restart throws it away.
+    /// Create an empty store. A restart deletes it unless it has been sealed.
     Begin(SnapshotFacts),
-    /// Blocks from this one on. The last one may be cut off by the end of the device.
+    /// Save consecutive blocks. The last may be truncated by the end of the device.
     Save {
-        /// The first.
+        /// The first block.
         first: BlockIndex,
         /// Their contents.
         payload: Bytes,
     },
-    /// It is whole. Ends when this and all saved before is durable.
+    /// Mark the snapshot complete. Finishes when this and all saved blocks are durable.
     Seal(DiskMark),
-    /// The disk says the first of itself, and is going to say the second.
+    /// Record the disk's current mark, and the mark that the next superblock write will give it.
     Mark([DiskMark; 2]),
-    /// Give back what was saved; every block of it was.
+    /// Read saved data back. Every block of the range has been saved.
     Read {
-        /// From here.
+        /// The first sector.
         start: Sector,
-        /// So much.
+        /// Length in bytes.
         bytes: u64,
     },
-    /// It is not needed any more. Ends when nobody will find it again, or that cannot be had.
+    /// Delete the store. Finishes once it can no longer be found, or when that proves impossible.
     Remove,
 }
 
-/// What there is to know about a snapshot when it begins.
+/// The description of an undo snapshot, recorded when it is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFacts {
     /// Size of the volume, sectors.
     pub sectors: u64,
-    /// Our generation.
+    /// The local current generation.
     pub generation: GenerationId,
-    /// The generation that our changes count from.
+    /// The generation that the local changes are relative to (the bitmap UUID).
     pub parent: GenerationId,
     /// The peer's generation.
     pub peer_generation: GenerationId,
-    /// Who keeps its writes.
+    /// The name of the peer whose data is kept.
     pub peer: String,
-    /// Blocks that we have changed, as far as our bitmap knows.
+    /// The number of locally changed blocks, according to the bitmap.
     pub changed_blocks: u64,
 }
 
-/// What a disk says of itself, as far as it tells whether somebody else has written to it.
+/// The superblock fields that reveal whether another system has written to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskMark {
     /// Its current generation, without the Primary's flag.
     pub generation: u64,
-    /// Nobody uses it.
+    /// True if the disk was closed cleanly and is not in use.
     pub is_clean: bool,
 }
 
@@ -97,33 +98,33 @@ impl DiskMark {
     }
 }
 
-/// A whole snapshot that was there when the process began.
+/// A complete undo snapshot that existed when the process started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundSnapshot {
-    /// Its number.
+    /// The snapshot's number.
     pub number: u64,
     /// Size of the volume when it was made, sectors.
     pub sectors: u64,
-    /// What the disk says of itself is one of these.
+    /// The marks that the disk may have if no other system has used it.
     pub marks: Vec<DiskMark>,
-    /// Blocks that were saved: first and number.
+    /// The saved runs, each as first block and block count.
     pub saved: Vec<(u64, u64)>,
 }
 
-/// A snapshot, for people.
+/// The status of an undo snapshot, for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotView {
-    /// Its number.
+    /// The snapshot's number.
     pub number: u64,
     /// Size of the volume when it was made, sectors.
     pub sectors: u64,
-    /// Blocks in its store.
+    /// The number of blocks saved in its store.
     pub saved_blocks: u64,
-    /// It is whole: what it was made for may go on.
+    /// True if the snapshot is complete, so the resync or repair may proceed.
     pub is_whole: bool,
 }
 
-/// What an operation on a store was for.
+/// The purpose of a store operation in flight, which determines how its completion is handled.
 #[derive(Clone, Debug)]
 pub(super) enum StorePending {
     Begin {
@@ -145,7 +146,7 @@ pub(super) enum StorePending {
         number: u64,
         marks: [DiskMark; 2],
     },
-    /// A part of a read of the image: which read, first sector.
+    /// Part of a read of the snapshot's image: the read's key and the first sector.
     Undo {
         read: usize,
         start: u64,
@@ -156,17 +157,17 @@ pub(super) enum StorePending {
     },
 }
 
-/// How far a new snapshot has come.
+/// The progress of a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Opening,
-    /// Writes that are on the disk's way must end first.
+    /// Waiting for disk writes in flight to finish.
     Draining,
-    /// Every differing block before this one has been asked for.
+    /// Copying. Every differing block before this one has been requested.
     Copying(u64),
     /// Repair only: new writes are held, and those in flight must end. Otherwise they would change the sealed image.
     Holding,
-    /// Nothing that is left on the disk may be lost with its cache: it is part of the image.
+    /// Flushing the disk. Blocks that were not copied are part of the image, and must not be lost with the cache.
     Flushing,
     Sealing,
 }
@@ -180,7 +181,7 @@ pub(super) enum Online {
     Resync,
 }
 
-/// A snapshot that is being made.
+/// An undo snapshot that is not complete yet.
 #[derive(Debug)]
 struct Making {
     number: u64,
@@ -189,23 +190,23 @@ struct Making {
     stage: Stage,
     mark: DiskMark,
     copies: Copies,
-    /// The disk was declared worthless before: every bit is set, and none says what differs.
+    /// True if the disk was invalidated, so every bit is set and the bitmap does not show what differs.
     is_invalidated: bool,
     online: Option<Online>,
     /// Writes that wait for the seal of a repair's snapshot.
     held: Vec<(Ticket, DiskOperation)>,
 }
 
-/// A whole snapshot.
+/// A complete undo snapshot, maintained by copy-on-write.
 #[derive(Debug)]
 pub(super) struct Live {
     pub(super) number: u64,
     pub(super) sectors: u64,
-    /// What the disk says is one of these; the store knows that.
+    /// The disk marks that the store has recorded. The disk has one of them.
     marks: Vec<DiskMark>,
-    /// The store is being told.
+    /// True while a `Mark` operation on the store is in flight.
     is_marking: bool,
-    /// What the disk says, and what is being written there.
+    /// The mark in the on-disk superblock. `writing` is that of the superblock being written.
     on_disk: DiskMark,
     writing: Option<DiskMark>,
     pub(super) copies: Copies,
@@ -218,18 +219,19 @@ impl Live {
     }
 }
 
-/// The snapshots of a volume: one that is whole, and perhaps its successor.
+/// The undo snapshots of a volume: at most one complete, and one being made.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     last: u64,
     making: Option<Making>,
     pub(super) live: Option<Live>,
-    /// One that is over, and what waits until nobody can find it again: its image is not going to be complete.
+    /// The number of a snapshot being deleted, and the writes held until its store is gone, since they would invalidate
+    /// its image.
     pub(super) over: Option<(u64, Vec<(Ticket, DiskOperation)>)>,
 }
 
 impl Snapshots {
-    /// Numbers up to this one have been used.
+    /// Makes new snapshots get numbers above `number`.
     pub(super) fn skip_to(&mut self, number: u64) {
         self.last = self.last.max(number);
     }
@@ -242,7 +244,7 @@ impl Snapshots {
         self.making.as_mut().filter(|making| making.number == number)
     }
 
-    /// Whether a resync does not begin without that one.
+    /// True if this snapshot is being made and a resync must not start without it.
     pub(super) fn holds_up_resync(&self, number: u64) -> bool {
         let is_required = |making: &Making| !making.is_invalidated && making.online.is_none();
         self.making.as_ref().is_some_and(|making| making.number == number && is_required(making))
@@ -256,7 +258,7 @@ impl Snapshots {
         self.making.as_ref().map(|making| making.number)
     }
 
-    /// Nobody waits for them any more: operations that were kept back from the disk.
+    /// Removes all disk operations that snapshots hold back, and returns their tickets.
     pub(super) fn take_held(&mut self) -> Vec<Ticket> {
         let live = self.live.iter_mut().flat_map(|live| live.held.drain(..)).map(|held| held.ticket);
         let over = self.over.iter_mut().flat_map(|(_, held)| held.drain(..)).map(|(ticket, _)| ticket);
@@ -270,16 +272,16 @@ impl Snapshots {
         matches!(making.stage, Stage::Holding | Stage::Flushing | Stage::Sealing).then_some(&mut making.held)
     }
 
-    /// The copies of the snapshot with that number, whole or not.
+    /// The copy state of the snapshot with this number, complete or not.
     pub(super) fn copies(&mut self, number: u64) -> Option<&mut Copies> {
         let live = self.live.as_mut().filter(|live| live.number == number).map(|live| &mut live.copies);
         live.or_else(|| self.making.as_mut().filter(|making| making.number == number).map(|making| &mut making.copies))
     }
 }
 
-/// Whether the target of a resync has writes of its own that it loses: in a split brain, or where it has the newer data and its
-/// disk was declared worthless. Where bitmaps prove nothing it is taken to have some. (A target that the generations call the
-/// older one has nothing of its own; its bits are of a resync that it was once to give.)
+/// True if the resync target loses writes of its own: in a split brain, or if it has the newer data and was
+/// invalidated. Where the bitmaps prove nothing, it is assumed to have some. A target with the older generation has
+/// none; its bits remain from an earlier resync as source.
 pub(super) fn discards(strategy: Strategy, own: &Tuple) -> bool {
     match strategy {
         Strategy::SplitBrain => true,
@@ -295,7 +297,7 @@ impl Resource {
         self.actions.push(Action::Store { volume, ticket, snapshot, operation });
     }
 
-    /// The source's bitmap is here, and writes of ours are to be discarded.
+    /// Starts the undo snapshot for a resync that discards local writes, once the source's bitmap has arrived.
     pub(super) fn begin_snapshot(&mut self, volume: usize, peer: usize) {
         self.open_snapshot(volume, peer, None);
     }
@@ -314,8 +316,8 @@ impl Resource {
         let mark = DiskMark::of(&disk.superblock);
         let own = own.unwrap_or_default();
         let changed_blocks = changed_blocks.unwrap_or(own.changed_blocks);
-        // A disk that is Inconsistent for an error that was passed on may hold good writes, and its bits say which. After a restart
-        // an invalidated one is known by having them all.
+        // A disk that is Inconsistent from a passed-on I/O error may hold good writes, which its bits identify. After a
+        // restart, an invalidated disk is recognized by having all bits set.
         let is_invalidated = self.volumes[volume].disk_state == DiskState::Inconsistent
             && (disk.before_invalidation.is_some() || changed_blocks >= disk.bitmap.blocks());
         let before = disk.before_invalidation.as_ref().filter(|_| is_invalidated).map(|before| before.count(0));
@@ -344,7 +346,7 @@ impl Resource {
         self.store(volume, number, StorePending::Begin { volume, number }, StoreOperation::Begin(facts));
     }
 
-    /// A whole snapshot was found, before the disk is attached.
+    /// Registers a complete snapshot found at startup, before the disk is attached.
     pub(super) fn on_snapshot_found(&mut self, volume: usize, found: FoundSnapshot) {
         let mut copies = Copies::new(found.sectors);
         for (first, blocks) in found.saved {
@@ -356,7 +358,7 @@ impl Resource {
         snapshots.live = Some(Live::new(found.number, found.sectors, (found.marks, on_disk), copies));
     }
 
-    /// A disk is being attached: is it as it was when we last saw it?
+    /// Checks on attach that the disk is as this node left it, and abandons the undo snapshot if not.
     pub(super) fn recognise_disk(&mut self, volume: usize) {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
         let found = DiskMark::of(&disk.superblock);
@@ -374,7 +376,8 @@ impl Resource {
         self.give_up_snapshot(volume, &reason);
     }
 
-    /// Whether the superblock as it is now may be written: a snapshot's store must know first what it is going to say.
+    /// True if the current superblock may be written. A snapshot's store must record its mark first, which this starts
+    /// if necessary.
     pub(super) fn snapshot_knows_superblock(&mut self, volume: usize) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return true };
         let mark = DiskMark::of(&disk.superblock);
@@ -394,7 +397,7 @@ impl Resource {
         false
     }
 
-    /// The superblock is out.
+    /// Updates the snapshot's record of the on-disk mark after a superblock write.
     pub(super) fn note_disk_mark(&mut self, volume: usize) {
         if let Some(live) = self.volumes[volume].snapshots.live.as_mut()
             && let Some(written) = live.writing.take()
@@ -403,7 +406,7 @@ impl Resource {
         }
     }
 
-    /// Takes the next steps that nothing stands in the way of.
+    /// Advances the volume's snapshot creation and copy-on-write as far as possible.
     pub(super) fn settle_snapshot(&mut self, volume: usize) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else {
             if self.volumes[volume].snapshots.live.is_some() {
@@ -447,7 +450,7 @@ impl Resource {
         writes.count()
     }
 
-    /// Asks for more of what differs; when all of it is in the store, seals.
+    /// Requests copies of more differing blocks, and moves on towards the seal once all are in the store.
     fn copy_on(&mut self, volume: usize, mut cursor: u64) {
         let state = &mut self.volumes[volume];
         let (Some(making), Some(disk)) = (state.snapshots.making.as_mut(), state.disk.as_ref()) else { return };
@@ -467,7 +470,7 @@ impl Resource {
             }
             false => [Some((&disk.bitmap, slot)), theirs],
         };
-        // The next block that differs by either, and the end of the run that it begins there.
+        // The next run of blocks that is set in either bitmap.
         let next = |cursor: u64| {
             let firsts = differing.iter().flatten().filter_map(|(bits, slot)| {
                 let first = bits.next_set(*slot, BlockIndex(cursor))?;
@@ -523,7 +526,7 @@ impl Resource {
         }
     }
 
-    /// An operation on a store has ended.
+    /// Handles the completion of a store operation.
     pub(super) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, String>) {
         self.stirred = true;
         match (self.stores.remove(ticket.0 as usize), result) {
@@ -559,7 +562,7 @@ impl Resource {
         }
     }
 
-    /// All is durable: from here on our writes may be discarded.
+    /// Makes a sealed snapshot the live one. It is durable, so the local data may now be discarded.
     fn on_sealed(&mut self, volume: usize, number: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(making) = snapshots.making.take_if(|making| making.number == number) else { return };
@@ -571,7 +574,7 @@ impl Resource {
             self.resubmit_held(volume, old.held.into_iter().map(|held| (held.ticket, held.operation)));
             let sentence = format!("snapshot {} was replaced by a newer one", old.number);
             self.log(LogLevel::Warn, sentence);
-            // Should it be found again, the younger one is, too.
+            // No need to wait: if the old store is found again, so is the newer one.
             self.remove_store(volume, old.number);
         }
         self.resubmit_held(volume, held);
@@ -595,7 +598,8 @@ impl Resource {
         }
     }
 
-    /// What is to be discarded cannot be kept: so nothing is discarded.
+    /// Handles a snapshot that cannot be completed. A repair fails, and a resync that requires it is refused, so that
+    /// nothing is discarded.
     pub(super) fn fail_snapshot(&mut self, volume: usize, reason: &str) {
         let Some(making) = self.volumes[volume].snapshots.making.as_ref() else { return };
         let (peer, is_invalidated, online) = (making.peer, making.is_invalidated, making.online);
@@ -621,7 +625,8 @@ impl Resource {
         self.stand_alone(peer, &sentence);
     }
 
-    /// Who has invalidated the disk wants the peer's data, whatever was here.
+    /// Lets the resync proceed without a snapshot, as after an `invalidate`, where the operator wants the peer's data
+    /// regardless.
     fn go_on_without_snapshot(&mut self, volume: usize, peer: usize, online: Option<Online>, reason: &str) {
         let number = self.volumes[volume].settings.number;
         let sentence = if self.difference_state(volume) == DifferenceState::Found {
@@ -661,7 +666,7 @@ impl Resource {
         self.store(volume, number, StorePending::Remove { volume, number }, StoreOperation::Remove);
     }
 
-    /// The image is not complete any more, or nobody wants it: what waited for it goes on.
+    /// Logs why the live snapshot is no longer usable, and deletes it.
     pub(super) fn give_up_snapshot(&mut self, volume: usize, reason: &str) {
         let Some(live) = self.volumes[volume].snapshots.live.as_ref() else { return };
         let number = self.volumes[volume].settings.number;
@@ -674,8 +679,8 @@ impl Resource {
         self.remove_snapshot(volume);
     }
 
-    /// Ends a snapshot. What waited for it, and what else is to be written, goes on as soon as no process will find the store
-    /// again and take it for whole.
+    /// Deletes the live snapshot, and returns false if there is none. Held and new writes proceed once no process can
+    /// find the store and mistake it for complete.
     pub(super) fn remove_snapshot(&mut self, volume: usize) -> bool {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(live) = snapshots.live.take() else { return false };
@@ -692,7 +697,7 @@ impl Resource {
         self.resubmit_held(volume, over.into_iter().flat_map(|(_, held)| held));
     }
 
-    /// Its time is over.
+    /// Deletes an undo snapshot whose retention time has expired.
     pub(super) fn on_snapshot_expired(&mut self, volume: usize, number: u64) {
         if self.volumes[volume].snapshots.live(number).is_some() {
             let volume_number = self.volumes[volume].settings.number;
