@@ -1,18 +1,18 @@
-//! Copying old contents into a snapshot's store, before a snapshot is whole and then on each first overwrite.
+//! Copies old block contents into an undo snapshot's store: in advance while it is made, then on each first overwrite.
 //!
 //! ```text
 //! write ─ all of its blocks saved? ─ yes ─▶ disk
-//!           └ no: held; what is not asked for yet: read ─┬▶ store ─▶ durable: saved ─┬▶ whoever waited for that block goes on
-//!                                                        └▶ the same as is written ─┘
+//!           └ no: held; blocks not yet requested are read ─┬▶ store ─▶ durable: saved ─┬▶ writes waiting for that block proceed
+//!                                                          └▶ equal to the new data ───┘
 //! ```
 //!
-//! Whatever writes to the data passes [`Resource::disk_operation`], which asks here. A held operation counts as one in
-//! flight: nobody takes the disk away under it.
+//! Every data write passes [`Resource::disk_operation`], which checks here. A held operation counts as in flight, so
+//! the disk is not released under it.
 //!
-//! What is overwritten by the same is not stored: a resync of the whole disk costs no more room than what differs.
+//! A block overwritten with identical data is not stored, so a full resync needs space only for what differs.
 //!
-//! Invariants: a write is begun only when all blocks that it changes are durable in the store; a block is saved once, with
-//! what was there when the snapshot was made.
+//! Invariants: a write starts only when all blocks that it changes are durable in the store. A block is saved once,
+//! with its contents at the time of the snapshot.
 
 use std::collections::VecDeque;
 
@@ -30,27 +30,27 @@ use crate::model::state::DiskState;
 use crate::model::units::{BLOCK_BYTES, BLOCK_SECTORS, BlockIndex, SECTOR_BYTES, Sector, SectorRange};
 use crate::model::zeroes::is_zero;
 
-/// Blocks that are read and saved in one piece: 256 KiB.
+/// The most blocks read and saved in one operation: 256 KiB.
 pub(super) const RUN_BLOCKS_MAX: u64 = 64;
-/// Blocks on their way into a store at once: 16 MiB.
+/// The most blocks being copied into a store at once: 16 MiB.
 const BLOCKS_UNDER_WAY_MAX: u64 = 4096;
 
 const SAVED: usize = 0;
 const ASKED: usize = 1;
 
-/// A write that waits for the old content of its blocks.
+/// A disk write that waits until the old contents of its blocks are saved.
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) ticket: Ticket,
     pub(super) operation: DiskOperation,
     first: u64,
     end: u64,
-    /// Blocks that it does not change.
+    /// The block ranges that the write leaves unchanged, which need no copy.
     unchanged: Vec<(u64, u64)>,
 }
 
 impl Held {
-    /// Whether it leaves a block as it is, whose old content this is.
+    /// True if this write leaves `block`, whose current content is `old`, unchanged.
     fn keeps(&self, block: u64, old: &[u8]) -> bool {
         let at = block * BLOCK_BYTES;
         let (offset, bytes) = match &self.operation {
@@ -70,23 +70,23 @@ impl Held {
     }
 }
 
-/// Which blocks a store has, and which are on their way there.
+/// Tracks which blocks a snapshot's store has, and which are being copied there.
 #[derive(Debug)]
 pub(super) struct Copies {
     sectors: u64,
     bits: Bitmap,
-    /// Asked for and not begun.
+    /// Block ranges that are requested and whose read has not started.
     waiting: VecDeque<(u64, u64)>,
     under_way: u64,
 }
 
 impl Copies {
-    /// Of a volume of that size.
+    /// Creates the empty copy state for a volume of `sectors`.
     pub(super) fn new(sectors: u64) -> Self {
         Self { sectors, bits: Bitmap::new(sectors.div_ceil(BLOCK_SECTORS), 2), waiting: VecDeque::new(), under_way: 0 }
     }
 
-    /// The store has these already.
+    /// Records blocks that an existing store already has.
     pub(super) fn found(&mut self, first: u64, end: u64) {
         let end = end.min(self.bits.blocks());
         for slot in [SAVED, ASKED] {
@@ -98,12 +98,12 @@ impl Copies {
         self.bits.count(SAVED)
     }
 
-    /// Whether every block that the snapshot has of a range is in the store.
+    /// True if every block of the range that lies within the snapshot is in the store.
     fn has_all(&self, first: u64, end: u64) -> bool {
         self.bits.next_clear(SAVED, BlockIndex(first)).is_none_or(|block| block.0 >= end)
     }
 
-    /// Whether all that an operation changes is in the store.
+    /// True if every block that the held write changes is in the store.
     fn lets_go(&self, held: &Held) -> bool {
         let mut from = held.first;
         while let Some(block) = self.bits.next_clear(SAVED, BlockIndex(from)).filter(|block| block.0 < held.end) {
@@ -115,7 +115,8 @@ impl Copies {
         true
     }
 
-    /// The blocks from `first` on that are alike: how many (up to `end`), and whether they are in the store.
+    /// The length of the run from `first` (up to `end`) whose blocks are all saved or all unsaved, and whether they are
+    /// saved.
     pub(super) fn alike(&self, first: u64, end: u64) -> (u64, bool) {
         let is_saved = self.bits.is_set(SAVED, BlockIndex(first));
         let next = match is_saved {
@@ -125,7 +126,7 @@ impl Copies {
         (next.map_or(end, |block| block.0.min(end)) - first, is_saved)
     }
 
-    /// Wants what is neither there nor asked for of a range.
+    /// Queues copies of the range's blocks that are neither saved nor requested.
     pub(super) fn ask(&mut self, first: u64, end: u64) {
         let end = end.min(self.bits.blocks());
         let mut from = first;
@@ -138,7 +139,7 @@ impl Copies {
         }
     }
 
-    /// The next blocks to be read, and their bytes on the disk.
+    /// Takes the next queued run if the limit allows: its first and end block, and its byte range on the disk.
     fn begin_next(&mut self) -> Option<(u64, u64, std::ops::Range<u64>)> {
         if self.under_way >= BLOCKS_UNDER_WAY_MAX {
             return None;
@@ -154,7 +155,7 @@ impl Copies {
         self.bits.set_range(SAVED, BlockIndex(first), BlockIndex(end));
     }
 
-    /// They are not going to be saved now; whoever wants them asks again.
+    /// Cancels the copy of these blocks, so that a later write requests them again.
     fn failed(&mut self, first: u64, end: u64) {
         self.under_way -= end - first;
         self.bits.clear_range(ASKED, BlockIndex(first), BlockIndex(end));
@@ -169,7 +170,7 @@ impl Copies {
     }
 }
 
-/// The blocks of the data that an operation overwrites.
+/// The first and end block of the volume data that an operation overwrites, if any.
 fn overwritten(operation: &DiskOperation) -> Option<(u64, u64)> {
     let (offset, bytes) = match operation {
         DiskOperation::Write { area: Area::Data, offset, payload, .. } => (*offset, payload.len() as u64),
@@ -181,7 +182,7 @@ fn overwritten(operation: &DiskOperation) -> Option<(u64, u64)> {
 }
 
 impl volume::Volume {
-    /// Keeps an operation back that would overwrite what the snapshot has not got yet; gives back one that may begin.
+    /// Holds back an operation that would overwrite unsaved snapshot data. Returns the operation if it may start now.
     pub(super) fn hold_for_snapshot(&mut self, ticket: Ticket, operation: DiskOperation) -> Option<DiskOperation> {
         let Some((first, end)) = overwritten(&operation) else { return Some(operation) };
         if let Some(held) = self.snapshots.held_until_sealed() {
@@ -203,7 +204,7 @@ impl volume::Volume {
 }
 
 impl Resource {
-    /// Begins reads of old contents, as many as there is room for.
+    /// Starts queued reads of old block contents, up to the in-flight limit.
     pub(super) fn pump_copies(&mut self, volume: usize) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let numbers = [snapshots.live.as_ref().map(|live| live.number), snapshots.making_number()];
@@ -235,20 +236,21 @@ impl Resource {
                     let pending = StorePending::Save { volume, number, first: from, end: to };
                     self.store(volume, number, pending, StoreOperation::Save { first: BlockIndex(from), payload });
                     if mutant(35) {
-                        // As if handing it over were enough.
+                        // The mutant treats the blocks as saved before they are durable.
                         self.on_saved(volume, number, from, to);
                     }
                 }
             }
             Err(error) if self.volumes[volume].disk_state <= DiskState::Failed => {
-                // The disk has gone, and with it the writes; what it holds may come back, and its snapshot with it.
+                // The disk has failed, so the held writes fail too. Keep the snapshot, since the disk may be attached
+                // again.
                 if let Some(copies) = self.volumes[volume].snapshots.copies(number) {
                     copies.failed(first, end);
                 }
                 self.fail_held(volume, first, end, &error);
             }
             Err(error) if self.saves_only_differences(volume, number) => self.skip_unreadable_snapshot(volume, &error),
-            // Nobody is there to connect again; the manager tries a disk that has gone from time to time.
+            // No operator is present to reconnect, but the manager periodically reattaches a dropped disk.
             Err(error) if self.door.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
                 let volume_number = self.volumes[volume].settings.number;
                 self.volumes[volume].dropped_because = Some(error.to_string());
@@ -261,7 +263,7 @@ impl Resource {
         }
     }
 
-    /// Old contents have been read. Those that every write leaves as they are need no copy; gives back the others.
+    /// Skips the copy of blocks just read that no held write changes. Returns the ranges that must be saved.
     fn pass_unchanged(
         &mut self,
         volume: usize,
@@ -292,7 +294,7 @@ impl Resource {
         changed
     }
 
-    /// Old contents are durable in the store: whoever waited for the last of its blocks goes on.
+    /// Records blocks as durable in the store, and starts the writes that waited only for them.
     pub(super) fn on_saved(&mut self, volume: usize, number: u64, first: u64, end: u64) {
         let snapshots = &mut self.volumes[volume].snapshots;
         let Some(copies) = snapshots.copies(number) else { return };
@@ -303,7 +305,7 @@ impl Resource {
         self.release_held(volume, number);
     }
 
-    /// Begins what waited and waits for nothing any more.
+    /// Starts every held write whose changed blocks are all saved.
     fn release_held(&mut self, volume: usize, number: u64) {
         let Some(live) = self.volumes[volume].snapshots.live(number) else { return };
         let copies = &live.copies;
@@ -313,7 +315,7 @@ impl Resource {
         }
     }
 
-    /// What waited goes to the disk.
+    /// Submits a held operation to the disk and starts its `disk-timeout`.
     pub(super) fn begin_held(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
         self.pending[ticket.0 as usize].since = Some(self.now);
         self.ask_disk(volume, ticket, operation);

@@ -1,7 +1,7 @@
-//! Reading the image that a snapshot keeps: what was saved from its store, everything else from the disk.
+//! Reads an undo snapshot's image: saved blocks from its store, all others from the disk.
 //!
-//! A block that is not saved may be overwritten while it is read here. Then it has been saved before that began, so who
-//! looks again after the read knows which of the two to believe.
+//! An unsaved block may be overwritten during its disk read. It is always saved before that write starts, so a second
+//! check after the read shows which source to use.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use super::volume::Pending;
 use crate::model::ids::RequestId;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
 
-/// One piece of a read, sectors.
+/// The largest piece of a snapshot read, in sectors.
 const PIECE_SECTORS: u64 = 2048;
 
-/// A read of an image.
+/// A read of an undo snapshot's image in progress.
 #[derive(Debug)]
 pub(super) struct UndoRead {
     id: RequestId,
@@ -30,7 +30,7 @@ pub(super) struct UndoRead {
 }
 
 impl Resource {
-    /// Somebody wants to see what this node had before it lost.
+    /// Starts a client's read of the undo snapshot: the data that this node had before it was discarded.
     pub(super) fn on_undo_request(&mut self, id: RequestId, volume: usize, range: SectorRange) {
         let live = self.volumes[volume].snapshots.live.as_ref();
         let Some(live) = live.filter(|live| range.end().0 <= live.sectors) else {
@@ -48,7 +48,8 @@ impl Resource {
         self.end_undo_part(read);
     }
 
-    /// Fetches a range from where it is now; what is on the disk has perhaps been read already.
+    /// Reads a range of the image from the store or the disk. `found` is the range's disk data, if it has been read
+    /// already.
     fn read_old(&mut self, read: usize, range: SectorRange, found: Option<&Bytes>) {
         let (volume, number) = (self.undo_reads[read].volume, self.undo_reads[read].number);
         let mut start = range.start.0;

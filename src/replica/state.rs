@@ -1,10 +1,10 @@
-//! The state of one volume towards one peer, and what changes of it are allowed.
+//! The state of one volume with one peer, and the rules for changing it.
 //!
-//! A change touches several states at once (role, disks, connection), so it is a transaction: copy, change, *sanitize*
+//! A change affects several states at once (role, disks, connection), so it is a transaction: copy, change, *sanitize*
 //! (implicit corrections), *validate* (static rules, then transition rules), commit. Rules and numbers are DRBD 8.4's
 //! (drbd-semantics, "Static validity", "Transition rules", "Implicit corrections").
 //!
-//! Not here: what follows from a change (`effects`), who must be asked (`command`).
+//! `effects` handles the side effects of a change, and `command` decides when the peer must agree.
 
 use super::settings::Fencing;
 use crate::control::refusal::StateRefusal;
@@ -26,41 +26,41 @@ pub(super) struct View {
     pub(super) aftr_isp: bool,
     /// I/O frozen by the operator.
     pub(super) susp: bool,
-    /// I/O frozen for want of data.
+    /// I/O frozen because no data is reachable.
     pub(super) susp_nod: bool,
     /// I/O frozen until it is known that the peer is not in use.
     pub(super) susp_fen: bool,
 }
 
-/// What the rules depend on besides the states.
+/// The inputs of the state rules other than the states themselves.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
     pub(super) allow_two_primaries: bool,
     pub(super) openers: u32,
     pub(super) suspend_without_data: bool,
-    /// The policy, while there is a disk here.
+    /// The fencing policy, or `DontCare` without a local disk.
     pub(super) fencing: Fencing,
     /// Another volume of the resource sees the peer as Primary.
     pub(super) other_volume_peer_primary: bool,
-    /// The device has grown. A target that waits for the name of the resync has everything that anybody wrote, and what is
-    /// written now is mirrored: its disk stays what it is. Were it Outdated, the only copy would count as old once the
-    /// source's disk is gone.
+    /// True if the pending resync covers only space added by a resize. The target has every write and new ones are
+    /// mirrored, so it keeps its disk state in WFSyncUUID. If it were Outdated, losing the source's disk would leave
+    /// only an outdated replica.
     pub(super) differs_in_added_only: bool,
     /// A Consistent disk beside a node without one stays Consistent: that node's record decides whether it is current.
     pub(super) uses_last_disk: bool,
 }
 
-/// Whose change it is.
+/// Whether a state change has already happened or is only requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Something happened; it cannot be refused.
+    /// The change has happened, so only the hard transition rules apply.
     Fact,
-    /// Somebody asks; the rules may refuse.
+    /// The change is requested, so any rule may refuse it.
     Wish,
 }
 
 impl View {
-    /// The word as sent.
+    /// Encodes the state as DRBD's state word for the wire.
     pub(super) fn word(self) -> StateWord {
         StateWord::default()
             .with_role(self.role.number())
@@ -76,8 +76,8 @@ impl View {
             .with_susp_fen(self.susp_fen.into())
     }
 
-    /// The same, once the peer's disk is known to be old. An Inconsistent one is worse, and stays what it is; none at all is not:
-    /// without a connection it would count as one that may be newer.
+    /// This state with the peer's disk Outdated. An Inconsistent disk stays Inconsistent, which is worse. A missing
+    /// disk becomes Outdated, since after the disconnect it would otherwise count as possibly newer.
     pub(super) fn with_old_peer(self) -> Self {
         let pdsk = if self.pdsk == DiskState::Inconsistent { self.pdsk } else { DiskState::Outdated };
         Self { pdsk, ..self }
@@ -98,12 +98,12 @@ impl View {
     }
 }
 
-/// A disk that is being attached is none yet.
+/// The disk state to report to the peer: Attaching is sent as Diskless.
 fn sent(disk: DiskState) -> DiskState {
     if disk == DiskState::Attaching { DiskState::Diskless } else { disk }
 }
 
-/// The new state, or DRBD's reason why not.
+/// Sanitizes and validates a state change. Returns the resulting state or DRBD's refusal code.
 pub(super) fn transition(old: View, wanted: View, rules: Rules, origin: Origin) -> Result<View, StateRefusal> {
     let new = sanitize(old, wanted, rules);
     if new == old {
@@ -111,7 +111,7 @@ pub(super) fn transition(old: View, wanted: View, rules: Rules, origin: Origin) 
     }
     if origin == Origin::Wish {
         if let Some(refusal) = static_refusal(new, rules) {
-            // A state that was already bad in the same way may move.
+            // A change is allowed if the old state already violated the same rule.
             if static_refusal(old, rules) != Some(refusal) {
                 return Err(refusal);
             }
@@ -138,12 +138,12 @@ fn sanitize(old: View, mut new: View, rules: Rules) -> View {
         new.conn = C::Connected;
     }
     if matches!(new.conn, C::VerifyS | C::VerifyT) && (new.disk != D::UpToDate || new.pdsk != D::UpToDate) {
-        // Old data is compared with nothing; and it must not become current by being compared, as it would in DRBD.
+        // Only UpToDate disks are verified. Unlike in DRBD, a verify must not make an old disk UpToDate.
         new.conn = C::Connected;
     }
     if new.conn >= C::Connected && new.conn < C::Ahead {
-        // Two that need no sync are both current. A target whose sync was aborted before it began needs one, and an old disk
-        // that meets a node without one has been compared with nothing: nobody has decided anything about its data.
+        // Two disks that need no resync are both UpToDate. Exceptions: a target whose resync was aborted before it
+        // began still needs one, and an old disk beside a diskless node has not been compared with anything.
         let undecided = |old_disk, new_disk, other| {
             let needs_comparison = new_disk == D::Outdated || rules.uses_last_disk;
             (old.conn >= C::Connected && old_disk == new_disk) || (needs_comparison && other < D::Negotiating)
@@ -175,7 +175,7 @@ fn sanitize(old: View, mut new: View, rules: Rules) -> View {
     new
 }
 
-/// SyncX and PausedSyncX follow the pause flags.
+/// Switches between the Sync and PausedSync states according to the pause flags.
 fn pause(mut new: View) -> View {
     use ConnectionState as C;
     let held = new.user_isp || new.peer_isp || new.aftr_isp;
@@ -191,7 +191,7 @@ fn pause(mut new: View) -> View {
 
 type Range = (DiskState, DiskState);
 
-/// Which disk states a connection state allows: ours, the peer's.
+/// The ranges of local and peer disk states that a connection state allows.
 fn bounds(conn: ConnectionState) -> Option<(Range, Range)> {
     use ConnectionState as C;
     use DiskState as D;
@@ -207,7 +207,7 @@ fn bounds(conn: ConnectionState) -> Option<(Range, Range)> {
     })
 }
 
-/// Static validity, first hit wins.
+/// Checks the static validity of a state. The first violated rule decides.
 fn static_refusal(new: View, rules: Rules) -> Option<StateRefusal> {
     use ConnectionState as C;
     use DiskState as D;
@@ -235,7 +235,7 @@ fn static_refusal(new: View, rules: Rules) -> Option<StateRefusal> {
     rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
 }
 
-/// Transition rules for wishes; the last row that matches decides.
+/// Checks the transition rules for requested changes. The last matching row decides.
 fn soft_refusal(old: View, new: View) -> Option<StateRefusal> {
     use ConnectionState as C;
     use DiskState as D;
@@ -260,7 +260,7 @@ fn soft_refusal(old: View, new: View) -> Option<StateRefusal> {
     rows.into_iter().rev().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
 }
 
-/// Transition rules that bind facts too.
+/// Checks the transition rules that apply even to changes that have already happened.
 fn hard_refusal(old: View, new: View) -> Option<StateRefusal> {
     use ConnectionState as C;
     use StateRefusal as R;

@@ -1,7 +1,8 @@
-//! Changes that both nodes must agree to: asking the peer, and being asked.
+//! State changes that both nodes must agree to: sending requests to the peer and handling its requests.
 //!
-//! The asker sends which bits of *its* state shall change; the asked one reads them from its own side (role ↔ peer, disk ↔
-//! peer disk), checks its rules, applies, answers. When both ask at once, the node with the conflict flag refuses.
+//! The requester sends the fields of *its* state that should change. The receiver mirrors them (role ↔ peer, disk ↔
+//! peer disk), checks its rules, applies them and replies. If both request at once, the node with the conflict flag
+//! refuses.
 
 use super::action::LogLevel;
 use super::managed_invalidate::AFTER_RECONNECT;
@@ -21,18 +22,18 @@ const ROLE_MASK: u8 = 3;
 const CONN_MASK: u8 = 31;
 const DISK_MASK: u8 = 15;
 
-/// What becomes of the disks when a connection is left.
+/// Which node's disks become Outdated in a graceful disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leaving {
-    /// They stay what they are.
+    /// No disk state changes.
     Plain,
-    /// The peer's is old from then on: we are Primary and go on alone.
+    /// The peer's disks become Outdated: this node is Primary and continues alone.
     OutdatesPeer,
-    /// Ours is old from then on: the peer is Primary and goes on alone.
+    /// The local disks become Outdated: the peer is Primary and continues alone.
     OutdatesUs,
 }
 
-/// What we do when the peer agrees.
+/// The operation to perform once the peer agrees to a state change request.
 #[derive(Clone, Debug)]
 pub(super) enum Agreement {
     Promote(CommandId),
@@ -56,20 +57,20 @@ impl Agreement {
     }
 }
 
-/// A question the peer has not answered.
+/// A state change request that awaits the peer's reply.
 #[derive(Clone, Debug)]
 pub(super) struct PeerRequest {
     volume: usize,
     agreement: Agreement,
 }
 
-/// The bits of a state change request.
+/// Builds a state change request from its mask and value.
 fn change(mask: StateWord, value: StateWord) -> StateChange {
     StateChange { mask, value }
 }
 
 impl Resource {
-    /// Asks the peer. One question at a time.
+    /// Sends a state change request. Refuses the command if another request is outstanding.
     fn ask_peer(&mut self, volume: usize, peer: usize, change: StateChange, agreement: Agreement) {
         if self.peers[peer].request.is_some() || self.peers[peer].request_overtaken {
             let refusal =
@@ -119,7 +120,8 @@ impl Resource {
         self.ask_peer(0, peer, change(mask, value), Agreement::Disconnect(id, how));
     }
 
-    /// The peer's resync has begun: it has agreed to our invalidation, whose answer comes on the other stream.
+    /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
+    /// stream.
     pub(super) fn overtake_answer(&mut self, volume: usize, peer: usize) {
         let request = self.peers[peer].request.as_ref();
         if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::Invalidate(_))) {
@@ -128,7 +130,8 @@ impl Resource {
         }
     }
 
-    /// Whether the peer's disk has what applications see, and keeps it. One that we have asked to give its data up may have done so.
+    /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
+    /// discarded its data.
     pub(super) fn is_good_there(&self, volume: usize, peer: usize) -> bool {
         self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_asked_to_give_up(volume, peer)
     }
@@ -138,7 +141,7 @@ impl Resource {
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
     }
 
-    /// The peer's answer.
+    /// Handles the peer's reply to a state change request.
     pub(super) fn on_change_reply(&mut self, peer: usize, code: i32) {
         if std::mem::take(&mut self.peers[peer].request_overtaken) {
             return;
@@ -147,7 +150,7 @@ impl Resource {
         if let Agreement::Disconnect(id, Leaving::Plain) = agreement
             && code == StateRefusal::PrimaryNop.number()
         {
-            // It is Primary, and goes on alone only if our disk cannot be taken for a current one.
+            // The peer is Primary, and continues alone only if the local disk is outdated.
             return self.ask_to_leave(peer, Leaving::OutdatesUs, id);
         }
         if code < 1 {
@@ -155,7 +158,7 @@ impl Resource {
             let text = theirs.map_or("unknown error", StateRefusal::text);
             let name = &self.peers[peer].settings.name;
             let sentence = format!("State change was refused by peer node {name}: ({code}) {text}");
-            // Both nodes asked at the same time, say: who asks again is heard.
+            // Keep a transient code, as when both nodes asked at once, so that the caller knows to retry.
             let code = theirs.filter(|code| code.is_transient()).unwrap_or(StateRefusal::FailedByPeer);
             return self.on_refused(agreement, Refusal::state(code, sentence));
         }
@@ -179,13 +182,14 @@ impl Resource {
             }
             Agreement::Invalidate(id) => {
                 match self.start_full_sync(volume, peer, ConnectionState::StartingSyncT) {
-                    // From then on the data counts as given up, whatever happens.
+                    // Once the superblock is durable, the data stays invalidated whatever happens.
                     Ok(()) => self.after_superblock(volume, Then::Answer(id)),
                     Err(refusal) => self.answer(id, Err(refusal.into())),
                 }
             }
             Agreement::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
-                // It would take the name of that one for the name of this one. A handshake finds its data given up.
+                // The peer would mistake the running resync's UUID for the new one's. A handshake finds its data
+                // invalidated.
                 self.lose_connection(
                     peer,
                     ConnectionState::NetworkFailure,
@@ -197,7 +201,7 @@ impl Resource {
                 let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
                 let view = self.view(volume, peer);
                 if begun.is_err() && view.pdsk > DiskState::Inconsistent {
-                    // Its data is given up all the same, and it says nothing of that before a resync begins.
+                    // The peer has invalidated its data anyway, and does not report that until a resync begins.
                     self.change_fact(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
                 }
                 self.answer(id, begun.map_err(Refusal::from));
@@ -205,7 +209,7 @@ impl Resource {
             Agreement::Verify(id, part) => {
                 let begun = self.begin_verify(volume, peer, part);
                 if begun == Err(StateRefusal::ResyncRunning) {
-                    // It waits for blocks to compare, and nothing on the wire takes a verify back.
+                    // The peer waits for verify requests, and the protocol cannot cancel a verify.
                     self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has started in the meantime");
                 }
                 self.answer(id, begun.map_err(Refusal::from));
@@ -217,7 +221,7 @@ impl Resource {
         if let Agreement::Detach(id) = agreement
             && !self.commands.forget_detach(id)
         {
-            // The disk has gone by itself meanwhile, and the command is answered.
+            // The disk was lost meanwhile, and the command already has its reply.
             return;
         }
         if let Agreement::Promote(id) = agreement {
@@ -230,20 +234,20 @@ impl Resource {
         self.answer(agreement.command(), Err(refusal));
     }
 
-    /// The connection is gone before the peer answered.
+    /// Resolves the outstanding state change request after the connection is lost.
     pub(super) fn give_up_peer_request(&mut self, peer: usize) {
         self.peers[peer].request_overtaken = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].request.take() else { return };
         match agreement {
-            // Alone again: the rules decide anew, without the peer.
+            // Check the promotion again without the peer.
             Agreement::Promote(_) => self.restart_promotion(),
-            // It may be the only copy now.
+            // Check the detach again: this may be the only replica now.
             Agreement::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
             Agreement::Detach(_) => {}
             Agreement::Disconnect(id, how) => {
                 self.commands.disconnect_now.push(peer);
                 if how == Leaving::OutdatesUs {
-                    // It may have agreed, and go on without fencing us.
+                    // The peer may have agreed, and may continue without fencing this node.
                     self.outdate_us();
                 }
                 self.answer(id, Ok(()));
@@ -255,7 +259,7 @@ impl Resource {
         }
     }
 
-    /// The peer asks about a volume.
+    /// Handles the peer's state change request for a volume, and replies.
     pub(super) fn on_change_request(&mut self, volume: usize, peer: usize, change: StateChange) {
         if is_leaving(change) {
             let code = self.agree_to_part(peer, change);
@@ -272,10 +276,11 @@ impl Resource {
 
     fn agree(&mut self, volume: usize, peer: usize, change: StateChange) -> i32 {
         let busy = self.peers[peer].request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
-        // A word of ours that crossed its answer may have made the peer forget the promotion that it has agreed to.
+        // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
+        // promotion.
         let is_contested =
             change.mask.role() == ROLE_MASK && (0..self.volumes.len()).any(|it| self.is_being_forced(it));
-        // It may have agreed to our detach before it asked for its own.
+        // The peer may have agreed to the local detach before it requested its own.
         let leaves_no_disk = self.role == Role::Primary
             && self.commands.detaches(volume)
             && (change.mask.disk(), change.value.disk()) == (DISK_MASK, DiskState::Failed.number());
@@ -306,9 +311,10 @@ impl Resource {
         if wants_full_sync && self.must_drop_peer_first(peer) && self.has_feature(peer, Features::LAST_DISK) {
             return self.mark_for_full_resync(volume, peer).map_or_else(StateRefusal::number, |()| AFTER_RECONNECT);
         }
-        // Our openers are no reason against a change of the peer's.
+        // Local clients are no reason to refuse a change of the peer's state.
         let openers = std::mem::take(&mut self.volumes[volume].openers);
-        // A Primary that does not hear our answer goes on with its disk, so our generation begins when it says that that is gone.
+        // A Primary that misses the reply keeps using its disk. So only validate here, and start the new generation
+        // when it reports the disk gone.
         let changed = match old.peer == Role::Primary && new.pdsk == DiskState::Failed {
             true => transition(old, new, self.rules(volume), Origin::Wish).map(|_| ()),
             false => self.change(volume, peer, new, Origin::Wish),
@@ -326,11 +332,11 @@ impl Resource {
         }
     }
 
-    /// Full syncs and verifies that the peer asked for begin here.
+    /// Starts the full resync or verify that the peer requested and this node has agreed to.
     fn after_agreeing(&mut self, volume: usize, peer: usize) {
         let conn = self.view(volume, peer).conn;
         if matches!(conn, ConnectionState::StartingSyncS | ConnectionState::StartingSyncT) {
-            // The rules have just let us into that state, so both disks are there.
+            // The rules have just allowed this state, so both disks exist.
             let _ = self.start_full_sync(volume, peer, conn);
         }
         if conn == ConnectionState::VerifyT && self.peers[peer].volumes[volume].verify.is_none() {
@@ -338,14 +344,14 @@ impl Resource {
         }
     }
 
-    /// Every bit is set on both sides by itself; no bitmaps are exchanged.
+    /// Starts a full resync. Each node sets all its bits, and no bitmaps are exchanged.
     fn start_full_sync(&mut self, volume: usize, peer: usize, conn: ConnectionState) -> Result<(), StateRefusal> {
         let view = self.view(volume, peer);
         if let Some(refusal) = refusal_of_full_sync(view, conn) {
-            // It went while the peer was asked; the peer has heard of it, or will.
+            // A disk was lost while the request was pending. The peer has been or will be notified.
             return Err(refusal);
         }
-        // The target's data has been given up, also if the source goes before the first block has come.
+        // The target's data stays invalid even if the source is lost before the first block arrives.
         let disk = if conn == ConnectionState::StartingSyncT {
             self.need_full_sync(volume, peer);
             DiskState::Inconsistent
@@ -361,14 +367,14 @@ impl Resource {
             }
             self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         } else if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            // One of what was added may have been about to begin.
+            // A resync of added space may have been about to start.
             disk.writer.forget_resync(peer);
             disk.after_pages(Then::SourcePages(peer));
         }
         Ok(())
     }
 
-    /// The peer asks about the whole connection: to leave.
+    /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
     pub(super) fn on_connection_change_request(&mut self, peer: usize, change: StateChange) {
         let code = match is_leaving(change) {
             true => self.agree_to_part(peer, change),
@@ -378,8 +384,8 @@ impl Resource {
         self.after_agreeing_to_part(peer, change, code);
     }
 
-    /// Whether the peer may go, with what is to become of the disks. A Primary's disk does not become old, and one with a
-    /// fencing policy lets go only of a peer whose disk does.
+    /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
+    /// agrees only if the peer outdates its own disks.
     fn agree_to_part(&mut self, peer: usize, change: StateChange) -> i32 {
         let primary = self.role == Role::Primary;
         if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
@@ -388,7 +394,7 @@ impl Resource {
         let is_old_then = outdates(change.mask.disk(), change.value.disk());
         let has_data = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
         if primary && is_old_then && !has_data {
-            // No copy would be current any more.
+            // No UpToDate replica would remain.
             return StateRefusal::NoUpToDateDisk.number();
         }
         let fences = primary && has_data && self.peers[peer].settings.fencing != Fencing::DontCare;
@@ -416,7 +422,7 @@ impl Resource {
         }
     }
 
-    /// The peer, whom we do not see any more, goes on alone: none of our disks is current.
+    /// Outdates all local disks, because the disconnected peer continues alone.
     fn outdate_us(&mut self) {
         for volume in 0..self.volumes.len() {
             if self.volumes[volume].disk_state > DiskState::Outdated {
@@ -432,18 +438,18 @@ impl Resource {
     }
 }
 
-/// Whether the change is the end of the connection, for good.
+/// True if the requested change is a deliberate disconnect.
 fn is_leaving(change: StateChange) -> bool {
     change.mask.conn() == CONN_MASK && change.value.conn() == ConnectionState::Disconnecting.number()
 }
 
-/// Whether a disk becomes Outdated by the change.
+/// True if this mask and value set a disk state to Outdated.
 fn outdates(mask: u8, value: u8) -> bool {
     mask == DISK_MASK && value == DiskState::Outdated.number()
 }
 
-/// Why a full sync cannot begin: a disk that is still being attached is none, and a source that is not good itself would
-/// replace data by worse. (The rules would quietly stay Connected, or take the source for good.)
+/// Why a full resync cannot start: a disk is missing or still attaching, or the source is not UpToDate. The state rules
+/// alone would silently stay Connected, or treat the source as good.
 pub(super) fn refusal_of_full_sync(view: View, conn: ConnectionState) -> Option<StateRefusal> {
     let source = match conn {
         ConnectionState::StartingSyncS => view.disk,
@@ -457,9 +463,9 @@ pub(super) fn refusal_of_full_sync(view: View, conn: ConnectionState) -> Option<
     }
 }
 
-/// The state we would have if the peer's wish came true. What a peer may wish is this, and nothing else: to be promoted, maybe
-/// with its disk declared good; to let its disk go; a full sync either way; a verify. (Leaving is judged apart.) All other
-/// states are what follows from facts, and nobody's to wish for.
+/// Translates the peer's request into the resulting local state. A peer may request only a promotion (optionally
+/// forced), a detach, a full resync in either direction, or a verify. Disconnects are handled separately, and all other
+/// states result from events.
 fn mirror(old: View, StateChange { mask, value }: StateChange) -> Result<View, StateRefusal> {
     use ConnectionState as C;
     let mut new = old;
@@ -474,7 +480,7 @@ fn mirror(old: View, StateChange { mask, value }: StateChange) -> Result<View, S
         };
     }
     if mask.pdsk() == DISK_MASK {
-        // A Primary that thinks it is alone asks for it, and then again without.
+        // A Primary that believes it is disconnected requests this, then retries without it.
         return Err(StateRefusal::ConnectedOutdates);
     }
     if mask.conn() == CONN_MASK {

@@ -1,4 +1,4 @@
-//! What a resource looks like from outside.
+//! Builds a resource's status and monitoring data from its state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::model::time::Instant;
 use crate::model::units::{BLOCK_BYTES, BlockIndex};
 use crate::wire::packet::ReplicationProtocol;
 
-/// KiB of a bit.
+/// The KiB that one bitmap bit covers.
 const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
-/// Bytes that wait for the data socket from which on the link is congested: a request of the largest size.
+/// The data socket backlog above which the link is reported as congested: one request of the largest size.
 const CONGESTED_BYTES: u64 = 1 << 20;
-/// A resync whose oldest mark of progress (of eight, at least three seconds apart) is older has stalled.
+/// A resync counts as stalled if its oldest progress mark (of eight, at least three seconds apart) is older than this.
 const STALLED_AFTER: Duration = Duration::from_secs(180);
 
 /// The fields of a volume whose changes are reported to the cluster. Cheap enough to read after every event.
@@ -48,7 +48,7 @@ impl Resource {
         })
     }
 
-    /// The whole state at `now`, for people and checkers.
+    /// The resource's complete status at `now`, for display and checks.
     #[must_use]
     pub fn status(&self, now: Instant) -> ResourceStatus {
         ResourceStatus {
@@ -73,7 +73,7 @@ impl Resource {
         }
     }
 
-    /// What monitoring wants besides; the traffic is for the caller to count.
+    /// The monitoring data that `status` lacks. The caller fills in the traffic counters.
     #[must_use]
     pub fn vitals(&self, now: Instant) -> Vitals {
         let of_volume = |volume: usize| VolumeVitals {
@@ -126,13 +126,13 @@ impl Resource {
         }
     }
 
-    /// Whether the volume has no disk here because it is to have none.
+    /// True if the volume is intentionally diskless on this node.
     pub(super) fn is_client(&self, volume: usize) -> bool {
         let state = &self.volumes[volume];
         state.settings.backing_device.is_none() && state.disk_state == DiskState::Diskless
     }
 
-    /// Requests of applications that are not answered: waiting, reading, flushing, writing.
+    /// The number of application requests without a reply: blocked, reading, flushing or writing.
     fn upper_pending(&self, volume: usize) -> u64 {
         let state = &self.volumes[volume];
         let writes = self.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
@@ -169,7 +169,7 @@ impl Resource {
         }
     }
 
-    /// Ranges and sectors that we, the target, have asked for.
+    /// The number of ranges and of sectors that this resync target has requested and not received.
     fn target_asked(&self, volume: usize, peer: usize) -> (u64, u64) {
         match self.peers[peer].volumes[volume].resync.as_ref().map(|resync| &resync.side) {
             Some(Side::Target(target)) => {
@@ -199,7 +199,7 @@ impl Resource {
             unacked: state.unacked + self.peer_reads(volume, peer) + answering,
             sync: match (&state.resync, &state.verify) {
                 (_, Some(verify)) => Some(verify_status(now, verify)),
-                // What is left of a resync whose source has gone Ahead makes no progress.
+                // A resync whose source has gone Ahead makes no progress, so none is shown.
                 (Some(_), None) if view.conn == ConnectionState::Behind => None,
                 (Some(resync), None) => Some(self.sync_status(volume, peer, now, resync)),
                 (None, None) => None,

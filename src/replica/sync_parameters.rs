@@ -1,11 +1,12 @@
-//! What the two nodes tell each other about how they synchronise: P_SYNC_PARAM, in the handshake and at any time after it.
+//! Exchanges resync parameters with P_SYNC_PARAM, in the handshake and at any later time.
 //!
-//! Of the controller's parameters the peer's count, in place of ours: who told last decides, so that an operator can change
-//! them on either node (drbd-semantics 1.16). They count until the peer tells others or our own configuration is changed;
-//! what we tell is always that. `c-min-rate` is not told: each node spares its own applications.
+//! The peer's rate controller parameters replace the local ones. The last sender wins, so that an operator can change
+//! them on either node (drbd-semantics 1.16). They apply until the peer sends others or the local configuration
+//! changes. This node always sends its configured values. `c-min-rate` is not sent: each node protects its own
+//! applications.
 //!
-//! The digests of verify and of checksum-based resync must be the same on both nodes during the handshake. Later a peer's
-//! change of them is taken over into our settings, so that the next handshake finds them the same.
+//! `verify-alg` and `csums-alg` must match during the handshake. A later change by the peer is adopted into the local
+//! settings, so that the next handshake matches too.
 
 use super::Resource;
 use super::action::LogLevel;
@@ -15,14 +16,15 @@ use crate::model::state::ConnectionState;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, SyncParam};
 
-/// The ranges of the options, which a peer's word has to keep as well: a plan has one slot per step of `c-plan-ahead`.
+/// The upper limits of the options, also enforced on the peer's values: the plan allocates one slot per step of
+/// `c-plan-ahead`.
 const RATE_KIB_MAX: u32 = 8 << 20;
 const PLAN_AHEAD_MAX: u32 = 300;
 const DELAY_TARGET_MAX: u32 = 100;
 const FILL_TARGET_MAX: u32 = 1 << 20;
 const MAX_RATE_KIB_MAX: u32 = 4 << 20;
 
-/// Our parameters with those that the peer has told in their place.
+/// The local parameters overridden by those that the peer sent, clamped to their valid ranges.
 fn as_told(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSettings {
     let told = ResyncSettings { rate_kib: theirs.resync_rate.clamp(1, RATE_KIB_MAX), ..own };
     if version < 95 {
@@ -38,7 +40,7 @@ fn as_told(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSetti
 }
 
 impl Resource {
-    /// The parameters of the resync controller that count.
+    /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
     pub(super) fn resync_settings(&self, volume: usize, peer: usize) -> ResyncSettings {
         self.peers[peer].volumes[volume].told_resync.unwrap_or(self.volumes[volume].settings.resync)
     }
@@ -53,7 +55,7 @@ impl Resource {
             c_plan_ahead: resync.plan_ahead,
             c_delay_target: resync.delay_target,
             c_fill_target: resync.fill_target,
-            // To DRBD 8.4 no limit would be nothing at all.
+            // DRBD 8.4 would read 0 as a rate of zero rather than as unlimited.
             c_max_rate: if resync.max_rate_kib == 0 { MAX_RATE_KIB_MAX } else { resync.max_rate_kib },
         }
     }
@@ -81,7 +83,8 @@ impl Resource {
         self.take_over_pace(volume, peer, as_told(self.volumes[volume].settings.resync, theirs, version));
     }
 
-    /// The peer's operator has changed a digest on a living connection; an empty name changes nothing. Whether it is known.
+    /// Adopts a digest that the peer changed while connected; an empty name changes nothing. Returns false if the
+    /// algorithm is unknown.
     fn take_over_digest(&mut self, peer: usize, option: &str, name: &str) -> bool {
         if name.is_empty() {
             return true;
@@ -96,7 +99,7 @@ impl Resource {
         true
     }
 
-    /// Our operator has changed it: he told last.
+    /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
     pub(super) fn tell_pace(&mut self, volume: usize) {
         let own = self.volumes[volume].settings.resync;
         for peer in 0..self.peers.len() {

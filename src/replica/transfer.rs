@@ -1,9 +1,9 @@
-//! The sender's side of write order: epochs of writes that the peer has not confirmed yet.
+//! Write ordering on the sender: the epochs of writes that the peer has not confirmed yet.
 //!
-//! Every write sent to the peer belongs to the epoch that is open when it is sent. A write that is completed to its
-//! application closes the open epoch if it belongs to it, so that whoever saw the reply writes into a later one; or, where both disks
-//! have it by then, sets a time for that (`barrier-delay`). The peer confirms whole epochs, in order; only then is a write safe there,
-//! and only then may its extent cool.
+//! Every write sent to the peer belongs to the epoch that is open at that time. Acknowledging a write of the open epoch
+//! closes it, so that writes issued after the reply fall into a later one. If both disks already have the write, the
+//! close is only scheduled (`barrier-delay`). The peer confirms whole epochs, in order. Only then is a write durable
+//! there, and may its extent leave the activity log.
 //!
 //! Invariants: epochs are confirmed in order and with the exact number of their writes; the last epoch is open.
 
@@ -17,11 +17,11 @@ struct Epoch {
     writes: Vec<usize>,
     /// When its first write was sent.
     begun: Option<Instant>,
-    /// When it is to be closed, if a write of it was answered.
+    /// The deadline for closing the epoch, set once one of its writes is acknowledged.
     due: Option<Instant>,
 }
 
-/// Why a confirmation does not fit.
+/// Why a BarrierAck does not match the oldest unconfirmed epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum BarrierError {
     #[error("BAD! BarrierAck #{received} received, expected #{expected}!")]
@@ -62,7 +62,7 @@ impl TransferLog {
         self.epochs.back().and_then(|epoch| epoch.begun)
     }
 
-    /// The open epoch is to be closed by then.
+    /// Schedules the open epoch to be closed at `due`, unless it already has a deadline.
     pub(super) fn close_by(&mut self, due: Instant) {
         self.epochs.back_mut().expect("a write is in it").due.get_or_insert(due);
     }
@@ -81,7 +81,7 @@ impl TransferLog {
         self.front + (self.epochs.len() as u64).max(1) - 1
     }
 
-    /// Closes the open epoch if it has writes; the barrier to send.
+    /// Closes the open epoch if it has writes, and returns the barrier to send.
     pub(super) fn close(&mut self) -> Option<BarrierId> {
         if self.open_writes() == 0 {
             return None;
@@ -91,10 +91,10 @@ impl TransferLog {
         Some(barrier(number))
     }
 
-    /// A write will not be done there after all: its epoch never had it. An epoch of which nothing is left is not confirmed.
+    /// Removes a write that the peer rejected from its epoch. An epoch that becomes empty expects no confirmation.
     ///
-    /// The open epoch is closed by that, and the barrier is to be sent: a kernel still counts the write, and would confirm
-    /// nothing that came into the same epoch after it.
+    /// If it is the open epoch, this closes it and returns the barrier to send. Kernel DRBD still counts the write, and
+    /// would confirm no later write of the same epoch.
     pub(super) fn withdraw(&mut self, number: u64, write: usize) -> Option<BarrierId> {
         let is_open = number == self.open();
         let epoch = number.checked_sub(self.front).and_then(|index| self.epochs.get_mut(index as usize))?;
@@ -116,7 +116,7 @@ impl TransferLog {
         }
     }
 
-    /// The peer confirms an epoch; its writes.
+    /// Checks a BarrierAck against the oldest epoch, removes that epoch, and returns its writes.
     pub(super) fn confirm(&mut self, barrier: BarrierId, writes: u32) -> Result<Vec<usize>, BarrierError> {
         let received = u32::from_ne_bytes(barrier.0);
         if self.epochs.len() < 2 {
@@ -141,9 +141,9 @@ impl TransferLog {
         self.front
     }
 
-    /// The connection is gone: every write that was not confirmed, oldest first. Nothing is expected any more.
+    /// Drops all epochs after the connection is lost, and returns their writes, oldest first.
     pub(super) fn abandon(&mut self) -> Vec<usize> {
-        // Numbers go on, so that a flush that waits for an abandoned epoch sees it gone.
+        // Epoch numbers keep increasing, so that a flush waiting for an abandoned epoch sees it as ended.
         self.front += (self.epochs.len() as u64).max(1);
         self.epochs.drain(..).flat_map(|epoch| epoch.writes).collect()
     }
@@ -154,7 +154,7 @@ impl TransferLog {
     }
 }
 
-/// The barrier behind an epoch.
+/// The barrier ID that closes epoch `number`.
 const fn barrier(number: u64) -> BarrierId {
     BarrierId((number as u32).to_ne_bytes())
 }

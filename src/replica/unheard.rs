@@ -1,13 +1,12 @@
-//! Blocks that we have called synced, of which a kernel that is their source may not have heard.
+//! Tracks resync acks that a kernel DRBD source may not have processed when it goes Ahead.
 //!
-//! A kernel that goes Ahead announces writes only to blocks that are not marked there. A block of a resync is marked there until
-//! our acknowledgement has come: written anew before that it is not announced, and then the acknowledgement clears its mark. So
-//! what a kernel may not have heard of when it went Ahead is marked here, and copied once more. (A source that runs this program
-//! holds such blocks until they are confirmed.)
+//! When Ahead, kernel DRBD announces writes only to blocks that it has not marked. A resync block stays marked there
+//! until the target's ack arrives, so a write before then is not announced, and the ack then clears the mark. The
+//! target therefore marks such blocks again and recopies them. A shimai source locks them until they are confirmed.
 //!
-//! What it had heard of is known by a ping behind the acknowledgements, and by the answer to something that was asked for after
-//! that ping had come back: the kernel answers nothing once it is Ahead, so it was not, and on the data stream the answer is in
-//! front of the word that it is. The ping alone would not do, since the two streams have no common order.
+//! An ack is known to be processed after two steps: a ping sent behind it is acknowledged, and a request sent after
+//! that gets its reply. The kernel serves no request once Ahead, and on the data stream the reply precedes the Ahead
+//! state. The ping alone is not enough, since the two streams have no common order.
 
 use super::Resource;
 use crate::model::state::ConnectionState;
@@ -16,12 +15,12 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Features;
 use crate::wire::packet::ReplicationProtocol;
 
-/// What one volume's source may not have heard of.
+/// The acknowledged resync ranges of one volume whose acks the source may not have processed.
 #[derive(Debug, Default)]
 pub(super) struct Unheard {
-    /// Acknowledged behind the ping, or while none was on its way.
+    /// Ranges acknowledged after the current ping, or while none was outstanding.
     recent: Vec<SectorRange>,
-    /// Acknowledged in front of the ping.
+    /// Ranges acknowledged before the current ping.
     pinged: Vec<SectorRange>,
     ping: Option<Ping>,
 }
@@ -33,12 +32,13 @@ enum Ping {
 }
 
 impl Resource {
-    /// A source that may write what we have just synced and not tell us.
+    /// True if the source may rewrite a just-synced block without announcing it: kernel DRBD with protocol A.
     fn may_keep_silent(&self, peer: usize) -> bool {
         !self.has_feature(peer, Features::WORDS) && self.peers[peer].settings.protocol == ReplicationProtocol::A
     }
 
-    /// A range of a resync is durable here and will be acknowledged: its bits are cleared, unless the source has gone Ahead.
+    /// Clears the bits of a durable resync range that is about to be acknowledged, unless a kernel source has gone
+    /// Ahead.
     pub(super) fn clear_synced(&mut self, volume: usize, peer: usize, range: SectorRange) {
         if !self.may_keep_silent(peer) {
             return self.clear_bits(volume, peer, range);
@@ -49,7 +49,7 @@ impl Resource {
         }
     }
 
-    /// Acknowledgements are on their way.
+    /// Sends a ping behind the recent resync acks, unless one is already outstanding.
     pub(super) fn ping_for_unheard(&mut self, volume: usize, peer: usize) {
         let unheard = &self.peers[peer].volumes[volume].unheard;
         if unheard.ping.is_some() || unheard.recent.is_empty() {
@@ -71,7 +71,8 @@ impl Resource {
         }
     }
 
-    /// The source has answered, on the data stream, what it was asked for then.
+    /// Handles a data stream reply to a request sent at `asked`. If that was after the ping ack, the source has
+    /// processed the pinged acks.
     pub(super) fn hear_source(&mut self, volume: usize, peer: usize, asked: Instant) {
         let unheard = &mut self.peers[peer].volumes[volume].unheard;
         if matches!(unheard.ping, Some(Ping::Answered(at)) if at < asked) {
@@ -80,7 +81,8 @@ impl Resource {
         }
     }
 
-    /// The source has gone Ahead: what it may not have heard of may be another's by now.
+    /// Marks all ranges with possibly unprocessed acks out of sync, because the source has gone Ahead and may have
+    /// rewritten them.
     pub(super) fn mark_unheard(&mut self, volume: usize, peer: usize) {
         let Unheard { recent, pinged, .. } = std::mem::take(&mut self.peers[peer].volumes[volume].unheard);
         recent.into_iter().chain(pinged).for_each(|range| self.set_bits(volume, peer, range));

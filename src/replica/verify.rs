@@ -1,20 +1,19 @@
-//! An online verify: two nodes compare their disks by digests, block by block, while applications go on.
+//! Online verify: two nodes compare their disks by digests, block by block, while applications keep running.
 //!
 //! ```text
-//! source (VerifyS): hold ─▶ P_OV_REQUEST ───────────▶ target (VerifyT): hold, read, let go
-//!                   hold against everybody, read ◀─── P_OV_REPLY: digest
-//!                   compare, let go ─ P_OV_RESULT ──▶ both mark what differs
+//! source (VerifyS): lock ─▶ P_OV_REQUEST ───────────▶ target (VerifyT): lock, read, unlock
+//!                   lock against all writes, read ◀── P_OV_REPLY: digest
+//!                   compare, unlock ─ P_OV_RESULT ──▶ both mark what differs
 //! ```
 //!
-//! Both disks are read at one and the same point of the stream of writes, so a write that is on its way is no difference. The
-//! request follows our writes that came before it, and the answer follows the peer's: each reads behind the writes that are
-//! before its packet in the stream. Our own writes wait at the source from before the request is sent until the block is
-//! compared, the peer's from when the answer has come. At the target, writes wait while the block is read.
+//! Both disks are read at the same point in the stream of writes, so a write in flight causes no false difference. The
+//! request follows the source's earlier writes and the reply follows the target's, and each node reads after the writes
+//! that precede the packet. On the source, local writes wait from before the request until the comparison, and peer
+//! writes from the reply on. On the target, writes wait while the block is read.
 //!
-//! What differs is marked, never repaired: which of the two is right is nobody's to guess here.
+//! Differences are marked but not repaired, since a verify cannot tell which copy is right.
 //!
-//! Not here: how much to ask for (`verify_source`), what is answered (`verify_target`), one block's way (`comparison`), the
-//! order of verdicts (`findings`).
+//! See also `verify_source` (pacing), `verify_target` (replies), `comparison` (one block) and `findings` (results).
 
 use std::ops::Range;
 
@@ -32,7 +31,7 @@ use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
 use crate::wire::auth::Hash;
 
-/// The first version whose P_SYNC_PARAM tells the digest.
+/// The first protocol version whose P_SYNC_PARAM carries `verify-alg`.
 const VERSION_MIN: u32 = 88;
 
 /// Which part of a volume to compare, in sectors.
@@ -48,7 +47,7 @@ pub(super) struct Part {
 #[derive(Debug)]
 pub(super) struct Verify {
     pub(super) started: Instant,
-    /// The first block to compare, and the one behind the last.
+    /// The range of blocks to compare.
     pub(super) blocks: Range<u64>,
     pub(super) findings: Findings,
     /// Blocks that the peer could not read.
@@ -57,7 +56,7 @@ pub(super) struct Verify {
     pub(super) side: Side,
 }
 
-/// Which end we are.
+/// This node's role in a verify.
 #[derive(Debug)]
 pub(super) enum Side {
     Source(Box<Source>),
@@ -77,12 +76,12 @@ impl Verify {
         }
     }
 
-    /// How many blocks are to be compared, those that are included.
+    /// The total number of blocks to compare, including those already done.
     pub(super) fn total(&self) -> u64 {
         self.blocks.end - self.blocks.start
     }
 
-    /// How many are left.
+    /// The number of blocks not compared yet.
     pub(super) fn left(&self) -> u64 {
         self.total().saturating_sub(self.findings.judged())
     }
@@ -102,7 +101,7 @@ impl Verify {
     }
 }
 
-/// What became of one block.
+/// The result of comparing one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Same,
@@ -111,7 +110,7 @@ pub(super) enum Verdict {
     Skipped,
 }
 
-/// Whether a state is one of a verify.
+/// True for VerifyS and VerifyT.
 pub(super) fn is_verify(conn: ConnectionState) -> bool {
     matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT)
 }
@@ -124,7 +123,8 @@ impl Resource {
         Hash::from_name(if name.is_empty() && self.has_extension(peer) { "sha256" } else { name })
     }
 
-    /// Why no verify can begin. (The rules alone would take an old disk for a current one, or quietly stay Connected.)
+    /// Why a verify cannot start, if so. The state rules alone would treat an old disk as current, or silently stay
+    /// Connected.
     pub(super) fn refusal_of_verify(&self, volume: usize, peer: usize) -> Option<StateRefusal> {
         use StateRefusal as R;
         let view = self.view(volume, peer);
@@ -140,7 +140,7 @@ impl Resource {
         rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
     }
 
-    /// Whether the source tells that it is at the end, so that the end can be anywhere.
+    /// True if the protocol version lets the source announce the end of a verify, so that it can stop at any sector.
     pub(super) fn may_stop_early(&self, peer: usize) -> bool {
         self.version(peer) >= 97 && self.version(peer) != 100
     }
@@ -150,7 +150,7 @@ impl Resource {
         self.volumes[volume].device_sectors.div_ceil(BLOCK_SECTORS)
     }
 
-    /// Blocks are compared.
+    /// Records the verify result for a range, and marks it out of sync if it differs.
     pub(super) fn judge(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
         if verdict == Verdict::Differs {
             self.set_bits(volume, peer, range);
@@ -169,7 +169,7 @@ impl Resource {
         self.report(volume, runs);
     }
 
-    /// Runs of blocks that differ.
+    /// Logs each run of differing blocks.
     fn report(&mut self, volume: usize, runs: Vec<Range<u64>>) {
         let (number, device) = (self.volumes[volume].settings.number, self.volumes[volume].device_sectors);
         for run in runs {
@@ -179,7 +179,8 @@ impl Resource {
         }
     }
 
-    /// All that was to be compared is.
+    /// Ends a verify that has compared its whole range: logs the result, runs `out-of-sync` if blocks differ, and
+    /// returns to Connected.
     pub(super) fn finish_verify(&mut self, volume: usize, peer: usize) {
         let Some(verify) = self.end_verify(volume, peer) else { return };
         let number = self.volumes[volume].settings.number;
@@ -204,7 +205,8 @@ impl Resource {
         self.change_fact(volume, peer, View { conn: ConnectionState::Connected, ..view });
     }
 
-    /// The state is none of a verify any more. If that was not its end, the next one goes on from here.
+    /// Cleans up after the state has left VerifyS or VerifyT. If the verify was interrupted, the next one resumes where
+    /// it stopped.
     pub(super) fn leave_verify(&mut self, volume: usize, peer: usize) {
         if self.end_verify(volume, peer).is_some() {
             let number = self.volumes[volume].settings.number;

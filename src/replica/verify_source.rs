@@ -1,6 +1,7 @@
-//! The source's end of an online verify: who may begin one, how much it asks for, the verdict on each block.
+//! The source side of an online verify: starting it, pacing its requests, and comparing each block.
 //!
-//! It asks block by block, since the peer counts blocks, at the pace of the resync's controller and as gently to applications.
+//! It requests one block at a time, since the peer counts blocks. It uses the resync rate controller, and yields to
+//! applications in the same way.
 
 use std::collections::BTreeMap;
 
@@ -22,16 +23,16 @@ use crate::model::units::{BLOCK_SECTORS, BlockIndex, Sector, SectorRange};
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockId, BlockRequest, Packet};
 
-/// What only the source keeps.
+/// The verify state that only the source needs.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) controller: Controller,
     /// The next block to ask about.
     cursor: u64,
-    /// Blocks that are not judged, with the keys of their comparisons.
+    /// The blocks without a result yet, with the keys of their comparisons.
     open: BTreeMap<u64, usize>,
     tick_at: Option<Instant>,
-    /// What may still be asked for before the next tick without going over `c-max-rate`, sectors.
+    /// The sectors that may still be requested before the next tick without exceeding `c-max-rate`.
     allowance: u64,
 }
 
@@ -42,7 +43,7 @@ impl Source {
 }
 
 impl Resource {
-    /// An operator asks for a verify, or moves the end of the one that runs.
+    /// Handles the `verify` command: starts a verify, or changes the end of the running one.
     pub(super) fn verify(&mut self, id: CommandId, volume: usize, part: Part) {
         let Some(peer) = (0..self.peers.len()).next() else {
             return self.answer(id, Err(StateRefusal::NoNetConfig.into()));
@@ -89,19 +90,19 @@ impl Resource {
         next.into_iter().fold(refusal, Refusal::next)
     }
 
-    /// The peer has agreed.
+    /// Starts the verify once the peer has agreed.
     pub(super) fn begin_verify(&mut self, volume: usize, peer: usize, part: Part) -> Result<(), StateRefusal> {
         if let Some(refusal) = self.refusal_of_verify(volume, peer) {
-            // It went while the peer was asked; the peer has heard of it, or will.
+            // The state changed while the request was pending. The peer has been or will be notified.
             return Err(refusal);
         }
         let view = self.view(volume, peer);
         self.change(volume, peer, View { conn: ConnectionState::VerifyS, ..view }, Origin::Wish)?;
         let blocks = self.blocks_of_volume(volume);
         let from = part.start.map_or(self.peers[peer].volumes[volume].verify_from, |sector| Sector(sector).block().0);
-        // Before version 90 the target expects all of it.
+        // Before protocol version 90, the target expects the whole volume.
         let first = if self.version(peer) < 90 { 0 } else { from.min(blocks.saturating_sub(1)) };
-        // At least one: it is the first request that shows the target that it has begun.
+        // Verify at least one block: the first request is what tells the target that the verify has begun.
         let end = end_of(part.stop, blocks).max(first + 1);
         let source = Source {
             controller: Controller::new(self.resync_settings(volume, peer)),
@@ -118,7 +119,7 @@ impl Resource {
         Ok(())
     }
 
-    /// What has been asked for is compared in any case.
+    /// Changes the end of the running verify. Blocks already requested are still compared.
     fn move_end_of_verify(&mut self, volume: usize, peer: usize, stop: Option<u64>) {
         let blocks = self.blocks_of_volume(volume);
         if let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() {
@@ -135,7 +136,7 @@ impl Resource {
         }
     }
 
-    /// A tenth of a second has passed: ask for as much as the controller says.
+    /// Runs the source's 100 ms tick if it is due: requests as many digests as the rate controller allows.
     pub(super) fn on_verify_tick(&mut self, volume: usize, peer: usize) {
         let now = self.now;
         let Some(verify) = self.peers[peer].volumes[volume].verify.as_mut() else { return };
@@ -164,7 +165,7 @@ impl Resource {
             let (first, end, next) = (verify.blocks.start, verify.blocks.end, verify.findings.next());
             let Some(source) = verify.source() else { return };
             if source.open.get(&first).is_some_and(|key| self.comparisons[*key].is_unasked()) {
-                // The target takes the first request that it gets for the beginning, and counts from there.
+                // The target treats the first request that it receives as the start, and counts from there.
                 return;
             }
             let block = source.cursor;
@@ -183,14 +184,14 @@ impl Resource {
         }
     }
 
-    /// The target's digest has come.
+    /// Handles the target's digest of a block.
     pub(super) fn on_verify_reply(&mut self, volume: usize, peer: usize, request: BlockRequest, digest: Bytes) {
         if let Some(key) = self.answered_comparison(volume, peer, request.sector, request.bytes) {
             self.compare_with(key, digest);
         }
     }
 
-    /// The target could not, or would not, read.
+    /// Handles the target's refusal or failure to read a block, which counts as skipped.
     pub(super) fn on_verify_refused(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) {
         if let Some(key) = self.answered_comparison(volume, peer, sector, bytes) {
             self.forget_comparison(key);
@@ -200,7 +201,7 @@ impl Resource {
 
     fn answered_comparison(&mut self, volume: usize, peer: usize, sector: Sector, bytes: u32) -> Option<usize> {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
-        // Of a verify that was given up: late answers are harmless.
+        // Late replies from an aborted verify are harmless.
         let open = self.verify_source(volume, peer)?.open.get(&sector.block().0).copied();
         let Some(key) = open.filter(|key| self.asked_range(*key) == Some(range)) else {
             let reason = format!("unexpected verify reply for {range}");
@@ -211,7 +212,7 @@ impl Resource {
         Some(key)
     }
 
-    /// A block is compared: the target hears of it.
+    /// Sends a block's result to the target and records it.
     pub(super) fn on_compared(&mut self, volume: usize, peer: usize, range: SectorRange, verdict: Verdict) {
         let block_id = if verdict == Verdict::Same { BlockId::IN_SYNC } else { BlockId::OUT_OF_SYNC };
         let ack = self.block_ack(volume, peer, range, block_id);
@@ -228,7 +229,7 @@ impl Resource {
         self.try_finish_verify(volume, peer);
     }
 
-    /// Something is compared: keep as much on its way as `c-fill-target` says, within the ceiling of this tick.
+    /// Requests more digests after a result, to keep `c-fill-target` in flight within this tick's ceiling.
     fn top_up_verify(&mut self, volume: usize, peer: usize) {
         let Some(source) = self.verify_source(volume, peer) else { return };
         let room = source.controller.fill_sectors().saturating_sub(source.open_sectors());
@@ -248,7 +249,7 @@ impl Resource {
     }
 }
 
-/// The block behind the last that is to be compared.
+/// The exclusive end block of a verify with this stop sector.
 fn end_of(stop: Option<u64>, blocks: u64) -> u64 {
     stop.map_or(blocks, |sector| sector.div_ceil(BLOCK_SECTORS).min(blocks))
 }

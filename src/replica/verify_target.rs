@@ -1,7 +1,8 @@
-//! The target's end of an online verify: digests of what is here, and the source's verdicts.
+//! The target side of an online verify: it sends digests of local blocks and records the source's results.
 //!
-//! The first request tells where the verify begins. It ends with the verdict on the last block of the volume, or, from version
-//! 97 on, when the source says that it is at the end; its last verdicts may be on the other stream still, a ping tells.
+//! The first request defines where the verify starts. It ends with the result for the volume's last block or, from
+//! protocol version 97, when the source reports Connected. Results may then still be on the meta stream, so a ping
+//! drains it first.
 
 use super::Resource;
 use super::verify::{Side, Verdict, Verify};
@@ -10,17 +11,17 @@ use crate::model::units::SectorRange;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX};
 
-/// What only the target keeps.
+/// The verify state that only the target needs.
 #[derive(Debug, Default)]
 pub(super) struct Target {
     /// The first request has come.
     has_begun: bool,
-    /// The source is at the end: our ping that tells whether more verdicts will come.
+    /// The ping sent when the source finished. Its ack shows that no more results will come.
     ending: Option<u64>,
 }
 
 impl Resource {
-    /// We have agreed to a verify.
+    /// Sets up the target's state after this node has agreed to a verify.
     pub(super) fn become_verify_target(&mut self, volume: usize, peer: usize) {
         let blocks = self.blocks_of_volume(volume);
         let side = Side::Target(Target::default());
@@ -36,7 +37,7 @@ impl Resource {
         self.verify_target(volume, peer).is_some_and(|target| target.has_begun)
     }
 
-    /// The source wants a digest.
+    /// Handles the source's request for a digest.
     pub(super) fn on_verify_request(&mut self, volume: usize, peer: usize, request: BlockRequest) {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
         if range.end().0 > self.volumes[volume].device_sectors
@@ -60,7 +61,7 @@ impl Resource {
         self.begin_answer(volume, peer, range);
     }
 
-    /// The source has compared.
+    /// Handles the source's result for a compared range.
     pub(super) fn on_verify_result(&mut self, volume: usize, peer: usize, ack: &BlockAck) {
         let range = SectorRange::from_bytes(ack.sector, u64::from(ack.bytes));
         let verdict = match ack.block_id {
@@ -76,7 +77,7 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         if self.verify_target(volume, peer).is_none() {
-            // We have left that verify meanwhile. It is as true as before.
+            // This node has already left the verify, but the result is still valid.
             if verdict == Verdict::Differs {
                 self.set_bits(volume, peer, range);
                 self.doubt_backups(volume, Some(range));
@@ -90,10 +91,10 @@ impl Resource {
         }
     }
 
-    /// A word of the source: once it is Connected again it asks for nothing more.
+    /// Starts ending the verify if the source's P_STATE says Connected, after which it requests nothing more.
     pub(super) fn consider_end_of_verify(&mut self, volume: usize, peer: usize, word: StateWord) {
         let is_over = word.conn() == ConnectionState::Connected.number() && self.may_stop_early(peer);
-        // What it said before it heard that we agree is not the end of what has not begun.
+        // A state sent before the source got the agreement must not end a verify that has not begun.
         let is_waited_for = |target: &mut Target| target.has_begun && target.ending.is_none();
         if is_over && self.verify_target(volume, peer).is_some_and(is_waited_for) {
             let ping = self.numbered_ping(peer);
@@ -103,7 +104,7 @@ impl Resource {
         }
     }
 
-    /// A ping has come back: no verdicts are on their way.
+    /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
     pub(super) fn on_ping_ack_for_verify(&mut self, peer: usize) {
         for volume in 0..self.volumes.len() {
             let ending = self.verify_target(volume, peer).and_then(|target| target.ending);

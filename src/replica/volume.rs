@@ -1,4 +1,4 @@
-//! A volume: its disk, who works on which of its sectors, what waits.
+//! The state of one volume: its disk, its range locks, and its waiting requests.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SectorRange};
 /// How often changed bitmap pages are written while nothing forces them.
 pub(super) const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Who holds an interval of a volume.
+/// The operation that holds a range lock on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Owner {
     Write(usize),
@@ -36,7 +36,7 @@ pub(super) enum Owner {
     ResyncWrite(usize),
     ResyncRead(usize),
     PeerRead(usize),
-    /// The first block of a range that we, the target, want to ask for.
+    /// A range that this resync target requests, identified by its first sector.
     ResyncPending(u64),
     /// A block that a verify compares.
     Comparison(usize),
@@ -44,7 +44,7 @@ pub(super) enum Owner {
     Repair(usize),
 }
 
-/// What a ticket was for.
+/// The purpose of a disk operation in flight, which determines how its completion is handled.
 #[derive(Debug)]
 pub(super) enum Pending {
     Attach(usize),
@@ -61,12 +61,12 @@ pub(super) enum Pending {
     PeerWrite(usize),
     /// The flush at the end of one of the peer's epochs: volume, peer.
     EpochFlush(usize, usize),
-    /// The flush of what covers a write of the peer, before that one is told so.
+    /// The flush of a local write that supersedes a peer write, before Superseded is sent.
     ContestFlush(usize),
     PeerRead(usize),
     SourceRead(usize),
     TargetWrite(usize),
-    /// Volume, the resync's number, first sector.
+    /// The local read for a checksum-based resync request: volume, resync number, first sector.
     TargetChecksum(usize, u64, u64),
     /// Flush before resync writes are acknowledged: volume, peer, the resync's number.
     TargetFlush(usize, usize, u64),
@@ -74,26 +74,28 @@ pub(super) enum Pending {
     Comparison(usize),
     /// A run of an online repair.
     Repair(usize),
-    /// Old contents for a snapshot: blocks from the first to before the end.
+    /// The read of old contents for a snapshot, for blocks `first..end`.
     SnapshotRead {
         volume: usize,
         number: u64,
         first: u64,
         end: u64,
     },
-    /// What stays on the disk of a snapshot's image: volume, number.
+    /// The flush that makes the uncopied part of a snapshot's image durable: volume, snapshot number.
     SnapshotFlush(usize, u64),
     /// A part of a read of a snapshot's image.
     UndoRead(usize, SectorRange),
-    /// Given up by `disk-timeout`: it belongs to nobody, but the disk is not free before it has ended.
+    /// An operation abandoned by `disk-timeout`. Its result is ignored, but the disk is not released until it
+    /// completes.
     Abandoned(usize),
 }
 
-/// What a ticket was for, and since when.
+/// A disk operation in flight: its purpose and start time.
 #[derive(Debug)]
 pub(super) struct Ticketed {
     pub(super) pending: Pending,
-    /// `None` while it is not the disk that is waited for: a snapshot's store is to have something first, or a size is noted.
+    /// The start time for `disk-timeout`. `None` while the wait is not for the disk, but for a snapshot's store or for
+    /// recording a size.
     pub(super) since: Option<Instant>,
 }
 
@@ -106,18 +108,18 @@ pub(super) struct Disk {
     pub(super) bitmap: Bitmap,
     pub(super) log: ActivityLog,
     pub(super) writer: MetadataWriter,
-    /// Was Primary when it died, and has not been reconciled since.
+    /// True if the node crashed as Primary and the disks have not been resynced since.
     pub(super) crashed_primary: bool,
-    /// A clean close is under way.
+    /// The stage of a clean close in progress, if any.
     pub(super) closing: Option<super::attach::Closing>,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.
     pub(super) incarnation: u64,
-    /// Which blocks differed from the peer's when an operator declared this disk worthless, and with it every block.
+    /// The blocks that were out of sync before an `invalidate` set all bits.
     pub(super) before_invalidation: Option<Bitmap>,
 }
 
 impl Disk {
-    /// Every block is to come from the peer. Which ones differed is remembered: these hold what nobody else has.
+    /// Saves the currently out-of-sync blocks before an `invalidate`, because they hold data that only this disk has.
     pub(super) fn invalidate(&mut self, slot: usize) {
         let mut before = Bitmap::new(self.bitmap.blocks(), 1);
         let mut from = BlockIndex(0);
@@ -139,7 +141,7 @@ impl Disk {
         }
     }
 
-    /// Where a peer's entry is in the set of generations, in the table of peers, and (through it) which bitmap slot is its.
+    /// The index of a peer's entry in the generation set and the peer table, which also names its bitmap slot.
     pub(super) fn peer_index(&self, node_id: usize) -> usize {
         match self.superblock.format {
             Format::V08 => 0,
@@ -172,23 +174,23 @@ pub(super) struct Volume {
     pub(super) disk_state: DiskState,
     /// Size of the replicated device; 0 while unknown.
     pub(super) device_sectors: u64,
-    /// The most that the device may have, whatever the disks have room for: configured, or told since; 0 for no limit.
+    /// The size limit in sectors, from the configuration, a resize or the peer. 0 means no limit.
     pub(super) user_sectors: u64,
-    /// A smaller size that we, as Secondary, have asked of the peer, whose answer was lost: it may have it by now.
+    /// A smaller size that this node requested as Secondary, and whose reply was lost. The peer may have applied it.
     pub(super) unanswered_shrink: Option<u64>,
     /// This node has shrunk at the peer's request, and the peer has not confirmed its own shrink: the limit that held before.
     pub(super) limit_before_shrink: Option<u64>,
-    /// The device has another size than its disk says durably.
+    /// A size change that is not durable yet.
     pub(super) size_change: Option<SizeChange>,
-    /// A resize that an operator has asked for and that is not answered.
+    /// The operator's resize command in progress.
     pub(super) resize: Option<Resize>,
-    /// Peers that want to know how much room there is here, with the flags of their question, while it is measured.
+    /// The peers waiting for the local capacity while it is measured, each with the flags of its request.
     pub(super) asked_for_room: Vec<(usize, u16)>,
     pub(super) disk: Option<Disk>,
     pub(super) attach: Option<Attach>,
-    /// What the engine found when the disk was opened.
+    /// The device sizes and capabilities that the engine found when it opened the disk.
     pub(super) measured: Option<DeviceFacts>,
-    /// What the metadata said at attach, while the handshake decides (Negotiating).
+    /// The disk state from the metadata at attach, kept while the disk is Negotiating.
     pub(super) remembered: DiskState,
     pub(super) conflicts: Conflicts<Owner>,
     pub(super) record: RecordState,
@@ -196,17 +198,18 @@ pub(super) struct Volume {
     pub(super) verify_waiters: VerifyWaiters,
     /// Requests that may not begin now, oldest first.
     pub(super) blocked: VecDeque<Request>,
-    /// Writes that began before a handshake or a resync forbade it, and have not been submitted.
+    /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
     pub(super) postponed: Vec<usize>,
-    /// Writes whose reply waits for a new generation (or the door), oldest first.
+    /// Requests whose reply waits for a new generation or the reply gate, oldest first.
     pub(super) frozen: Vec<super::completion::Frozen>,
-    /// The generation that must be durable before a reply leaves: a version of the superblock.
+    /// The superblock version that must be durable before any reply is sent.
     pub(super) reply_gate: Option<u64>,
-    /// Our disk is gone, and the peer's, which is to begin a generation for that, has not said so; no reply leaves before then.
+    /// After losing the local disk: the deadline until which replies wait for the peer to report its new generation.
     pub(super) unnamed_until: Option<Instant>,
-    /// The superblock that says Primary: no request begins before it is durable.
+    /// The superblock version that records the Primary role. No request starts until it is durable.
     pub(super) promotion_gate: Option<u64>,
-    /// The peer's writes wait until this version of the superblock is durable (Inconsistent before the first foreign write).
+    /// The superblock version that must be durable before peer writes start, so that a resync target is Inconsistent
+    /// first.
     pub(super) peer_write_gate: Option<u64>,
     pub(super) gated_peer_writes: Vec<usize>,
     pub(super) openers: u32,
@@ -219,27 +222,28 @@ pub(super) struct Volume {
     /// The generation that a diskless Primary shows to its applications.
     pub(super) exposed: GenerationId,
     pub(super) records: LastDisks,
-    /// The name of the next generation that begins here, if the manager knows it already.
+    /// The UUID for the next generation, if the cluster manager has supplied one.
     pub(super) given_generation: Option<GenerationId>,
-    /// When generations of ours began, seconds since 1970, the youngest last. For people.
+    /// The start times of local generations in seconds since 1970, newest last. For display.
     pub(super) generations_began: Vec<(GenerationId, u64)>,
     pub(super) counters: Counters,
-    /// While we had no disk, or one that failed or lost them, writes went to the peer alone: what our disk holds is old
-    /// until a handshake says otherwise.
+    /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
+    /// handshake compares it.
     pub(super) left_behind: bool,
-    /// Answered writes that the peer has not confirmed and that are to be sent again, oldest first.
+    /// Acknowledged writes that the peer has not confirmed and that await retransmission, oldest first.
     pub(super) owed: Vec<usize>,
-    /// Some of them cannot be: the next flush fails.
+    /// True if an acknowledged write may be lost, so the next flush fails.
     pub(super) is_missing_writes: bool,
-    /// How many of our own writes the disk has taken into its cache, and how many of them were flushed by applications.
+    /// The number of local writes completed into the disk's cache. `writes_flushed` counts those that client flushes
+    /// have covered.
     pub(super) writes_cached: u64,
     pub(super) writes_flushed: u64,
-    /// A write of the peer was refused for want of a disk that follows it, and no disk was compared since.
+    /// True if a peer write was refused because no local disk could accept it, and no disk has been compared since.
     pub(super) has_refused_writes: bool,
-    /// The next read in turn is the peer's.
+    /// For round-robin `read-balancing`: true if the next read goes to the peer.
     pub(super) peers_turn: bool,
     pub(super) incarnations: u64,
-    /// What is kept of writes that a resync has discarded.
+    /// The undo snapshots of data that a resync discards.
     pub(super) snapshots: Snapshots,
     pub(super) checkpoints: Checkpoints,
     /// The next attach may take over a disk that carries the peer's node id (`node_ids`).
@@ -250,7 +254,7 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    /// Whether what a handshake would tell of the disk is what that will say after a power loss.
+    /// True if the superblock that a handshake would report is durable, or there is no disk.
     pub(super) fn superblock_is_durable(&self) -> bool {
         self.disk.as_ref().filter(|_| self.has_disk()).is_none_or(|disk| disk.writer.superblock_is_durable())
     }
@@ -315,12 +319,12 @@ impl Volume {
         self.disk.as_mut().filter(|_| usable)
     }
 
-    /// Whether local data may be written and (with its bits' consent) read.
+    /// True if a usable disk is attached: it may be written, and read where the bitmap allows.
     pub(super) fn has_disk(&self) -> bool {
         self.disk.is_some() && self.disk_state >= DiskState::Negotiating
     }
 
-    /// Whether what the disk has taken counts: also while it is being closed.
+    /// True if writes completed on the disk still count: it is usable, or being closed cleanly.
     pub(super) fn holds_writes(&self) -> bool {
         self.has_disk() || self.disk.as_ref().is_some_and(|disk| disk.closing.is_some())
     }
@@ -329,14 +333,14 @@ impl Volume {
         earlier(self.write_back_at, self.unnamed_until)
     }
 
-    /// `then` follows when every page that is dirty now has been written.
+    /// Runs `then` once every bitmap page that is dirty now has been written.
     pub(super) fn after_pages(&mut self, then: Then) {
         if let Some(disk) = &mut self.disk {
             disk.after_pages(then);
         }
     }
 
-    /// Asks for the superblock to be written and `then` to follow; see [`MetadataWriter`].
+    /// Runs `then` once the current superblock is durable; see [`MetadataWriter`].
     pub(super) fn after_superblock(&mut self, then: Then) {
         if let Some(disk) = &mut self.disk {
             disk.writer.after_superblock(then);

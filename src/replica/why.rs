@@ -1,22 +1,22 @@
-//! Why a resource is in the state it is in: the facts, the rule behind them, and the command that helps.
+//! `shimai why` for a resource: explains its state with the facts, the rule that applies, and the next command.
 //!
-//! A pure function from what status shows. All is well when it has nothing to say: connected, both disks UpToDate, nothing
-//! held. A note that needs no command is still worth a line (a resync that runs ends by itself).
+//! It is a pure function of the status. It returns nothing for a healthy resource: connected, both disks UpToDate,
+//! nothing suspended. Conditions that need no command, such as a running resync, are listed too.
 //!
-//! Not here: a resource that does not run, and configurations that cannot be used (`daemon`, `cli`).
+//! `daemon` and `cli` explain resources that are not running and unusable configurations.
 
 use super::why_causes;
 use crate::control::status::{PeerStatus, PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// One thing that is not as it should be.
+/// One problem with a resource, with its cause and remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// What is the case.
+    /// The observed condition.
     pub fact: String,
-    /// Which rule makes of it what it is.
+    /// The rule that leads to this condition.
     pub rule: String,
-    /// What to type; `None` where waiting is all there is to do.
+    /// The suggested command, or `None` if the operator only has to wait.
     pub command: Option<String>,
 }
 
@@ -24,13 +24,13 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
     Explanation { fact: fact.into(), rule: rule.to_owned(), command: command.into() }
 }
 
-/// All that is not well with a resource, the most pressing first.
+/// Lists all problems of a resource, the most urgent first.
 #[must_use]
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     let mut found = suspended(status);
     for volume in &status.volumes {
         let peer = status.peers.first().and_then(|peer| Some((peer, peer.volume(volume.number)?)));
-        // Of a volume that the peer lacks no better copy is to be had; the link tells of it.
+        // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
         let is_lonely = peer.is_some_and(|(peer, _)| unheard(peer).contains(&volume.number));
         if !is_lonely || volume.disk <= DiskState::Failed {
             found.extend(disk(status, volume, peer));
@@ -50,13 +50,13 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     found
 }
 
-/// A command with what has to be known about it: on which node, instead of what, after what.
+/// Formats a suggested command with notes in parentheses, such as where to run it or what to do first.
 fn noted(command: impl AsRef<str>, notes: &[&str]) -> String {
     let command = command.as_ref();
     if notes.is_empty() { format!("shimai {command}") } else { format!("shimai {command}    ({})", notes.join("; ")) }
 }
 
-/// How the peer comes into reach. A node that looks for it already can do no more: the other one has to look too.
+/// The command that makes the peer reachable. If this node is already connecting, the peer must be brought up.
 fn reach(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> String {
     match peer {
         Some(peer) if peer.connection >= ConnectionState::WfReportParams => {
@@ -70,7 +70,7 @@ fn reach(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> String {
     }
 }
 
-/// Requests that are held.
+/// Explains why application I/O is suspended.
 fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
     let name = &status.name;
     let mut found = Vec::new();
@@ -113,7 +113,8 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
     found
 }
 
-/// How data comes back that neither disk gives. The peer's was in use last, unless it went first.
+/// The command that restores data when neither disk is usable. It assumes that the peer's disk was in use last, and
+/// notes the alternative.
 fn data_back(status: &ResourceStatus) -> String {
     let (name, peer) = (&status.name, status.peers.first());
     let Some(volume) = status.volumes.iter().find(|volume| volume.disk <= DiskState::Failed) else {
@@ -130,7 +131,7 @@ fn data_back(status: &ResourceStatus) -> String {
     }
 }
 
-/// The own disk.
+/// Explains a local disk that is not UpToDate.
 fn disk(
     status: &ResourceStatus,
     volume: &VolumeStatus,
@@ -201,7 +202,7 @@ fn lost_disk(name: &str) -> String {
     format!("if the peer's disk is lost for good, give up the writes that only it has: shimai primary --force {name}")
 }
 
-/// How an Outdated disk gets what it misses.
+/// The command that brings an Outdated disk up to date.
 fn newer_data(name: &str, number: u16, peer: Option<(&PeerStatus, &PeerVolumeStatus)>) -> String {
     let target = format!("{name}/{number}");
     match peer {
@@ -224,7 +225,7 @@ fn inconsistent(
 ) -> Option<Explanation> {
     let number = volume.number;
     match peer.map_or(DiskState::Unknown, |(_, volume)| volume.peer_disk) {
-        // The resync, running or held, speaks for itself.
+        // `replication` explains a running or paused resync.
         _ if is_resynced => None,
         DiskState::UpToDate => Some(explanation(
             format!("the data of volume {number} is incomplete, the peer's is UpToDate, and no resync is running"),
@@ -250,7 +251,7 @@ fn inconsistent(
     }
 }
 
-/// How an Inconsistent disk reaches the good copy.
+/// The command that gives an Inconsistent disk access to an UpToDate replica.
 fn good_copy(name: &str, number: u16, peer: Option<&PeerStatus>, peer_disk: DiskState) -> String {
     let lost = format!("if there is no other copy: shimai primary --force {name}");
     match peer {
@@ -261,7 +262,7 @@ fn good_copy(name: &str, number: u16, peer: Option<&PeerStatus>, peer_disk: Disk
     }
 }
 
-/// The link to a peer.
+/// Explains the connection to a peer if it is not established.
 fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation> {
     let (name, other) = (&status.name, &peer.name);
     let because = peer.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
@@ -269,7 +270,7 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
         && peer.connection < ConnectionState::WfReportParams
         && let Some((rule, command)) = peer.reason.as_deref().and_then(|reason| disagreement(name, reason))
     {
-        // It is tried again for ever, and ends the same way each time.
+        // The connection is retried forever and fails the same way each time.
         return Some(explanation(
             format!("{other} is reachable, but the connection is dropped{because}"),
             rule,
@@ -315,7 +316,7 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
     }
 }
 
-/// Volumes of which the peer has said nothing although others are connected.
+/// The numbers of the volumes that the peer has not announced although others are connected.
 fn unheard(peer: &PeerStatus) -> Vec<u16> {
     let is_heard = |volume: &&PeerVolumeStatus| volume.replication >= ConnectionState::Connected;
     if peer.connection != ConnectionState::WfReportParams || !peer.volumes.iter().any(|volume| is_heard(&volume)) {
@@ -329,11 +330,12 @@ fn listed(numbers: &[u16]) -> String {
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The rule by which two nodes that reach each other do not stay connected, and the way out.
+/// The rule and remedy for a disconnect `reason` that indicates a mismatch in authentication, options or protocol
+/// version.
 fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
     let lower = reason.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    // It names a node or an address, which may be called anything.
+    // This message contains a node name or address, which could match any keyword.
     if lower.starts_with("cannot reach") {
         None
     } else if has(&["auth", "secret", "hmac", "challenge"]) {
@@ -358,7 +360,7 @@ fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
     }
 }
 
-/// What the reason for being alone reads like, the rule, and the way out.
+/// Explains a StandAlone connection, choosing the rule and remedy from keywords in its reason.
 fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     let (name, other) = (&status.name, &peer.name);
     let demote = if status.is_granted { "resource restart" } else { "secondary" };
@@ -445,8 +447,8 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
     explanation(fact, "a StandAlone node does not connect until it is told to", format!("shimai connect {name}"))
 }
 
-/// Marked blocks are copied from the node that was Primary when the connection ended: it has begun a generation then. Of two
-/// Secondaries none is newer, and they would connect again without a resync.
+/// The commands that resync marked blocks. They are copied from the node that was Primary at the disconnect, since it
+/// starts a generation. Two Secondaries would reconnect without a resync.
 fn repair(status: &ResourceStatus, peer: &PeerStatus) -> String {
     let name = &status.name;
     if status.is_granted || status.role == Role::Primary || peer.role == Role::Primary {
@@ -458,7 +460,7 @@ fn repair(status: &ResourceStatus, peer: &PeerStatus) -> String {
     )
 }
 
-/// A volume towards a connected peer.
+/// Explains the replication state of a volume with a connected peer.
 fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeStatus) -> Vec<Explanation> {
     use ConnectionState as C;
     let (name, other, number) = (&status.name, &peer.name, volume.number);
@@ -516,7 +518,7 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
              right or wrong",
             noted(format!("differences {name}"), &[&format!("then: shimai repair {name} --from NODE")]),
         )),
-        // What misses a disk is marked for a resync, which begins when the disk is back.
+        // Marks for a missing disk need no explanation: the resync starts when the disk is back.
         _ if volume.out_of_sync_kib > 0 && volume.peer_disk > DiskState::Failed && own > DiskState::Failed => found
             .push(explanation(
                 format!(
@@ -560,7 +562,7 @@ fn paused(peer: &PeerStatus, volume: &PeerVolumeStatus, direction: &str, target:
     }
 }
 
-/// Nobody may write.
+/// Explains that no reachable node is Primary.
 fn role(status: &ResourceStatus) -> Option<Explanation> {
     if status.role == Role::Primary || status.peers.iter().any(|peer| peer.role == Role::Primary) {
         return None;
@@ -605,7 +607,7 @@ mod tests {
         })
     }
 
-    /// The healthy pair with some values changed.
+    /// The status of a healthy pair with some values changed.
     fn status(changes: &[(&str, Value)]) -> ResourceStatus {
         let mut status = well();
         for (pointer, value) in changes {
@@ -625,7 +627,7 @@ mod tests {
     const REPLICATION: &str = "/peers/0/volumes/0/replication";
     const HELD: &str = "/peers/0/volumes/0/resync_suspended";
 
-    /// The fact contains these words, and this command helps.
+    /// Asserts that some explanation contains `fact` and suggests `command`.
     #[track_caller]
     fn case(changes: &[(&str, Value)], fact: &str, command: Option<&str>) {
         let found = explain(&status(changes));

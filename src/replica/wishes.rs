@@ -1,11 +1,11 @@
-//! What the peer wants to read of our disk: a diskless node's applications, the target of a resync, the source of a verify.
+//! Queues the peer's reads of the local disk: for a diskless node's applications, a resync target, or a verify source.
 //!
-//! A wish is a few bytes, its answer up to a megabyte. So only so many are begun that their answers fit in bounded memory; the
-//! others wait here, in their order, and the stream behind them is read on. (If it were not, two nodes that read from each
-//! other could both wait for the other to take its answers.)
+//! A request is a few bytes and its reply up to a megabyte, so only as many start as fit in bounded memory. The others
+//! wait here in order, while the stream is still read. Otherwise two nodes that read from each other could deadlock.
 //!
-//! The target of a resync sees what applications write and paces itself by it, but not what they read of our disk. So while
-//! they use that and the resync is faster than our `c-min-rate`, one of its wishes is granted every tenth of a second.
+//! A resync target paces itself by the application writes that it sees, but it does not see application reads on the
+//! source. So while applications keep this disk busy and the resync exceeds the local `c-min-rate`, only one resync
+//! request starts per 100 ms.
 
 use std::collections::VecDeque;
 
@@ -17,23 +17,23 @@ use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
 use crate::wire::packet::BlockRequest;
 
-/// Bytes that are being read for a peer, or wait to be sent to it, or for its confirmation.
+/// The limit on bytes that are being read for a peer, or wait to be sent or confirmed.
 pub(super) const SERVING_BYTES_MAX: u64 = 128 << 20;
 
-/// A read that has not begun.
+/// A queued peer read that has not started.
 #[derive(Debug)]
 pub(super) enum Wish {
-    /// For the peer's applications.
+    /// A read for the peer's applications.
     Data(BlockRequest),
-    /// For its copy.
+    /// A resync request.
     Resync {
         request: BlockRequest,
-        /// Of what it has.
+        /// The digest of the target's data, in a checksum-based resync.
         digest: Option<Bytes>,
-        /// "All zero" is a good answer.
+        /// True for a thin request: an all-zero range is reported instead of sent.
         thin: bool,
     },
-    /// For a verify: its digest is enough.
+    /// A verify request, which needs only the digest.
     Digest(BlockRequest),
 }
 
@@ -47,12 +47,12 @@ impl Wish {
     }
 }
 
-/// A resync that lets applications pass.
+/// The source-side throttle that makes a resync yield to applications.
 #[derive(Debug, Default)]
 pub(super) struct Sparing {
-    /// When it was looked whether that is needed, and what was found.
+    /// When the need to throttle was last checked, and the result.
     looked: Option<(Instant, bool)>,
-    /// Its wishes that wait for it.
+    /// The resync requests that the throttle holds back.
     pub(super) held: VecDeque<Wish>,
 }
 
@@ -63,7 +63,7 @@ impl Resource {
         self.regulate(peer);
     }
 
-    /// Begins what there is room for.
+    /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
     pub(super) fn grant_wishes(&mut self, peer: usize) {
         for volume in 0..self.volumes.len() {
             while !self.peers[peer].volumes[volume].sparing.held.is_empty()
@@ -95,7 +95,8 @@ impl Resource {
         }
     }
 
-    /// Whether the next wish of a resync has to wait for applications. Once a tick that is looked at, and one may pass.
+    /// True if the next resync request must wait for applications. The need is checked once per tick, and one request
+    /// then passes.
     fn spares_applications(&mut self, volume: usize, peer: usize) -> bool {
         let now = self.now;
         if let Some((at, is_needed)) = self.peers[peer].volumes[volume].sparing.looked
@@ -104,26 +105,26 @@ impl Resource {
             return is_needed;
         }
         let view = self.view(volume, peer);
-        // A Primary there has to wait for the answer before it writes to what it has asked for.
+        // Do not throttle a Primary target: its writes to a requested range wait for the reply.
         let is_source = view.conn == ConnectionState::SyncSource && view.peer != Role::Primary;
         let is_needed = is_source && self.is_busy_with_applications(volume, peer);
         self.peers[peer].volumes[volume].sparing.looked = Some((now, is_needed));
         false
     }
 
-    /// When the next wish that was held may pass.
+    /// When the next held resync request may start.
     pub(super) fn sparing_deadline(&self, volume: usize, peer: usize) -> Option<Instant> {
         let Sparing { looked, held } = &self.peers[peer].volumes[volume].sparing;
         looked.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
     }
 
-    /// What a resync wishes and has not got.
+    /// The number of resync requests that are queued or held.
     pub(super) fn resync_wishes(&self, volume: usize, peer: usize) -> u64 {
         let queued = self.peers[peer].wishes.iter().filter(|(of, wish)| *of == volume && wish.is_for_resync());
         (queued.count() + self.peers[peer].volumes[volume].sparing.held.len()) as u64
     }
 
-    /// The resync is over, or its connection, or our disk.
+    /// Drops a volume's queued resync requests after the resync, the connection or the disk has ended.
     pub(super) fn forget_resync_wishes(&mut self, volume: usize, peer: usize) {
         self.peers[peer].wishes.retain(|(of, wish)| *of != volume || !wish.is_for_resync());
         self.peers[peer].volumes[volume].sparing = Sparing::default();

@@ -1,8 +1,8 @@
-//! Writes of applications, and what happens around them while they are under way.
+//! Tests of application writes, and of events that happen while they are in flight.
 
 use super::*;
 
-/// Whoever copies the disk after the answer may copy these blocks before they are written.
+/// A copy of the disk taken after the reply may read these blocks before they are written.
 #[test]
 fn a_cleared_bitmap_keeps_the_writes_that_are_under_way() {
     let mut scene = Scene::begin();
@@ -31,7 +31,7 @@ fn a_block_that_the_target_has_in_sync_stays_marked_until_it_is_written_here() {
     assert_eq!((scene.replies.get(&id), scene.bits()), (Some(&true), vec![]));
 }
 
-/// The second write waits for the first; it was cut when there was no peer.
+/// The second write waits for the first, and was split while no peer was connected.
 #[test]
 fn a_write_that_waits_is_not_sent_to_a_peer_that_takes_less() {
     let mut scene = Scene::begin();
@@ -49,7 +49,7 @@ fn a_write_that_waits_is_not_sent_to_a_peer_that_takes_less() {
     assert_eq!(scene.bits(), (0..256).collect::<Vec<_>>());
 }
 
-/// Our disk fails a write that the peer has, and the peer goes before it has begun a generation of its own.
+/// The local disk fails a write that the peer has, and the peer is lost before it starts its own generation.
 #[test]
 fn a_disk_that_failed_a_write_which_was_answered_does_not_come_back_alone() {
     let mut scene = Scene::begin();
@@ -67,7 +67,7 @@ fn a_disk_that_failed_a_write_which_was_answered_does_not_come_back_alone() {
     assert_eq!(scene.answers.get(&id), Some(&false), "applications have seen what it lacks");
 }
 
-/// A write that waited may need a place in the log first, and nothing else happens that would look for it.
+/// A resumed write may need an activity log record, and no further event would start it.
 #[test]
 fn a_write_that_was_suspended_begins_with_the_order_to_go_on() {
     let mut scene = Scene::begin();
@@ -79,7 +79,7 @@ fn a_write_that_was_suspended_begins_with_the_order_to_go_on() {
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
 
-/// The peer's disk has failed before it could say that it is invalid.
+/// The peer's disk fails before it can record that it is invalidated.
 #[test]
 fn a_write_that_is_refused_before_a_full_sync_is_answered_under_a_new_generation() {
     let mut scene = Scene::begin();
@@ -96,7 +96,7 @@ fn a_write_that_is_refused_before_a_full_sync_is_answered_under_a_new_generation
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
 }
 
-/// The peer that is back has begun no generation for it, and our disk would be taken for the newer one.
+/// The returning peer has started no generation for the write, so the local disk would pass for the newer one.
 #[test]
 fn what_a_lost_peer_has_confirmed_is_sent_again_if_our_disk_fails_it() {
     let mut scene = Scene::begin();
@@ -135,7 +135,7 @@ fn a_disk_that_goes_with_a_write_that_the_peer_may_lack_is_that_of_a_crashed_pri
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::WfBitMapS, vec![5]));
 }
 
-/// If the peer refused, both would call themselves good.
+/// If the peer refused the request, both disks would claim to be UpToDate.
 #[test]
 fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() {
     let mut settings = settings();
@@ -150,7 +150,7 @@ fn a_disk_that_fails_a_write_while_its_peer_is_asked_to_give_its_data_up_goes() 
     assert_eq!(scene.state().disk, DiskState::Diskless);
 }
 
-/// The refusal comes on the other stream, perhaps after the next bitmap has left.
+/// The negative ack comes on the other stream, possibly after the next bitmap has been sent.
 #[test]
 fn what_is_on_its_way_to_a_disk_that_has_failed_is_marked_at_once() {
     let mut scene = Scene::begin();
@@ -178,7 +178,7 @@ fn a_disk_that_comes_is_answered_before_it_is_sent_what_has_waited_for_it() {
     assert_eq!(is_word[..2], [true, false]);
 }
 
-/// A write of the peer.
+/// A P_DATA packet from the peer that writes one block.
 pub(super) fn their_write(block: u64) -> Packet {
     Packet::Data(Data {
         sector: BlockIndex(block).sector(),
@@ -207,7 +207,7 @@ fn a_peer_that_attaches_is_not_compared_before_its_writes_are_on_our_disk() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::WfBitMapS, vec![5]));
 }
 
-/// The log counts only on a disk whose superblock tells of a Primary.
+/// The activity log is replayed only if the superblock has PRIMARY_IND.
 #[test]
 fn a_write_of_a_diskless_peer_on_a_disk_that_negotiates_is_marked_after_a_crash() {
     let mut scene = Scene::begin();
@@ -222,7 +222,8 @@ fn a_write_of_a_diskless_peer_on_a_disk_that_negotiates_is_marked_after_a_crash(
     assert!(scene.bits().contains(&5));
 }
 
-/// It waits for an epoch of another volume. Both volumes are on the scene's one disk; nothing here tells their metadata apart.
+/// The write waits for another volume's epoch. Both volumes share the scene's one disk, and their metadata is not
+/// separated.
 #[test]
 fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
     let say_of_second = |scene: &mut Scene, packet: &Packet| {
@@ -237,7 +238,7 @@ fn a_write_for_the_disk_before_is_refused_before_the_next_one_is_offered() {
     let mut scene = Scene::begin_with(settings);
     scene.order(Command::Attach { volume: 1, facts: scene.device() });
     scene.shake_hands(&EQUAL);
-    // Of the second volume the peer says what we have said first.
+    // For the second volume, the peer echoes this node's first packets.
     let kinds: [fn(&Packet) -> bool; 3] =
         [|it| matches!(it, Packet::Sizes(_)), |it| matches!(it, Packet::Uuids(_)), |it| matches!(it, Packet::State(_))];
     for kind in kinds {
@@ -273,13 +274,13 @@ fn a_log_that_is_torn_while_it_is_emptied_marks_nothing() {
     scene.command(Command::Attach { volume: 0, facts: scene.device() });
     let [(_, DiskOperation::Write { offset, .. })] = scene.held_back[..] else { panic!("the log is being emptied") };
     scene.stable[offset as usize..][..32 << 10].fill(0x5a);
-    // The one extent is all of this disk: without its bits it shows whether they are set anew.
+    // One extent covers this whole disk. Clearing its bits shows whether they are set again.
     scene.stable[offset as usize - 4096..][..4096].fill(0);
     scene.lose_power();
     assert!(scene.bits().is_empty());
 }
 
-/// `discard-zero-changes` would give up a write that the Primary's disk has failed.
+/// Otherwise `discard-zero-changes` would discard a write that failed on the Primary's disk.
 #[test]
 fn a_copy_that_outlives_the_primarys_disk_has_changes_before_it_has_a_generation() {
     for (has_written, operations) in [(false, 9), (true, 0), (true, 1), (true, 2), (true, 9)] {
