@@ -1,16 +1,19 @@
-//! A resource under a cluster manager: who may answer, whose copy counts, and the end.
+//! A resource under a cluster manager: when this node may reply, which replicas are in the in-sync set, and how a
+//! tenure ends.
 //!
 //! ```text
-//! granted ─▶ promotion ─▶ replies while the lease is live ─┬─▶ a copy is lost: freeze ─▶ manager ─▶ generation ─▶ it does not count ─▶ go on
-//!                                                          ├─▶ the lease ends: replies wait ─▶ renewed ─▶ go on
-//!                                                          └─▶ the tenure is over ─▶ the rest fails ─▶ Secondary
+//! granted ─▶ promotion ─▶ replies while the lease is live ─┬─▶ replica lost: freeze ─▶ manager ─▶ generation ─▶ out of the set ─▶ resume
+//!                                                          ├─▶ the lease expires: replies wait ─▶ renewed ─▶ resume
+//!                                                          └─▶ the tenure ends ─▶ pending requests fail ─▶ Secondary
 //! ```
 //!
-//! What is answered must be on every copy that counts. A copy that misses a write stops counting before that write is answered: the
-//! manager's record says so first, then the generation that goes on without it is durable, then replies leave. A connection to a peer
-//! that is being struck off waits until that is settled, and what was not answered is compared when it is back.
+//! Every acknowledged write must be on every replica in the in-sync set. A replica that misses a write leaves the set
+//! before that write is acknowledged: first the cluster log records it, then the new generation becomes durable, then
+//! replies are sent. A peer that is being removed cannot reconnect until that is done. Unacknowledged writes are
+//! resynced when it returns.
 //!
-//! Not here: a peer that is back before that and has only missed some writes (`resend`); the record and the lease (`cluster::grants`); the door itself (`permission`).
+//! See also `resend` (a peer that returns before its removal), `cluster::grants` (the log's record and the lease) and
+//! `permission` (the reply gate).
 
 use super::Resource;
 use super::action::{Action, LogLevel, RequestError};
@@ -26,52 +29,52 @@ use crate::model::generation_id::GenerationId;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 
-/// Whose copy is lost.
+/// Identifies the replica that has fallen behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LostCopy {
-    /// Our own: the peer's goes on.
+    /// The local replica. The peer's continues.
     Own,
-    /// A peer's, by its index: ours goes on.
+    /// The replica of the peer with this index. The local one continues.
     Peer(usize),
 }
 
-/// What follows from the loss of a peer's copy.
+/// Whether this node may continue alone after losing a peer's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnLoss {
-    /// Make the new generation durable, then go on alone.
+    /// Make the new generation durable, then continue alone.
     GoOn,
-    /// Not yet: the new generation is due when the door opens again.
+    /// Wait. The new generation starts when the reply gate reopens.
     Wait,
 }
 
-/// What a manager wants to know of a resource.
+/// The state of a resource as reported to the cluster manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TenureFacts {
-    /// Whether it is Primary here.
+    /// True if this node is Primary for the resource.
     pub is_primary: bool,
-    /// Its volumes, in the order of the configuration.
+    /// The resource's volumes, in configuration order.
     pub volumes: Vec<VolumeTenure>,
 }
 
-/// The same of a volume.
+/// The state of one volume as reported to the cluster manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeTenure {
-    /// Its number.
+    /// The volume number.
     pub number: u16,
-    /// What our disk is worth.
+    /// The local disk state.
     pub disk: DiskState,
-    /// What the first peer's is worth.
+    /// The first peer's disk state.
     pub peer_disk: DiskState,
-    /// Whether that peer is connected, and has been compared with us.
+    /// True if that peer is connected and the handshake has compared the disks.
     pub is_connected: bool,
-    /// The durable generation of our disk, if that is consistent.
+    /// The local disk's current generation, if the disk is at least Consistent and its superblock is durable.
     pub generation: Option<GenerationId>,
-    /// Where that comes from, the youngest first.
+    /// The generations that the current one descends from, newest first.
     pub ancestors: [GenerationId; 3],
 }
 
 impl Resource {
-    /// What the manager grants from now on.
+    /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
     pub(super) fn on_permitted(&mut self, grant: Option<Grant>) {
         let before = self.door;
         self.door.grant(grant);
@@ -79,7 +82,7 @@ impl Resource {
             let is_behind =
                 || (0..self.volumes.len()).any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
             if !before.counts(peer) && self.door.counts(peer) && is_behind() {
-                // It was lost while this word was on its way.
+                // The peer was lost while this grant was in flight.
                 self.on_replica_lost(peer);
             }
             if self.peers[peer].loss_told && !self.door.counts(peer) {
@@ -101,7 +104,7 @@ impl Resource {
         self.stirred = true;
     }
 
-    /// The record goes on: this is what the data is called from now on.
+    /// Starts the generations that the cluster log has assigned to the volumes.
     pub(super) fn on_advance(&mut self, generations: Vec<GenerationId>) {
         (0..self.peers.len()).for_each(|peer| self.stop_keeping(peer));
         for (volume, generation) in generations.into_iter().enumerate().take(self.volumes.len()) {
@@ -114,36 +117,41 @@ impl Resource {
                 }
             }
         }
-        // A peer that is there already would keep the old one, and not be the one that counts later. Connecting tells it.
+        // A connected peer would keep the old generation and not match the log later. Reconnecting sends it the new
+        // one.
         for peer in 0..self.peers.len() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, "a new data generation was started");
         }
     }
 
-    /// The name of a generation that DRBD's own rules ask for. The record may hear of it late, or never.
+    /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
+    /// it late, or never.
     pub(super) fn interim_generation(&mut self, volume: usize) -> Option<GenerationId> {
         let is_interim = self.door.is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
         Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
     }
 
-    /// A Secondary begins a generation as soon as the Primary's disk goes, and nothing is answered under it while that disk counts. If
-    /// the record has gone on there after all, it is no split brain.
+    /// True if this Secondary's generation is only an interim one and may be discarded. It starts one as soon as the
+    /// Primary's disk is lost, but nothing is acknowledged under it while that disk is in the in-sync set. If the
+    /// cluster continued with that disk after all, there is no split brain.
     pub(super) fn yields_to_record(&self, peer: usize, own: &Tuple) -> bool {
         let peer_may_count = self.expected.get(peer).is_some_and(|expected| expected.precedence != Precedence::Own);
-        // A resync that was named and never begun has moved what the bitmap counted from to the history.
+        // A resync that got its UUID but never began has moved the bitmap's base to the history.
         let origins = [own.bitmap, own.history[0]];
         let is_interim =
             !own.bitmap.is_none() && origins.iter().any(|origin| own.current.is_secondarys_interim_of(*origin));
         peer_may_count && self.role == Role::Secondary && is_interim
     }
 
-    /// Whether the replica here counts, as the record says: a disk of which nobody else knows more is current, or old.
+    /// Stores whether the local replica is in the in-sync set. That decides the state of a disk that cannot be compared
+    /// with the peer's.
     pub(super) fn on_standing(&mut self, counts: bool) {
         self.is_counted = Some(counts);
     }
 
-    /// Called after each event: a disk that has none to be compared with goes by what the manager has said, and nobody would promote an old disk.
+    /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared. An
+    /// Outdated disk would never be promoted. Called after each event.
     pub(super) fn settle_standing(&mut self) {
         let Some(counts) = self.is_counted.filter(|_| self.role == Role::Secondary) else { return };
         for volume in 0..self.volumes.len() {
@@ -156,7 +164,7 @@ impl Resource {
                 continue;
             }
             match (self.volumes[volume].disk_state, counts) {
-                // The word that it counts may come after the loss of the peer, which made it old for us.
+                // The in-sync notice may arrive after the loss of the peer has already outdated this disk.
                 (DiskState::Consistent | DiskState::Outdated, true) => self.set_disk_state(volume, DiskState::UpToDate),
                 (DiskState::Consistent | DiskState::UpToDate, false) => {
                     self.set_disk_state(volume, DiskState::Outdated)
@@ -166,10 +174,11 @@ impl Resource {
         }
     }
 
-    /// Whether what goes on without a peer's copy may begin now.
+    /// Handles the loss of a peer's replica: freezes I/O and reports it if the peer is in the in-sync set. Returns
+    /// whether this node may continue alone now.
     pub(super) fn on_replica_lost(&mut self, peer: usize) -> OnLoss {
         if self.door.is_over() {
-            // Nobody goes on here: a generation of ours beside the successor's would be a split brain.
+            // The tenure has ended: a local generation beside the successor's would be a split brain.
             return OnLoss::Wait;
         }
         if self.role == Role::Primary && self.door.counts(peer) && !mutant(21) {
@@ -179,7 +188,8 @@ impl Resource {
         if self.door.is_frozen() { OnLoss::Wait } else { OnLoss::GoOn }
     }
 
-    /// Tells the manager that a peer lacks what is written from now on. False if its copy does not count anyway.
+    /// Notifies the cluster manager, once, that a peer misses writes from now on. Returns false if the peer is not in
+    /// the in-sync set anyway.
     pub(super) fn tell_loss(&mut self, peer: usize) -> bool {
         if !self.door.counts(peer) {
             return false;
@@ -190,7 +200,8 @@ impl Resource {
         true
     }
 
-    /// Our own disk has fallen behind what applications see: it must not count any more before they see more.
+    /// Reports that a Primary's disk is no longer UpToDate. It must leave the in-sync set before more writes are
+    /// acknowledged.
     pub(super) fn notice_own_loss(&mut self, old: View, new: View) {
         let is_lost = old.disk == DiskState::UpToDate && new.disk < DiskState::UpToDate && new.role == Role::Primary;
         if is_lost {
@@ -198,7 +209,8 @@ impl Resource {
         }
     }
 
-    /// A write is about to be answered with success: whichever copy lacks it must not count any more, though its state says nothing yet.
+    /// Reports every in-sync replica that lacks a write about to be acknowledged, even if its disk state does not show
+    /// that yet.
     pub(super) fn notice_lack(&mut self, write: usize) {
         for peer in 0..self.peers.len() {
             if self.door.counts(peer) && matches!(self.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
@@ -231,7 +243,7 @@ impl Resource {
         let mut views =
             (0..self.peers.len()).flat_map(|peer| (0..self.volumes.len()).map(move |it| self.view(it, peer)));
         let has_everything = if is_own {
-            // Only a Primary tells of the loss of its disk.
+            // Only a Primary reports the loss of its disk.
             self.role == Role::Primary && self.door.counts_own() && !self.own_loss_told && self.is_current_here()
         } else {
             views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
@@ -240,7 +252,8 @@ impl Resource {
         has_everything.then_some(()).ok_or_else(refusal)
     }
 
-    /// Whether a Primary serves by the other node's copy, as far as this node knows the record.
+    /// True if, as far as this node knows, only the Secondary's replica is in the in-sync set while the other node is
+    /// Primary.
     pub(super) fn is_secondary_counted_alone(&self, peer: usize) -> bool {
         match self.role {
             Role::Primary => self.door.counts(peer) && !self.door.counts_own(),
@@ -251,31 +264,32 @@ impl Resource {
         }
     }
 
-    /// Whether the manager has yet to say that a lost copy does not count.
+    /// True while a reported loss awaits the manager's removal of that replica from the in-sync set.
     pub(super) fn awaits_manager(&self) -> bool {
         self.own_loss_told || self.peers.iter().any(|peer| peer.loss_told)
     }
 
-    /// Whether a disk of ours that comes back must not be compared yet, which could make it a target. It may be the last one that
-    /// counts: the record can have gone on without a peer that is connected.
+    /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
+    /// last in-sync replica, since the log can have dropped a peer that is still connected.
     pub(super) fn must_stay_whole(&self) -> bool {
         self.own_loss_told && self.role == Role::Primary && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
-    /// The last copy cannot be struck off, so replies that wait for that wait for ever.
+    /// True if every in-sync replica is reported lost. The last one cannot be removed from the set, so the waiting
+    /// replies would wait forever.
     pub(super) fn has_lost_every_copy(&self) -> bool {
         let is_lost = |peer: usize| self.peers[peer].loss_told || !self.door.counts(peer);
         self.awaits_manager() && (self.own_loss_told || !self.door.counts_own()) && (0..self.peers.len()).all(is_lost)
     }
 
-    /// Ends the tenure: what has not been answered fails, and this node is Secondary as soon as its disks are quiet.
+    /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
     pub(super) fn abdicate(&mut self, id: CommandId) {
         if !self.door.is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
             return self.answer(id, Err(refusal));
         }
         if self.role == Role::Secondary && self.commands.promotion.is_none() && self.commands.demotion.is_none() {
-            // It has stepped down before, and follows whoever is next over the same connection.
+            // Already demoted: keep the connection to replicate from the successor.
             self.end_tenure();
             return self.answer(id, Ok(()));
         }
@@ -304,7 +318,7 @@ impl Resource {
         }
     }
 
-    /// What waits for its beginning or its answer belongs to a tenure that is over.
+    /// Fails all reads, held replies and blocked requests of a tenure that has ended.
     fn fail_what_waits(&mut self) {
         self.fail_reads();
         for (id, result) in std::mem::take(&mut self.held_replies) {
@@ -314,7 +328,8 @@ impl Resource {
         blocked.into_iter().for_each(|request| self.reply(request.id, Err(RequestError::NotPrimary)));
     }
 
-    /// This node is Secondary: the next tenure has to be granted, and carries out nothing that was asked in this one.
+    /// Resets the reply gate once this node is Secondary. The next tenure needs a new grant, and executes no request
+    /// from this one.
     pub(super) fn end_tenure(&mut self) {
         if !self.door.is_managed() {
             return;
@@ -328,13 +343,13 @@ impl Resource {
         self.door.grant(None);
     }
 
-    /// What is here is old from now on: no generation is begun for it.
+    /// Cancels the deferred generations, because the local data is outdated from now on.
     fn forget_due_generations(&mut self) {
         let all = self.peers.iter_mut().flat_map(|peer| &mut peer.volumes);
         all.for_each(|at| at.generation_due = false);
     }
 
-    /// Nobody knows on which disks an unanswered write is: whoever goes on compares them.
+    /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
     pub(super) fn mark_unanswered(&mut self, volume: usize) {
         let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
         let in_doubt = self.writes.iter().filter(|(_, write)| is_in_doubt(write));
@@ -344,12 +359,12 @@ impl Resource {
         }
         let has_doubts = (0..self.peers.len()).any(|peer| self.bits_left(volume, peer) > 0);
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| has_doubts && self.role == Role::Primary) {
-            // Between equal generations bits say nothing, unless a Primary has ended without its answers.
+            // Between equal generations, the bitmap is used only for a crashed Primary.
             disk.crashed_primary = true;
         }
     }
 
-    /// Ends the connection to whoever served before; answered when all that came over it is on the disk.
+    /// Ends the connection to the previous grant holder. Replies when all writes received on it are on disk.
     pub(super) fn part(&mut self, id: CommandId, keeps_secondary: bool) {
         let is_kept = |peer: &usize| keeps_secondary && self.peers[*peer].role == Role::Secondary;
         for peer in (0..self.peers.len()).filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
@@ -362,7 +377,7 @@ impl Resource {
         self.commands.parting.push(id);
     }
 
-    /// Called after each event.
+    /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
     pub(super) fn settle_parting(&mut self) {
         if !self.commands.parting.is_empty() && (0..self.peers.len()).all(|peer| self.is_drained(peer)) {
             for id in std::mem::take(&mut self.commands.parting) {
@@ -371,13 +386,13 @@ impl Resource {
         }
     }
 
-    /// The tenure that requests are carried out in; `None` without a manager, or without its grant.
+    /// The current tenure, in which requests are executed. `None` without a cluster manager or a grant.
     #[must_use]
     pub fn tenure(&self) -> Option<u64> {
         self.door.tenure()
     }
 
-    /// What the manager goes by. Cheap: asked for after each pass of the loop.
+    /// The resource's state for the cluster manager. Cheap, because it is called after each pass of the event loop.
     #[must_use]
     pub fn tenure_facts(&self) -> TenureFacts {
         let volumes = (0..self.volumes.len()).map(|volume| self.volume_tenure(volume)).collect();
@@ -388,7 +403,7 @@ impl Resource {
         let state = &self.volumes[volume];
         let view = (!self.peers.is_empty()).then(|| self.view(volume, 0));
         let disk = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Consistent);
-        // One that is on its way to the disk may never arrive there.
+        // A generation that is still being written may never reach the disk.
         let durable = disk.filter(|disk| disk.writer.superblock_is_durable());
         let generation = durable.map(|disk| disk.superblock.generations.current);
         let ancestors = disk.zip(self.peers.first()).map_or([GenerationId::NONE; 3], |(disk, peer)| {

@@ -1,4 +1,5 @@
-//! A link that takes less than is written: what is said, what is durable first, and what an old word may not do.
+//! Tests of `on-congestion pull-ahead`: which packets are sent, what must be durable first, and how stale packets are
+//! handled.
 
 use super::*;
 use crate::replica::settings::{Congestion, OnCongestion};
@@ -8,7 +9,7 @@ use crate::wire::packet::{BarrierId, Data, DataFlags, ReplicationProtocol};
 const NAME: GenerationId = GenerationId(0x3000);
 const NEXT_NAME: GenerationId = GenerationId(0x4000);
 
-/// One block in flight is too much for another one.
+/// Settings with which one block in flight already counts as congestion.
 fn impatient() -> Settings {
     let mut settings = settings();
     settings.peers[0].protocol = ReplicationProtocol::A;
@@ -16,7 +17,7 @@ fn impatient() -> Settings {
     settings
 }
 
-/// A Primary with a peer that has everything.
+/// A Primary with a connected, in-sync peer.
 fn serving() -> Scene {
     let mut scene = Scene::begin_with(impatient());
     scene.shake_hands(&EQUAL);
@@ -29,7 +30,7 @@ fn data_of(packet: &Packet) -> Option<Data> {
     if let Packet::Data(data) = packet { Some(data.clone()) } else { None }
 }
 
-/// First blocks of what was announced.
+/// The first block of a P_OUT_OF_SYNC.
 fn announced_of(packet: &Packet) -> Option<u64> {
     if let Packet::OutOfSync { sector, .. } = packet { Some(sector.block().0) } else { None }
 }
@@ -69,7 +70,7 @@ fn anew(block: u64) -> Packet {
     Packet::OutOfSync { sector: BlockIndex(block).sector(), bytes: 4096 }
 }
 
-/// The peer counted as good until now: whoever compares after a crash must see that it lacks something.
+/// The peer was UpToDate until now, so a comparison after a crash must show that it lacks writes.
 #[test]
 fn the_first_answer_ahead_waits_for_a_new_generation() {
     let mut scene = serving();
@@ -127,7 +128,7 @@ fn the_resync_begins_a_second_after_the_last_confirmation() {
     assert_eq!(scene.heard_all(sync_uuid_of).len(), 1);
 }
 
-/// Nothing is in flight, but too many extents are active: of them nobody would say a word.
+/// No data is in flight, but too many extents are active. No confirmation will arrive to trigger the resync.
 #[test]
 fn many_active_extents_are_too_much_too() {
     let mut settings = impatient();
@@ -141,7 +142,8 @@ fn many_active_extents_are_too_much_too() {
     assert_eq!(scene.state().conn, ConnectionState::SyncSource);
 }
 
-/// The target has cleared the bit of what it wrote; ours stays, since the block was written again, and the target must know.
+/// The target has cleared the bit for the write. The source's bit stays because the block was rewritten, and the target
+/// must learn that.
 #[test]
 fn a_mirrored_write_that_is_confirmed_late_is_announced_again() {
     let mut scene = Scene::begin_with(impatient());
@@ -165,7 +167,7 @@ fn what_is_asked_of_a_source_ahead_is_put_off_and_what_was_sent_counts() {
     scene.write(7, 1);
     scene.write(8, 1);
     assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    // It meets a range that is being served.
+    // This write overlaps a range that is being served.
     scene.write(5, 1);
     assert_eq!(scene.heard_all(announced_of), [8]);
     scene.say(Stream::Data, &request(6));
@@ -210,7 +212,7 @@ fn a_target_that_falls_behind_confirms_what_it_was_sent_and_asks_no_more() {
     );
 }
 
-/// The answer and the announcement come on two streams.
+/// The resync reply and the P_OUT_OF_SYNC arrive on different streams.
 #[test]
 fn an_answer_that_is_older_than_an_announcement_clears_nothing() {
     for equal in [true, false] {
@@ -230,7 +232,8 @@ fn an_answer_that_is_older_than_an_announcement_clears_nothing() {
     }
 }
 
-/// It is said before the source goes Ahead, and durable after that: in the first resync, or in one after it was Ahead before.
+/// The UUID is sent before the source goes Ahead, and becomes durable after that. Covers the first resync and one after
+/// an earlier Ahead.
 #[test]
 fn a_name_that_is_overtaken_begins_nothing_but_lets_mirrored_writes_in() {
     for again in [false, true] {
@@ -273,7 +276,8 @@ fn targeted_by_a_kernel(settings: Settings, blocks: &[u64]) -> Scene {
     scene
 }
 
-/// A kernel: it does not announce a write to a block that is still marked there, and our acknowledgement clears that mark.
+/// Kernel DRBD does not announce a write to a block that it still has marked, and the target's ack then clears that
+/// mark.
 #[test]
 fn what_a_source_ahead_may_not_have_heard_of_is_copied_once_more() {
     let mut scene = targeted_by_a_kernel(impatient(), &[3, 9]);
@@ -303,7 +307,7 @@ fn what_a_source_had_heard_of_before_it_went_ahead_is_not_copied_again() {
     }
 }
 
-/// Its history no longer shows that the bitmap counts from a resync's id.
+/// The source's history no longer shows that its bitmap is relative to a resync UUID.
 #[test]
 fn a_source_that_went_ahead_of_its_resync_parts_from_a_target_that_may_be_done() {
     for restarts in [1, 2] {
@@ -354,7 +358,7 @@ fn a_target_that_was_left_behind_is_not_good_by_having_been_done() {
     assert_eq!(scene.state().pdsk, DiskState::Outdated);
 }
 
-/// The target has never asked for anything, so it may still have the generation that both had.
+/// The target has never sent a request, so it may still have the common generation.
 #[test]
 fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
     let mut scene = serving();
@@ -377,7 +381,7 @@ fn an_unheard_resync_is_not_taken_back_once_its_source_has_gone_on() {
     assert!(generations.bitmap[0].same_as(name));
 }
 
-/// Writes to what is marked are not announced, and the target would end its resync without them.
+/// Writes to marked blocks are not announced, so the target would finish its resync without them.
 #[test]
 fn what_a_failed_flush_marks_while_ahead_is_told_by_a_handshake() {
     let mut settings = impatient();

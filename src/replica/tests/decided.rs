@@ -1,5 +1,4 @@
-//! An operator's decision about a split brain, said on one node and carried out on both: what a peer may say to a node that is
-//! StandAlone, and what comes of it.
+//! Tests of split-brain resolution requested on one node: what a peer may send to a StandAlone node, and its effects.
 
 use super::*;
 use crate::wire::auth::{HmacAlgorithm, hmac};
@@ -32,7 +31,7 @@ fn rules(word: Option<Word>, discard_my_data: bool) -> Protocol {
 }
 
 impl Scene {
-    /// It has written alone and has found that the peer has too.
+    /// A node that has written while disconnected and has detected a split brain.
     fn split(settings: Settings) -> Self {
         let mut scene = Self::begin_with(settings);
         scene.promote();
@@ -76,7 +75,7 @@ impl Scene {
         self.say(Stream::Data, &Packet::AuthResponse(response.into()));
     }
 
-    /// The peer dials both streams and says what it speaks.
+    /// The peer dials both streams and sends its features.
     fn come(&mut self, features: ConnectionFeatures) {
         self.said.clear();
         self.link = [SocketId(100), SocketId(101)];
@@ -115,7 +114,7 @@ fn a_peer_that_is_to_be_kept_is_looked_for_by_one_that_gives_its_data_up() {
     assert_eq!(scene.answer(), Some(Word::Heard));
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
     assert!(scene.machine.peers[0].discard_my_data && !scene.machine.peers[0].without_undo);
-    // And the one that is to lose is looked for by one that keeps its own.
+    // Conversely, if the peer discards its data, this node connects and keeps its own.
     let mut scene = Scene::split(settings());
     scene.come(ConnectionFeatures::OURS);
     scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), true)));
@@ -136,7 +135,7 @@ fn without_the_word_nothing_changes() {
         assert_eq!(scene.answer(), Some(Word::Undecided), "{word:?}");
         assert!(scene.listens() && !scene.machine.peers[0].discard_my_data);
     }
-    // Somebody who says nothing is gone after a while.
+    // A silent resolution connection times out.
     scene.come(ConnectionFeatures::OURS);
     scene.pass(Duration::from_secs(6));
     assert!(scene.machine.peers[0].audience.is_none() && scene.listens());
@@ -156,7 +155,7 @@ fn a_kernel_is_not_listened_to() {
     scene.say(Stream::Data, &Packet::ConnectionFeatures(kernel));
     let (protocol, sizes) = (scene.heard(protocol_of), scene.heard(sizes_of));
     assert_eq!(protocol.word, None);
-    // A word that was not agreed upon is none.
+    // The resolution field is ignored without the negotiated feature.
     scene.say(Stream::Data, &Packet::Protocol(Protocol { word: Some(Word::Decided), ..protocol }));
     scene.say(Stream::Data, &Packet::Sizes(sizes));
     scene.say_uuids(&RIVAL);
@@ -175,10 +174,10 @@ fn who_does_not_know_the_secret_decides_nothing() {
         if secret == SECRET {
             scene.authenticate(secret);
         } else {
-            // Neither by leaving it out,
+            // Skipping authentication fails.
             scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
             assert!(scene.listens() && scene.machine.peers[0].audience.is_none());
-            // nor by guessing.
+            // So does a wrong secret.
             scene.come(ConnectionFeatures::OURS);
             scene.authenticate(secret);
             assert!(scene.listens() && scene.machine.peers[0].audience.is_none());
@@ -237,7 +236,7 @@ fn the_operator_hears_what_has_become_of_it() {
         let (state, answered) = (scene.state().conn, scene.answers.get(&id).copied());
         if answer == Word::Heard {
             assert_eq!((state, answered), (ConnectionState::WfConnection, None), "it comes by itself");
-            // Who gave the order does not wait: from then on it is a connection like any other.
+            // Once the operator stops waiting, this is an ordinary connection attempt.
             scene.event(Event::CommandGivenUp(CommandId(id)));
             assert_eq!(scene.machine.peers[0].decided, None);
         } else {

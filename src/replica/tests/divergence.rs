@@ -1,4 +1,5 @@
-//! What each side did alone is told in time, kept as long as the split brain, and to nobody who does not know of it.
+//! Tests of the divergence report: it is sent in time, kept as long as the split brain lasts, and never sent to kernel
+//! DRBD.
 
 use super::*;
 use crate::wire::packet::Divergence;
@@ -14,7 +15,7 @@ fn divergence(ranges: &[(u64, u64)], ranges_left: u64) -> Divergence {
     Divergence { since: Some(BEGAN), ranges, ranges_left }
 }
 
-/// It has written those blocks alone.
+/// A Primary that has written these blocks while disconnected.
 fn alone(blocks: impl IntoIterator<Item = u64>) -> Scene {
     let mut scene = Scene::begin();
     scene.promote();

@@ -1,4 +1,4 @@
-//! What fencing does about a peer that is away: each policy, each exit code, and the peer's coming back.
+//! Tests of fencing an absent peer: each policy, each exit code, and the peer's return.
 
 use super::*;
 use crate::control::status::Parting;
@@ -13,7 +13,7 @@ fn fencing(policy: Fencing) -> Settings {
     settings
 }
 
-/// Primary, and the peer is connected and in sync.
+/// A Primary with a connected, in-sync peer.
 fn primary(policy: Fencing) -> Scene {
     let mut scene = Scene::begin_with(fencing(policy));
     scene.shake_hands(&EQUAL);
@@ -22,13 +22,13 @@ fn primary(policy: Fencing) -> Scene {
     scene
 }
 
-/// The other end of both streams goes; the machine looks for the peer again.
+/// Closes the connection from the peer's side. The node starts reconnecting.
 fn lose(scene: &mut Scene) {
     let socket = scene.link[0];
     scene.event(Event::Closed { socket, reason: "cut".into() });
 }
 
-/// A Primary with resource-and-stonith has lost its peer with a write under way.
+/// A Primary with resource-and-stonith that has lost its peer with a write in flight.
 fn frozen() -> (Scene, u64) {
     let mut scene = primary(Fencing::ResourceAndStonith);
     let write = scene.write(3, 1);
@@ -40,7 +40,7 @@ fn replied(scene: &Scene, id: u64) -> Option<bool> {
     scene.replies.get(&id).copied()
 }
 
-/// The superblock is what is written so that it is durable at once.
+/// Recognizes a superblock write as a metadata write with FUA.
 fn is_superblock(operation: &DiskOperation) -> bool {
     matches!(operation, DiskOperation::Write { area: Area::Metadata, fua: true, .. })
 }
@@ -127,7 +127,7 @@ fn an_answer_that_says_nothing_leaves_everything_frozen() {
         assert_eq!(scene.state().disk, DiskState::UpToDate, "a Primary's disk does not become old: {exit:?}");
         assert_eq!((replied(&scene, write), scene.handler()), (None, None));
         assert_eq!(scene.generations().current.masked(), COMMON.masked());
-        // The operator knows better.
+        // The operator overrides the freeze.
         scene.order(Command::ResumeIo);
         assert_eq!((replied(&scene, write), is_suspended(&scene)), (Some(true), false));
         assert_ne!(scene.generations().current.masked(), COMMON.masked());
@@ -146,7 +146,7 @@ fn without_a_handler_a_peer_cannot_be_fenced() {
     assert_eq!((scene.handler(), replied(&scene, write), is_suspended(&scene)), (None, None, true));
 }
 
-/// It was not away long enough to be fenced, and gets what it missed: the frozen write.
+/// The peer returns before it is fenced, and the resync brings it the frozen write.
 #[test]
 fn a_peer_that_comes_back_gets_what_was_frozen() {
     let (mut scene, write) = frozen();
@@ -155,7 +155,7 @@ fn a_peer_that_comes_back_gets_what_was_frozen() {
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS, "our bits count");
     assert_eq!(scene.generations().current.masked(), COMMON.masked());
     assert_eq!(replied(&scene, write), None, "it may not have come to the same, and hold our generation as good");
-    // What the handler says now is about a peer that was away.
+    // The handler's result is obsolete now that the peer is back.
     scene.end_handler(Handler::FencePeer, Some(4));
     assert_eq!((scene.state().pdsk, replied(&scene, write)), (DiskState::Consistent, None));
 
@@ -186,7 +186,7 @@ fn a_peer_that_comes_back_gets_what_was_frozen() {
     assert_eq!(scene.handler(), Some(Handler::UnfencePeer));
 }
 
-/// Who holds the resync, and for how long, is no matter of the applications.
+/// A paused resync must not delay applications.
 #[test]
 fn a_frozen_write_does_not_wait_for_a_resync_that_is_held() {
     let holds: [fn(&mut Scene); 3] = [
@@ -208,7 +208,7 @@ fn a_frozen_write_does_not_wait_for_a_resync_that_is_held() {
     }
 }
 
-/// A target may take long before it sends its bitmap: what it is about to lose is kept first, perhaps by a handler.
+/// A target may send its bitmap late, because it first saves the data that it will lose, possibly in a handler.
 #[test]
 fn a_frozen_write_waits_for_the_targets_word_and_not_for_its_bitmap() {
     let (mut scene, write) = frozen();
@@ -219,7 +219,8 @@ fn a_frozen_write_waits_for_the_targets_word_and_not_for_its_bitmap() {
     assert_eq!((scene.state().conn, replied(&scene, write)), (ConnectionState::WfBitMapS, Some(true)));
     let later = scene.write(9, 1);
     assert_eq!((replied(&scene, later), scene.bits()), (Some(true), vec![3, 9]));
-    // It is gone again before the resync has a name: Outdated, so nobody is asked, and what it lacks is still known.
+    // The peer is lost again before the resync has its UUID. It is Outdated, so no handler runs, and the bitmap still
+    // shows what it lacks.
     lose(&mut scene);
     let last = scene.write(5, 1);
     assert_eq!((is_suspended(&scene), replied(&scene, last)), (false, Some(true)));
@@ -230,7 +231,7 @@ fn a_frozen_write_waits_for_the_targets_word_and_not_for_its_bitmap() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::SyncSource, vec![3, 5, 9]));
 }
 
-/// The machine has called the peer, whose kernel took the call, and nobody says a word.
+/// Lets the node connect to a hung peer, whose kernel accepts the connection but which sends nothing.
 fn call_in_vain(scene: &mut Scene) {
     scene.pass(Duration::from_secs(1));
     assert_eq!((scene.state().conn, scene.handler()), (ConnectionState::WfReportParams, Some(Handler::FencePeer)));
@@ -275,7 +276,7 @@ fn a_promotion_waits_for_the_handler_though_the_peers_kernel_takes_our_calls() {
     }
 }
 
-/// It went on alone meanwhile: its data is newer than ours, and not another's.
+/// The peer continued alone meanwhile, so its data is newer rather than diverged.
 #[test]
 fn a_peer_that_took_over_makes_no_split_brain_of_a_frozen_primary() {
     let (mut scene, write) = frozen();
@@ -286,7 +287,7 @@ fn a_peer_that_took_over_makes_no_split_brain_of_a_frozen_primary() {
     assert_eq!(scene.generations().current.masked(), COMMON.masked());
 }
 
-/// It would not understand why bits count between equal generations: it meets another one at the next attempt.
+/// An older peer ignores the bitmap between equal generations, so the next attempt shows it a new one.
 #[test]
 fn an_older_peer_follows_a_frozen_primary_under_a_new_generation() {
     let (mut scene, write) = frozen();
@@ -299,7 +300,7 @@ fn an_older_peer_follows_a_frozen_primary_under_a_new_generation() {
     assert_ne!(generations.current.masked(), COMMON.masked());
     assert_eq!(generations.bitmap[0].masked(), COMMON.masked(), "the bits count from what the peer has");
     assert_eq!((replied(&scene, write), is_suspended(&scene)), (None, true));
-    // The next one is not turned away.
+    // The next attempt is not refused.
     scene.cut_again();
     scene.order(Command::Connect { discard_my_data: false, without_undo: false });
     scene.say(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures { features, ..ConnectionFeatures::OURS }));
@@ -311,12 +312,12 @@ fn an_older_peer_follows_a_frozen_primary_under_a_new_generation() {
 fn a_promotion_without_the_peer_asks_first() {
     for (exit, expected) in [(Some(4), true), (Some(5), true), (Some(7), true), (Some(6), false), (Some(1), false)] {
         let mut scene = Scene::begin_with(fencing(Fencing::ResourceOnly));
-        // Nobody knows whether the peer went on.
+        // It is unknown whether the peer has newer data.
         assert_eq!(scene.state().disk, DiskState::Consistent);
         let id = scene.command(Command::Primary { force: false });
         assert_eq!((scene.answers.get(&id), scene.handler()), (None, Some(Handler::FencePeer)));
         if exit == Some(5) {
-            // Without an UpToDate disk that means nothing.
+            // Exit code 5 has no effect without an UpToDate disk.
             scene.end_handler(Handler::FencePeer, exit);
             assert_eq!(scene.answers.get(&id), Some(&false));
             continue;
@@ -333,7 +334,7 @@ fn a_promotion_without_the_peer_asks_first() {
     }
 }
 
-/// The peer is asked instead, and what the handler says of it is not heard any more.
+/// The promotion asks the peer instead, and the handler's result is ignored.
 #[test]
 fn a_peer_that_comes_while_it_is_being_fenced_is_asked() {
     let mut scene = Scene::begin_with(fencing(Fencing::ResourceAndStonith));
@@ -368,7 +369,7 @@ fn what_was_found_out_survives_the_power() {
     assert_eq!(scene.handler(), None, "nobody is asked again");
 }
 
-/// A fenced Primary leaves nobody behind who could be promoted.
+/// A Primary with a fencing policy leaves no peer behind that could be promoted.
 #[test]
 fn to_leave_a_primary_takes_the_peers_disk_along() {
     let mut scene = primary(Fencing::ResourceAndStonith);
@@ -403,7 +404,7 @@ fn a_fencing_primary_lets_go_only_of_an_outdated_peer() {
     assert_eq!((scene.handler(), is_suspended(&scene)), (None, false));
 }
 
-/// Its disk has failed. What is not there cannot be older than Outdated, and with the connection it would count as unknown.
+/// The peer's disk has failed. It must become Outdated, or it would count as DUnknown after the disconnect.
 #[test]
 fn a_peer_without_a_disk_may_leave_and_be_left() {
     for policy in [Fencing::ResourceOnly, Fencing::ResourceAndStonith] {
@@ -470,7 +471,7 @@ fn a_secondary_that_is_left_by_a_fencing_primary_is_outdated() {
     assert!(scene.state().conn < ConnectionState::Connected);
 }
 
-/// Frozen, it has begun no generation: the peer's disk will be taken for as good as the one that has gone.
+/// The frozen node has started no generation, so the peer's disk will pass as equal to the lost one.
 #[test]
 fn a_flush_tells_of_a_write_that_went_with_the_disk_before_a_generation_did() {
     for is_confirmed in [true, false] {
@@ -486,7 +487,8 @@ fn a_flush_tells_of_a_write_that_went_with_the_disk_before_a_generation_did() {
     }
 }
 
-/// A write is on our disk and not confirmed; the disk goes and comes back, and the peer is lost before the two are compared.
+/// A write is on the local disk and unconfirmed. The disk is detached and reattached, and the peer is lost before the
+/// comparison.
 fn attached_in_vain() -> (Scene, u64) {
     let mut scene = Scene::begin_with(Settings { suspend_without_data: true, ..fencing(Fencing::ResourceOnly) });
     scene.shake_hands(&EQUAL);
@@ -516,7 +518,7 @@ fn a_write_that_is_older_than_the_handshake_is_not_answered_under_the_targets_ge
     assert_eq!((replied(&scene, write), scene.generations().current.same_as(COMMON)), (Some(true), false));
 }
 
-/// The activity log counts only if it does.
+/// The activity log is replayed only if the superblock has PRIMARY_IND.
 #[test]
 fn a_primary_writes_to_a_disk_that_has_come_when_its_superblock_tells_of_a_primary() {
     let mut scene = Scene::begin();
@@ -559,7 +561,7 @@ fn data_that_a_handshake_has_found_good_is_not_forced_any_more() {
     assert_eq!((scene.answers.get(&id), scene.generations().current.same_as(COMMON)), (Some(&true), true));
 }
 
-/// The peer was the source of a resync, and has lost its power before it had noted the end.
+/// The peer was a resync source and lost power before it recorded the end.
 #[test]
 fn a_frozen_primary_is_not_refused_for_the_resync_that_it_has_behind_it() {
     let (mut scene, _) = frozen();

@@ -1,10 +1,10 @@
-//! What a flush may say of writes that are on our disk, on the peer's, or perhaps on none.
+//! Tests of flush results for writes that are on the local disk, on the peer's, or possibly on neither.
 
 use super::*;
 use crate::replica::settings::OnIoError;
 use crate::wire::packet::DataFlags;
 
-/// Primary, in sync with its peer.
+/// A Primary with a connected, in-sync peer.
 fn serving(protocol: ReplicationProtocol, on_io_error: OnIoError) -> Scene {
     let mut settings = settings();
     settings.peers[0].protocol = protocol;
@@ -16,14 +16,14 @@ fn serving(protocol: ReplicationProtocol, on_io_error: OnIoError) -> Scene {
     scene
 }
 
-/// The same, and its own disk has gone.
+/// Like `serving`, after the local disk is lost.
 fn diskless(protocol: ReplicationProtocol) -> Scene {
     let mut scene = serving(protocol, OnIoError::Detach);
     scene.lose_disk();
     scene
 }
 
-/// Requests wait for the disk to come back, and the flush would succeed then.
+/// Requests wait for the disk to return, and a retried flush would then wrongly succeed.
 #[test]
 fn a_flush_that_the_only_disk_has_failed_is_not_tried_again() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
@@ -44,7 +44,7 @@ fn a_write_that_the_peer_refuses_is_answered_under_a_new_generation() {
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(COMMON)), (Some(&true), false));
 }
 
-/// The peer has the write, and is lost before the disk is back.
+/// The peer has the write, and is lost before the disk is reattached.
 #[test]
 fn a_disk_that_has_failed_a_flush_beside_a_good_one_does_not_serve_alone() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
@@ -59,7 +59,7 @@ fn a_disk_that_has_failed_a_flush_beside_a_good_one_does_not_serve_alone() {
     assert_eq!((scene.answers.get(&id), scene.state().disk), (Some(&false), DiskState::Diskless));
 }
 
-/// Its superblock may say for a while that it is as good as ours.
+/// The target's superblock may claim for a while that its data is as good as the source's.
 #[test]
 fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
     let mut scene = Scene::begin();
@@ -70,7 +70,7 @@ fn a_write_that_a_finished_target_refuses_is_answered_under_a_new_generation() {
     assert_eq!((scene.replies.get(&write), scene.generations().current.same_as(before)), (Some(&true), false));
 }
 
-/// Its answer is still on the way when our own disk fails.
+/// The local disk fails while the peer's reply to `invalidate-remote` is in flight.
 #[test]
 fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {
     for policy in [OnIoError::PassOn, OnIoError::Detach] {
@@ -87,7 +87,7 @@ fn a_peer_that_is_asked_to_give_its_data_up_saves_no_write() {
     }
 }
 
-/// The peer has not confirmed the write, and the disk that comes back may have lost it.
+/// The peer has not confirmed the write, and the reattached disk may have lost it.
 #[test]
 fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_back() {
     let mut scene = serving(ReplicationProtocol::A, OnIoError::Detach);
@@ -102,7 +102,7 @@ fn a_write_that_a_failed_flush_covered_is_not_taken_for_saved_when_the_disk_is_b
     assert_eq!((scene.state().disk, scene.replies.get(&flush)), (DiskState::Diskless, None), "it waits for the peer");
 }
 
-/// It has waited for the new generation.
+/// The write's reply has waited for the new generation.
 #[test]
 fn a_write_that_a_failed_flush_may_have_lost_is_not_answered_well_afterwards() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
@@ -124,7 +124,7 @@ fn no_superblock_counts_on_pages_that_a_failed_flush_may_have_lost() {
         let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
         scene.cut();
         scene.write(3, 1);
-        // The second time no bit changes.
+        // The second failure changes no bit.
         for _ in 0..2 {
             scene.pass(Duration::from_secs(60));
             scene.holds_back = is_data_flush;
@@ -142,7 +142,7 @@ fn no_superblock_counts_on_pages_that_a_failed_flush_may_have_lost() {
     }
 }
 
-/// The Primary would answer by that disk what it has kept waiting.
+/// Otherwise the Primary would serve its waiting requests from that disk.
 #[test]
 fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {
     let mut scene = Scene::begin();
@@ -154,7 +154,7 @@ fn an_outdated_disk_does_not_negotiate_with_a_peer_that_has_none() {
     assert_eq!((scene.state().conn, scene.state().disk), (ConnectionState::Connected, DiskState::Outdated));
 }
 
-/// The Primary has answered that write by its own disk, which goes before the two are compared.
+/// The Primary acknowledged that write from its own disk, which it loses before the disks are compared.
 #[test]
 fn a_disk_that_comes_back_after_a_write_was_refused_is_not_current_by_itself() {
     let mut sender = serving(ReplicationProtocol::C, OnIoError::Detach);
@@ -182,7 +182,7 @@ fn an_outdated_disk_takes_no_write_of_a_primary_without_one() {
     assert_eq!((scene.block_on_disk(3), scene.bits()), (0, vec![3]));
 }
 
-/// Our disk does not know yet that it is behind.
+/// The detached local disk has no record that it is outdated.
 #[test]
 fn without_a_disk_nothing_is_answered_before_the_peers_has_a_generation_of_its_own() {
     for is_told in [true, false] {
@@ -231,7 +231,7 @@ fn a_flush_that_fails_here_waits_for_the_peers() {
     }
 }
 
-/// A kernel says once that it has lost what it had taken, and the next flush succeeds without it.
+/// Linux reports a writeback error once, and the next flush succeeds without the lost data.
 #[test]
 fn what_a_failed_flush_may_have_lost_is_marked() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
@@ -246,7 +246,7 @@ fn what_a_failed_flush_may_have_lost_is_marked() {
     assert!(scene.bits().contains(&5));
 }
 
-/// Alone, the disk is kept as it is. Two flushes are under way, and the kernel tells the first only.
+/// Without a peer the disk stays attached. Two flushes are in flight, and Linux reports the error only to the first.
 #[test]
 fn a_flush_does_not_hide_what_another_has_lost() {
     let mut settings = settings();
@@ -263,7 +263,7 @@ fn a_flush_does_not_hide_what_another_has_lost() {
     assert_eq!(flushes.map(|id| scene.replies.get(&id).copied()), [Some(false); 2]);
 }
 
-/// The peer may have lost power, and nobody can tell by looking at it.
+/// The peer may have lost power, which cannot be detected on reconnect.
 #[test]
 fn what_the_peer_has_not_confirmed_is_sent_again() {
     let mut scene = diskless(ReplicationProtocol::C);
@@ -301,7 +301,7 @@ fn a_write_waits_for_the_peers_generation_if_the_disk_cannot_say_that_it_is_inco
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
 
-/// The one that it began for the Primary's failed disk the Primary knows already.
+/// The former Primary already knows the generation that was started when its disk failed.
 #[test]
 fn who_follows_a_primary_without_a_good_disk_begins_a_generation_of_its_own() {
     let mut scene = Scene::begin();
@@ -332,7 +332,7 @@ fn nothing_is_sent_again_to_a_peer_that_has_gone_on() {
     assert_eq!((scene.heard_all(data_of).len(), scene.replies.get(&flush)), (0, Some(&false)));
 }
 
-/// It was answered because our disk had it, and that disk is gone.
+/// The write was acknowledged because the local disk had it, and that disk is lost.
 #[test]
 fn an_answered_write_that_the_peer_refuses_fails_the_next_flush() {
     let mut scene = serving(ReplicationProtocol::A, OnIoError::Detach);
@@ -349,7 +349,7 @@ fn an_answered_write_that_the_peer_refuses_fails_the_next_flush() {
     assert_eq!(flushes, [Some(false), Some(true)], "nobody has it, which is said once");
 }
 
-/// The peer forgets what we confirm; nobody else knows that we may lack it.
+/// The peer forgets a confirmed write, so no node would know that this disk may lack it.
 #[test]
 fn a_disk_that_fails_a_flush_while_it_is_detached_confirms_nothing() {
     let confirmed_of = |packet: &Packet| matches!(packet, Packet::BarrierAck { .. }).then_some(());
@@ -378,7 +378,7 @@ fn a_disk_that_fails_a_flush_while_it_is_detached_confirms_nothing() {
     }
 }
 
-/// Both disks lose it: ours has failed, and the peer's cache is gone with its power.
+/// Both disks lose the write: the local one has failed, and the peer's cache is lost with its power.
 #[test]
 fn what_was_not_answered_when_the_peer_went_is_sent_again() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::Detach);
@@ -390,7 +390,7 @@ fn what_was_not_answered_when_the_peer_went_is_sent_again() {
     assert_eq!((scene.heard_all(data_of).len(), scene.replies.get(&write)), (1, None));
 }
 
-/// Should both nodes lose power, the disk that lacks the write must not be taken for the newer one.
+/// If both nodes lose power, the disk that lacks the write must not pass for the newer one.
 #[test]
 fn a_write_that_failed_here_is_answered_when_the_disk_says_that_it_is_inconsistent() {
     let mut scene = serving(ReplicationProtocol::C, OnIoError::PassOn);
@@ -406,7 +406,7 @@ fn a_write_that_failed_here_is_answered_when_the_disk_says_that_it_is_inconsiste
     assert_eq!(scene.replies.get(&write), Some(&true));
 }
 
-/// The peer may have been Primary on this disk, and owe it writes.
+/// The peer may have been a diskless Primary on this disk, with writes awaiting retransmission.
 #[test]
 fn a_promotion_after_a_restart_shows_in_the_generation() {
     let mut scene = Scene::begin();

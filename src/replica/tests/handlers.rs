@@ -1,4 +1,4 @@
-//! When handlers run, and which of them are listened to.
+//! Tests of when handlers run, and whose exit codes matter.
 
 use super::*;
 use crate::replica::event::DiskError;
@@ -19,7 +19,7 @@ fn a_target_asks_before_it_gives_its_data_up() {
     let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncTarget, Handler::AfterResyncTarget]));
     scene.shake_hands(&NEWER);
     scene.say_bits(&[5]);
-    // As long as the source has not got our bitmap it mirrors nothing, and its applications do not wait for us.
+    // Until the source has the target's bitmap it mirrors nothing, so its applications do not wait for the target.
     scene.pass(Duration::from_secs(500));
     scene.say(Stream::Data, &Packet::OutOfSync { sector: BlockIndex(8).sector(), bytes: 4096 });
     assert_eq!((scene.state().conn, scene.state().disk), (ConnectionState::WfBitMapT, DiskState::Outdated));
@@ -68,7 +68,7 @@ fn a_source_asks_too_and_takes_a_handler_that_old_tools_do_not_know_for_none() {
     }
 }
 
-/// The resync it was about is over; the next one asks anew.
+/// The handler's resync was aborted, and the next resync runs the handler again.
 #[test]
 fn an_answer_about_a_lost_connection_begins_nothing() {
     let mut scene = Scene::begin_with(with(&[Handler::BeforeResyncSource]));
@@ -119,13 +119,13 @@ fn a_failed_disk_has_its_handler_before_the_peer_hears_of_it() {
     let failed = scene.heard(state_of).disk();
     assert!(failed < DiskState::Inconsistent.number(), "the peer knows: {failed}");
     assert_eq!(scene.handlers.len(), 1, "the peer's copy is good");
-    // Then the peer goes too.
+    // Then the peer is lost too.
     let socket = scene.link[0];
     scene.event(Event::Closed { socket, reason: "cut".into() });
     assert_eq!(scene.handlers.last().map(|(_, handler)| *handler), Some(Handler::PriOnInconDegr));
 }
 
-/// What it mirrors meanwhile waits here: not more of it than ever.
+/// The source's mirrored writes queue up meanwhile, within the usual limit.
 #[test]
 fn a_source_that_has_named_its_resync_is_held_back_while_the_handler_runs() {
     let mut settings = with(&[Handler::BeforeResyncTarget]);

@@ -1,4 +1,4 @@
-//! A peer that means harm: before it has shown the secret, and after.
+//! Tests against a malicious peer, before and after authentication.
 
 use super::*;
 use crate::replica::connection::{ANSWERS_BYTES_MAX, FLOOD_BYTES, FLOOD_PACKETS};
@@ -17,7 +17,7 @@ fn guarded() -> Scene {
     Scene::begin_with(settings)
 }
 
-/// A new connection, up to our challenge.
+/// Starts a new connection and returns the node's authentication challenge.
 fn challenge(scene: &mut Scene) -> Bytes {
     scene.said.clear();
     scene.order(Command::Connect { discard_my_data: false, without_undo: false });
@@ -28,7 +28,7 @@ fn challenge(scene: &mut Scene) -> Bytes {
     scene.heard(|packet| if let Packet::AuthChallenge(own) = packet { Some(own.clone()) } else { None })
 }
 
-/// Whether it is told our configuration after that response.
+/// Sends this authentication response, and returns true if the node then sends its options.
 fn is_let_in(scene: &mut Scene, response: &[u8]) -> bool {
     scene.say(Stream::Data, &Packet::AuthChallenge(Bytes::from_static(&[7; 64])));
     scene.say(Stream::Data, &Packet::AuthResponse(Bytes::copy_from_slice(response)));
@@ -131,7 +131,7 @@ fn a_flood_of_requests_for_data_is_not_read_on() {
     assert!((1..=128).contains(&scene.held_back.len()), "{} MiB are being read", scene.held_back.len());
 }
 
-/// Says a packet `batch` times in each read, until nobody listens. Returns how often that was.
+/// Sends a packet in batches of `batch` until the node throttles or closes the stream. Returns the number sent.
 fn flood(scene: &mut Scene, packet: &Packet, batch: u64, most: u64) -> u64 {
     let mut bytes = BytesMut::new();
     let payload = packet.encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);

@@ -1,10 +1,10 @@
-//! The machine opposite a peer that says what a test lets it say, packet by packet.
+//! Tests of the state machine against a scripted peer, packet by packet.
 //!
-//! The simulator plays two real machines, so it seldom meets what needs one certain order of words on two streams. Here a
-//! test writes that order down. The disk is in memory and ends its operations at once, but for those that the test holds
-//! back. A loss of power is the worst one: metadata keeps what was written, data only what was flushed.
+//! The simulator runs two real state machines, so it rarely hits cases that need one specific order of packets on two
+//! streams. These tests script that order. The disk is in memory and completes operations at once, unless the test
+//! holds them back. A power loss is the worst case: metadata keeps everything written, data only what was flushed.
 //!
-//! Not here: what two machines make of each other (`tests/sim`).
+//! `tests/sim` covers the interaction of two real state machines.
 
 mod congestion;
 mod decided;
@@ -64,11 +64,11 @@ use crate::wire::packet::{
 
 const DEVICE_BYTES: usize = 4 << 20;
 const VERSION: u32 = 101;
-/// What both nodes had before a test begins.
+/// The generation that both nodes share at the start of a test.
 const COMMON: GenerationId = GenerationId(0x1000);
-/// What a peer has that went on alone.
+/// The generation of a peer that continued alone.
 const THEIRS: GenerationId = GenerationId(0x2000);
-/// When any generation of ours began, seconds since 1970.
+/// The start time recorded for every local generation, in seconds since 1970.
 const BEGAN: u64 = 1_700_000_000;
 
 fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
@@ -76,7 +76,7 @@ fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
     Introduction { charter, resource: "data".into(), node: node.into(), incarnation, epoch, floor }
 }
 
-/// What a manager knows that has followed the log up to our grant.
+/// The `Expectation` of a manager that has applied the log up to this node's grant.
 fn acquaintance(epoch: Option<u64>, floor: u64) -> Expectation {
     let own = introduction("alice", epoch, floor);
     Expectation { own, peer: "bob".into(), latest: None, epoch: floor, precedence: Precedence::Generations }
@@ -120,7 +120,7 @@ fn settings() -> Settings {
     }
 }
 
-/// What the peer says of itself in a handshake.
+/// The values that the scripted peer sends in a handshake.
 struct Theirs {
     current: GenerationId,
     bitmap: GenerationId,
@@ -129,7 +129,7 @@ struct Theirs {
     dry_run: bool,
 }
 
-/// As good as ours was when both were last together.
+/// A peer that still has the common generation and no changes.
 const EQUAL: Theirs = Theirs {
     current: COMMON,
     bitmap: GenerationId::NONE,
@@ -137,10 +137,10 @@ const EQUAL: Theirs = Theirs {
     request_bytes_max: 1 << 20,
     dry_run: false,
 };
-/// It went on alone.
+/// A peer that continued alone under a new generation.
 const NEWER: Theirs = Theirs { current: THEIRS, bitmap: COMMON, changed_blocks: 1, ..EQUAL };
 
-/// What the machine has said on one socket.
+/// Decodes and counts the bytes that the node sends on one socket.
 struct Mouth {
     reader: PacketReader,
     bytes: u64,
@@ -152,46 +152,46 @@ struct Scene {
     now: Instant,
     view: Vec<u8>,
     stable: Vec<u8>,
-    /// Which disk operations do not end by themselves.
+    /// Selects the disk operations that stay pending until the test releases them.
     holds_back: fn(&DiskOperation) -> bool,
     held_back: Vec<(Ticket, DiskOperation)>,
     mouths: BTreeMap<SocketId, Mouth>,
     /// The sockets of the last link: data, meta.
     link: [SocketId; 2],
     dialled: u64,
-    /// Whether the data stream is not to be read.
+    /// True while the node has paused reading the data stream.
     is_throttled: bool,
     said: Vec<Packet>,
     answers: BTreeMap<u64, bool>,
     replies: BTreeMap<u64, bool>,
     asked: u64,
-    /// Handlers that were asked for and have not ended.
+    /// The handlers that were started and have not ended.
     handlers: Vec<(HandlerId, Handler)>,
-    /// What stores were asked for.
+    /// All snapshot store operations requested so far.
     stored: Vec<StoreOperation>,
-    /// Stores do not end by themselves.
+    /// True if store operations stay pending until the test releases them.
     holds_stores: bool,
     held_stores: Vec<(Ticket, Result<Bytes, String>)>,
-    /// What the store has, by block; `None`: there is no room.
+    /// The snapshot store's contents by block. `None` simulates a full store.
     kept: Option<BTreeMap<u64, Bytes>>,
-    /// Data that was given in answer to a read.
+    /// The data of the last reply.
     data: Vec<u8>,
-    /// Copies that the manager was told of.
+    /// The replicas reported to the manager as lost.
     lost: Vec<LostCopy>,
-    /// The start of its daemon that the peer names.
+    /// The incarnation that the scripted peer sends.
     peer_start: Incarnation,
-    /// Grants that peers have said to be the smallest they take.
+    /// The lowest accepted grant epochs from each `TellOvertaken`.
     overtaken: Vec<u64>,
     remembered: Option<RememberedSizes>,
     refusals: BTreeMap<u64, Refusal>,
-    /// So many disk operations more end, and no other.
+    /// The number of disk operations that will still complete. `None` means unlimited.
     operations_left: Option<u64>,
-    /// A loss of power takes metadata that was not flushed, too.
+    /// True if a power loss also drops unflushed metadata.
     forgets_metadata: bool,
 }
 
 impl Scene {
-    /// A disk that was in sync with the peer's, attached; no connection.
+    /// A disconnected node with an attached disk that was in sync with the peer's.
     fn begin() -> Self {
         Self::begin_with(settings())
     }
@@ -348,7 +348,7 @@ impl Scene {
         Ok(Bytes::new())
     }
 
-    /// What stores were asked for ends, and no longer waits.
+    /// Completes the held store operations and stops holding new ones.
     fn let_stores_go(&mut self) {
         self.holds_stores = false;
         for (ticket, result) in std::mem::take(&mut self.held_stores) {
@@ -356,7 +356,7 @@ impl Scene {
         }
     }
 
-    /// Whether the disk does nothing any more.
+    /// Counts one disk operation against `operations_left`. Returns true if the disk has stopped.
     fn is_exhausted(&mut self) -> bool {
         match self.operations_left.as_mut() {
             Some(0) => true,
@@ -368,7 +368,7 @@ impl Scene {
         }
     }
 
-    /// A disk operation ends.
+    /// Performs a disk operation and returns its completion event.
     fn end(&mut self, ticket: Ticket, operation: &DiskOperation) -> Event {
         let span = |offset: u64, bytes: u64| offset as usize..(offset + bytes) as usize;
         let mut result = Bytes::new();
@@ -392,7 +392,7 @@ impl Scene {
         Event::Disk { ticket, result: Ok(result) }
     }
 
-    /// All that was held back ends, and nothing is held back any more.
+    /// Completes all held disk operations and stops holding new ones.
     fn let_go(&mut self) {
         self.holds_back = |_| false;
         for (ticket, operation) in std::mem::take(&mut self.held_back) {
@@ -401,7 +401,7 @@ impl Scene {
         }
     }
 
-    /// All that was held back fails, and nothing is held back any more.
+    /// Fails all held disk operations and stops holding new ones.
     fn fail_held(&mut self) {
         self.holds_back = |_| false;
         for (ticket, _) in std::mem::take(&mut self.held_back) {
@@ -410,7 +410,7 @@ impl Scene {
         }
     }
 
-    /// The power fails now; a new process finds what was stable.
+    /// Simulates a power loss: a new state machine attaches the disk with only its durable contents.
     fn lose_power(&mut self) {
         self.view.clone_from(&self.stable);
         self.holds_back = |_| false;
@@ -437,7 +437,7 @@ impl Scene {
         self.asked
     }
 
-    /// A command that is carried out at once.
+    /// Runs a command and asserts that it succeeds at once.
     fn order(&mut self, command: Command) {
         let text = format!("{command:?}");
         let id = self.command(command);
@@ -482,7 +482,7 @@ impl Scene {
         self.asked
     }
 
-    /// The peer has written what it was sent last.
+    /// Sends the peer's WriteAck for the last write.
     fn acknowledge(&mut self) {
         let data = self.heard(data_of);
         self.acknowledge_one(&data);
@@ -494,14 +494,13 @@ impl Scene {
         self.say(Stream::Meta, &Packet::WriteAck(BlockAck { sector, block_id, bytes, sequence }));
     }
 
-    /// The peer has flushed the last epoch that was closed, which had so many writes.
+    /// Sends the peer's BarrierAck for the last closed epoch, with this write count.
     fn confirm(&mut self, writes: u32) {
         let barrier = self.heard(barrier_of);
         self.say(Stream::Meta, &Packet::BarrierAck { barrier, writes });
     }
 
-    /// Packets of the peer.
-    /// What the peer offers.
+    /// The features that the scripted peer offers.
     fn features(&self) -> Features {
         match self.settings.is_managed {
             true => Features::OURS.with(Features::GRANTS),
@@ -538,7 +537,7 @@ impl Scene {
         self.say(Stream::Data, &Packet::Uuids(uuids));
     }
 
-    /// The peer's bitmap, whole.
+    /// Sends the peer's complete bitmap, with these blocks set.
     fn say_bits(&mut self, blocks: &[u64]) {
         let mut bitmap = Bitmap::new(self.machine.device_sectors(0).div_ceil(BLOCK_SECTORS), 1);
         for block in blocks {
@@ -551,20 +550,20 @@ impl Scene {
         }
     }
 
-    /// Both sockets are there, and the peer has said everything of itself but its state.
+    /// Connects and sends the peer's whole handshake except its state.
     fn greet(&mut self, theirs: &Theirs) {
         self.open_streams(theirs);
         self.say_uuids(theirs);
     }
 
-    /// Both sockets are there and replicate, but the peer has not said what it has.
+    /// Connects and runs the handshake through the sizes, without the peer's UUIDs and state.
     fn open_streams(&mut self, theirs: &Theirs) {
         self.agree_on_terms(theirs);
         let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.heard(sizes_of) };
         self.say(Stream::Data, &Packet::Sizes(sizes));
     }
 
-    /// A handshake up to the sizes. What must be the same on both nodes is what the machine says.
+    /// Runs the handshake up to, but not including, the sizes. The peer echoes the options that must match.
     fn agree_on_terms(&mut self, theirs: &Theirs) {
         self.said.clear();
         if self.settings.is_managed {
@@ -594,31 +593,31 @@ impl Scene {
         self.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     }
 
-    /// The other end of both streams goes.
+    /// Closes the connection from the peer's side and leaves the node StandAlone.
     fn cut(&mut self) {
         self.event(Event::Closed { socket: self.link[0], reason: "cut".into() });
         self.cut_again();
     }
 
-    /// A connection that was lost is given up, so that the next handshake begins anew.
+    /// Forces a disconnect, so that the next handshake starts from scratch.
     fn cut_again(&mut self) {
         self.order(Command::Disconnect { force: true });
         self.dialled = self.dialled.next_multiple_of(2);
     }
 
-    /// Our disk goes, and the peer's goes on under a generation of its own.
+    /// Force-detaches the local disk, and lets the peer report its new generation.
     fn lose_disk(&mut self) {
         self.order(Command::Detach { volume: 0, force: true });
         self.say_uuids(&NEWER);
     }
 
-    /// The peer wants to be Primary.
+    /// Sends the peer's request to become Primary.
     fn ask_for_promotion(&mut self) {
         let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
         self.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     }
 
-    /// The peer is Primary, and writes a block.
+    /// Sends a one-block write from the peer as Primary.
     fn receive_write(&mut self, block: u64) {
         let (sector, block_id, flags) =
             (BlockIndex(block).sector(), BlockId::from_u64(block), DataFlags::SEND_WRITE_ACK);
@@ -626,7 +625,7 @@ impl Scene {
         self.say(Stream::Data, &Packet::Data(data));
     }
 
-    /// Primary with a peer that agrees.
+    /// Promotes the node, with the agreement of the peer if it is connected.
     fn promote(&mut self) {
         let id = self.command(Command::Primary { force: false });
         if self.state().conn >= ConnectionState::Connected {
@@ -635,7 +634,7 @@ impl Scene {
         assert_eq!(self.answers.get(&id), Some(&true), "{:?}", self.refusals.get(&id));
     }
 
-    /// A Primary that has written those blocks alone is the source of a peer that lacks them.
+    /// Makes the node a Primary that wrote these blocks alone and is now resync source.
     fn become_source(&mut self, blocks: &[u64]) {
         self.promote();
         for block in blocks {
@@ -646,7 +645,7 @@ impl Scene {
         self.say_bits(&[]);
     }
 
-    /// The target of a peer that has written those blocks alone, before the resync has a name.
+    /// Makes the node the target of a peer that wrote these blocks alone, waiting for the resync UUID.
     fn become_target(&mut self, blocks: &[u64]) {
         self.shake_hands(&NEWER);
         assert_eq!(self.state().conn, ConnectionState::WfBitMapT);
@@ -654,7 +653,7 @@ impl Scene {
         assert_eq!(self.state().conn, ConnectionState::WfSyncUuid);
     }
 
-    /// The handler that was asked for first and has not ended.
+    /// The oldest handler that is still running.
     fn handler(&self) -> Option<Handler> {
         self.handlers.first().map(|(_, handler)| *handler)
     }
@@ -673,13 +672,13 @@ impl Scene {
         self.machine.volume_facts(0).generations.expect("a disk").clone()
     }
 
-    /// Marked blocks.
+    /// The blocks marked out of sync.
     fn bits(&self) -> Vec<u64> {
         let bitmap = self.machine.volume_facts(0).bitmap.expect("a disk");
         (0..bitmap.blocks()).filter(|block| bitmap.is_set(0, BlockIndex(*block))).collect()
     }
 
-    /// The last packet of a kind that was said.
+    /// The last packet of a kind that the node sent.
     fn heard<T>(&self, kind: fn(&Packet) -> Option<T>) -> T {
         self.said.iter().rev().find_map(kind).expect("it was said")
     }
@@ -779,7 +778,7 @@ fn sync_uuid_of(packet: &Packet) -> Option<GenerationId> {
     if let Packet::SyncUuid(id) = packet { Some(*id) } else { None }
 }
 
-/// First sectors of what is asked for by a resync, with or without a checksum.
+/// The first sector of a resync request, with or without a checksum.
 fn asked_of(packet: &Packet) -> Option<Sector> {
     match packet {
         Packet::ResyncDataRequest(request) | Packet::ChecksumResyncRequest { request, .. } => Some(request.sector),

@@ -1,4 +1,4 @@
-//! Options of the disk and of resync: what is asked of whom.
+//! Tests of disk, resync and net options, and of changing them at run time.
 
 use super::*;
 use crate::control::refusal::ConfigurationRefusal;
@@ -18,7 +18,7 @@ fn barrier_of(packet: &Packet) -> Option<()> {
     matches!(packet, Packet::Barrier(_)).then_some(())
 }
 
-/// First sector, bytes, and whether "all zero" would do.
+/// A resync request's first sector, its length in bytes, and whether it is thin.
 fn wanted_of(packet: &Packet) -> Option<(u64, u32, bool)> {
     match packet {
         Packet::ResyncDataRequest(request) => Some((request.sector.0, request.bytes, false)),
@@ -45,7 +45,7 @@ fn is_data_operation(operation: &DiskOperation) -> bool {
 }
 
 impl Scene {
-    /// A Primary with a peer that has everything.
+    /// A Primary with a connected, in-sync peer.
     fn serving(settings: Settings) -> Self {
         let mut scene = Self::begin_with(settings);
         scene.shake_hands(&EQUAL);
@@ -169,7 +169,7 @@ fn with_least_pending_the_busier_side_is_not_asked() {
     assert_eq!(asked, [2], "one waits here, then one waits on either side");
 }
 
-/// What was answered before the peer has it, what it has not got at all, and what it refuses.
+/// Covers a write acknowledged before the peer has it, a block that the peer lacks, and a read that the peer refuses.
 #[test]
 fn a_balanced_read_sees_no_old_data() {
     let mut settings = settings();
@@ -194,7 +194,7 @@ fn a_balanced_read_sees_no_old_data() {
     assert_eq!(scene.replies.get(&read), Some(&true), "our own copy is good too");
 }
 
-/// The peer's copy serves from then on; what the disk says later is nobody's business.
+/// The peer's replica serves from then on, and the disk's late completion is ignored.
 #[test]
 fn a_disk_that_does_not_answer_is_given_up() {
     let mut settings = settings();
@@ -225,7 +225,8 @@ fn a_disk_may_take_as_long_as_it_likes_where_nobody_set_a_limit() {
     assert_eq!(scene.state().disk, DiskState::UpToDate);
 }
 
-/// The operator need not wait for a time-out that nobody set, nor do applications. The disk may have failed before.
+/// Without a `disk-timeout`, neither the operator nor applications must wait for a hung disk, even one that has already
+/// failed.
 #[test]
 fn a_disk_that_hangs_is_given_up_by_force() {
     for has_failed in [false, true] {
@@ -282,7 +283,7 @@ fn digest_of(packet: &Packet) -> Option<usize> {
 }
 
 impl Scene {
-    /// The operator has changed the settings. Whether that is taken.
+    /// Runs `adjust` with changed settings, and returns true if it succeeds.
     fn adjust(&mut self, change: impl Fn(&mut Settings)) -> bool {
         change(&mut self.settings);
         let Settings { peers, volumes, handlers, suspend_without_data, .. } = self.settings.clone();
@@ -290,7 +291,7 @@ impl Scene {
         self.answers[&id]
     }
 
-    /// A handshake with a peer that has other rules than ours: where it ends.
+    /// Runs a handshake with a peer that uses `protocol`, and returns the resulting connection state.
     fn meet_with(&mut self, protocol: ReplicationProtocol) -> ConnectionState {
         self.cut_again();
         self.said.clear();
@@ -369,7 +370,7 @@ fn what_cannot_change_now_changes_nothing() {
     assert_eq!(refusal(&scene), Some(Code::Configuration(ConfigurationRefusal::BothPrimary)));
 }
 
-/// The peer is StandAlone until its operator has followed, and looks for us then.
+/// The peer stays StandAlone until its operator adjusts it too, and then connects.
 #[test]
 fn a_node_whose_options_were_changed_goes_on_looking_for_a_peer_that_has_the_old_ones() {
     let mut scene = Scene::begin();

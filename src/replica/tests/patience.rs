@@ -1,8 +1,8 @@
-//! How long an application waits for a peer that is there and does nothing.
+//! Tests of how long an application waits for a peer that is connected but makes no progress.
 
 use super::*;
 
-/// Pings are answered, and `timeout` × `ko-count` is 42 s.
+/// Settings with pings enabled and `timeout` × `ko-count` of 42 s.
 fn lively() -> Settings {
     let mut settings = settings();
     let peer = &mut settings.peers[0];
@@ -16,7 +16,7 @@ fn lively() -> Settings {
 
 const PATIENCE: Duration = Duration::from_secs(42);
 
-/// Time passes; the peer answers pings and says nothing else.
+/// Advances time while the peer acknowledges pings and sends nothing else.
 fn pass_politely(scene: &mut Scene, time: Duration) {
     let step = Duration::from_millis(100);
     for _ in 0..time.as_millis() / step.as_millis() {
@@ -28,7 +28,7 @@ fn pass_politely(scene: &mut Scene, time: Duration) {
     }
 }
 
-/// While nobody waits the peer may take its time. A write that needs the block gives it as long as any write would.
+/// Asserts that the peer may stall while no write waits, and is dropped after `ko-count` once a write needs the block.
 fn check(scene: &mut Scene, block: u64) {
     let conn = scene.state().conn;
     pass_politely(scene, 2 * PATIENCE);
@@ -61,7 +61,7 @@ fn a_block_that_is_never_compared_holds_a_write_only_so_long() {
     check(&mut scene, 1);
 }
 
-/// A Primary whose disk was replaced gets its data from the peer.
+/// A Primary whose disk was replaced resyncs from the peer.
 #[test]
 fn a_block_that_never_comes_holds_a_write_only_so_long() {
     let mut scene = Scene::begin_with(lively());
@@ -78,7 +78,7 @@ fn a_block_that_never_comes_holds_a_write_only_so_long() {
     check(&mut scene, 1);
 }
 
-/// Our own disk hangs with a write on it. The peer has it, and says so if it is asked.
+/// The local disk hangs with a write in flight. The peer has the write, and confirms it once it gets a barrier.
 #[test]
 fn a_peer_is_not_blamed_for_our_disk() {
     for confirms in [true, false] {
@@ -97,7 +97,7 @@ fn a_peer_is_not_blamed_for_our_disk() {
     }
 }
 
-/// The node has stood still, and what its peer said was waiting meanwhile.
+/// The node was stalled while the peer's packets waited in the socket.
 #[test]
 fn a_volume_that_the_peer_speaks_of_late_is_compared_in_a_new_handshake() {
     let mut scene = Scene::begin();

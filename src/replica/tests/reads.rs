@@ -1,4 +1,4 @@
-//! Nobody reads what is old, or what may be gone later.
+//! Tests that no read returns stale data, or data that may later disappear.
 
 use super::*;
 use crate::replica::settings::OnIoError;
@@ -34,7 +34,7 @@ fn a_read_that_waits_for_a_write_is_answered_when_that_is_done_anew() {
     assert_eq!(requests.map(|id| scene.replies.get(&id)), [Some(&true); 2]);
 }
 
-/// The other Primary sends it no more writes, and marks them in its own bitmap only.
+/// The other Primary sends this disk no more writes, and marks them only in its own bitmap.
 #[test]
 fn a_disk_that_was_kept_after_an_error_is_not_read_where_the_peer_may_have_written() {
     let mut settings = settings();
