@@ -1,4 +1,4 @@
-//! Changes that both nodes agree on, when wishes cross or an answer is lost.
+//! Tests of state changes that need both nodes' agreement, when requests cross or a reply is lost.
 
 use super::*;
 use crate::control::refusal::StateRefusal;
@@ -59,7 +59,7 @@ fn a_primary_without_a_disk_does_not_have_the_only_copy_outdated() {
     assert_eq!(answers(&scene), [StateRefusal::NoUpToDateDisk.number(), 1]);
 }
 
-/// If the answer is lost, the Primary goes on with it.
+/// If the reply is lost, the Primary keeps using its disk.
 #[test]
 fn no_generation_begins_before_a_primary_says_that_its_disk_is_gone() {
     let mut scene = connected();

@@ -1,4 +1,4 @@
-//! A disk grows, and with it the volume; or the volume shrinks.
+//! Tests of growing a disk and its volume, and of shrinking a volume.
 
 use super::writes::their_write;
 use super::*;
@@ -8,7 +8,7 @@ use crate::metadata::superblock::UnverifiedSuperblock;
 use crate::replica::refusal::Code;
 
 const GROWN: usize = 12 << 20;
-/// The name of a resync.
+/// A resync UUID.
 const NAME: GenerationId = GenerationId(0x3000);
 
 fn layout_of(bytes: usize) -> Layout {
@@ -35,20 +35,20 @@ fn new_size() -> u64 {
     layout_of(GROWN).usable_sectors
 }
 
-/// Once it is there.
+/// True for a write of the superblock at its location on the grown disk.
 fn is_superblock(operation: &DiskOperation) -> bool {
     matches!(operation, DiskOperation::Write { offset, .. } if *offset == layout_of(GROWN).superblock)
 }
 
 impl Scene {
-    /// The file or the logical volume below has been extended, by nobody knows what.
+    /// Extends the backing device. The added space holds garbage.
     fn grow_disk(&mut self, bytes: usize) {
         let added = vec![0xa5; bytes - self.view.len()];
         self.view.extend_from_slice(&added);
         self.stable.extend_from_slice(&added);
     }
 
-    /// The peer's room, and the size that its device has; 0 asks for ours.
+    /// Sends P_SIZES from the peer: its capacity, limit and current size. A `c_size` of 0 asks for the node's size.
     fn say_sizes(&mut self, d_size: u64, u_size: u64, c_size: u64, flags: u16) {
         let sizes = Sizes { d_size, u_size, c_size, flags, ..self.heard(sizes_of) };
         self.say(Stream::Data, &Packet::Sizes(sizes));
@@ -58,7 +58,7 @@ impl Scene {
         self.machine.device_sectors(0)
     }
 
-    /// What somebody finds who looks at the end of a disk of that size.
+    /// The durable, valid superblock at the end of the first `bytes` bytes of the disk, if any.
     fn found(&self, bytes: usize) -> Option<Superblock> {
         let at = layout_of(bytes).superblock as usize;
         let block = self.stable.get(at..at + METADATA_BLOCK_BYTES)?;
@@ -76,12 +76,12 @@ impl Scene {
         self.answers.contains_key(&id)
     }
 
-    /// Blocks from there to the end.
+    /// The blocks from sector `sectors` to the end of the volume.
     fn blocks_from(&self, sectors: u64) -> Vec<u64> {
         (sectors / BLOCK_SECTORS..self.size().div_ceil(BLOCK_SECTORS)).collect()
     }
 
-    /// A write to the last block that the device will have.
+    /// Writes the last block of the grown volume.
     fn write_at_new_end(&mut self) -> u64 {
         self.write(new_size() / BLOCK_SECTORS - 1, 1)
     }
@@ -116,7 +116,7 @@ fn what_cannot_be_resized_is_refused_with_drbds_numbers() {
     assert_eq!(refused(&mut scene, resize()), Some(138), "without a disk");
 }
 
-/// The metadata moves first, then the peer is asked, which grows and says so; what was added differs.
+/// The metadata moves first. Then the peer is asked, grows and replies, and the added space is out of sync.
 #[test]
 fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
     let mut scene = Scene::begin();
@@ -147,7 +147,7 @@ fn a_primary_grows_when_its_peer_has_and_is_the_source_of_what_was_added() {
     assert_eq!(written.map(|id| scene.replies.contains_key(&id)), [false, false], "the peer has not written them");
 }
 
-/// The target was done, and has not said so yet.
+/// The target has finished the resync, but has not reported that yet.
 #[test]
 fn a_source_that_hears_of_another_size_connects_anew() {
     let mut scene = Scene::begin();
@@ -240,7 +240,7 @@ fn who_waits_for_what_was_added_is_not_promoted_on_the_peers_data() {
     assert_eq!(scene.code_of(id), Some(StateRefusal::InTransientState.number()));
 }
 
-/// The resync that will not begin lets the peer's writes go; the superblock that lets the log count does not.
+/// Aborting the resync releases the peer's writes, but they still wait for the superblock with PRIMARY_IND.
 #[test]
 fn a_source_that_loses_its_disk_before_the_resync_begins_writes_only_under_a_log_that_counts() {
     let mut scene = Scene::begin();
@@ -263,7 +263,7 @@ fn room_that_comes_during_a_handshake_is_not_taken() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);
     scene.holds_back = is_superblock;
-    // The connection that had asked for it has ended.
+    // The connection that requested the measurement has ended.
     scene.event(Event::Measured { volume: 0, data_bytes: GROWN as u64, metadata_bytes: GROWN as u64 });
     scene.agree_on_terms(&EQUAL);
     assert_eq!(scene.heard(sizes_of).d_size, old_size());
@@ -273,7 +273,7 @@ fn room_that_comes_during_a_handshake_is_not_taken() {
     assert_eq!(scene.size(), old_size(), "as the peer reckons");
 }
 
-/// The peer knows nothing of what was written since its disk fell behind.
+/// The peer has no record of what was written since its disk fell behind.
 #[test]
 fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
     let mut scene = Scene::begin();
@@ -288,7 +288,7 @@ fn a_disk_that_is_behind_does_not_become_current_by_what_was_added() {
     assert!(scene.heard_all(sync_uuid_of).is_empty() && scene.state().conn < ConnectionState::Connected);
 }
 
-/// The peer is Primary and asks: we say our size when it is durable, and wait for its name of the resync.
+/// The peer is Primary and requests the resize. The node reports its size once durable, then waits for the resync UUID.
 #[test]
 fn a_secondary_that_is_asked_grows_and_is_the_target_of_what_was_added() {
     let mut scene = Scene::begin();
@@ -312,7 +312,7 @@ fn a_secondary_that_is_asked_grows_and_is_the_target_of_what_was_added() {
     assert_eq!(scene.heard_all(asked_of).first(), Some(&Sector(old_size())));
 }
 
-/// Its operator would wait for an answer that nobody gives any more.
+/// Otherwise the operator would wait for a reply that never comes.
 #[test]
 fn a_peer_whose_disk_goes_ends_the_resize_that_asked_it() {
     let mut scene = Scene::begin();
@@ -326,7 +326,7 @@ fn a_peer_whose_disk_goes_ends_the_resize_that_asked_it() {
     assert_eq!(scene.code_of(id), Some(162), "and not that another one is under way");
 }
 
-/// It says so only when a crash cannot take the size back.
+/// The node reports a size only once a crash cannot revert it.
 #[test]
 fn a_size_that_is_not_durable_is_not_told() {
     let mut scene = Scene::begin();
@@ -385,12 +385,12 @@ fn a_connection_that_goes_while_the_peer_is_asked_ends_the_wait() {
     let id = scene.command(resize());
     scene.cut();
     assert_eq!(scene.code_of(id), Some(-15));
-    // It has grown. At the handshake we do, and the bitmaps name what was added.
+    // The peer has grown. The node follows in the handshake, and the bitmaps cover the added space.
     scene.greet(&EQUAL);
     assert_eq!((scene.heard(sizes_of).c_size, scene.size()), (old_size(), new_size()));
 }
 
-/// A Primary shrinks before it tells, so that nothing is sent to where the peer has nothing any more.
+/// A Primary shrinks before it notifies the peer, so that no write is sent beyond the peer's new end.
 #[test]
 fn a_volume_shrinks_when_it_is_told_to_and_refuses_what_lies_behind_its_end() {
     let smaller = old_size() / 2 / BLOCK_SECTORS * BLOCK_SECTORS;
@@ -414,7 +414,7 @@ fn a_volume_shrinks_when_it_is_told_to_and_refuses_what_lies_behind_its_end() {
     assert_eq!(scene.size(), smaller, "a smaller disk is no wish to shrink");
 }
 
-/// The new metadata may not overlap the old one.
+/// The new metadata must not overlap the old.
 #[test]
 fn a_disk_that_has_grown_by_little_keeps_its_metadata_where_it_is() {
     let mut scene = Scene::begin();
@@ -424,13 +424,14 @@ fn a_disk_that_has_grown_by_little_keeps_its_metadata_where_it_is() {
     assert_eq!((scene.code_of(id), scene.size()), (Some(162), old_size()));
     assert!(scene.refusals[&id].sentence.contains("grown by too little"), "{}", scene.refusals[&id]);
     assert!(scene.found(DEVICE_BYTES).is_some());
-    // It does not matter where the superblock stays.
+    // Further growth that leaves the superblock's location unchanged makes no difference.
     scene.grow_disk(DEVICE_BYTES + 8192 + 512);
     let id = scene.command(resize_alone());
     assert_eq!(scene.code_of(id), Some(162));
 }
 
-/// At every cut there is one true state: the size before or after, what was acknowledged, and the marks of what was added.
+/// Every crash point leaves a valid state: the old or the new size, all acknowledged writes, and the bits for the added
+/// space.
 #[test]
 fn a_crash_at_any_step_leaves_a_disk_that_can_be_attached() {
     let mut sizes = [0; 2];
@@ -469,7 +470,7 @@ fn a_crash_at_any_step_leaves_a_disk_that_can_be_attached() {
     assert!(sizes.iter().all(|count| *count > 1), "{sizes:?}");
 }
 
-/// Nobody had it attached while it grew.
+/// The disk was not attached while it grew.
 #[test]
 fn a_disk_that_grew_while_it_was_down_finds_its_metadata_and_moves_it() {
     let mut scene = Scene::begin();
@@ -501,14 +502,14 @@ fn metadata_that_is_not_where_it_was_left_is_not_guessed() {
         };
         scene.command(Command::Attach { volume: 0, facts })
     };
-    // Nothing is remembered, and nothing is at the end.
+    // No size is recorded, and there is no metadata at the end.
     let mut scene = Scene::begin();
     scene.order(Command::Detach { volume: 0, force: false });
     scene.grow_disk(GROWN);
     scene.remembered = None;
     let id = attach(&mut scene);
     assert_eq!(scene.code_of(id), Some(119));
-    // Metadata of somebody is at the end, and ours is where it was.
+    // Foreign metadata is at the end, and the node's own is still at its old location.
     let at = layout_of(GROWN).superblock as usize;
     let theirs = Superblock::fresh(&layout_of(GROWN)).encode();
     scene.view[at..at + METADATA_BLOCK_BYTES].copy_from_slice(&theirs);
@@ -516,7 +517,7 @@ fn metadata_that_is_not_where_it_was_left_is_not_guessed() {
     let id = attach(&mut scene);
     assert_eq!(scene.code_of(id), Some(119));
     assert!(scene.refusals[&id].sentence.contains("check-resize --forget"), "{}", scene.refusals[&id]);
-    // Somebody has moved ours, and nothing is where it was.
+    // Another tool has moved the metadata, and the old location is empty.
     let old = layout_of(DEVICE_BYTES).superblock as usize;
     scene.view[old..old + METADATA_BLOCK_BYTES].fill(0);
     let id = attach(&mut scene);
@@ -529,7 +530,7 @@ fn data_of(packet: &Packet) -> Option<Sector> {
 
 #[test]
 fn a_disk_that_fails_at_any_step_of_a_move_can_be_attached() {
-    // So large that the bitmap is longer there.
+    // Large enough that the bitmap grows too.
     const LARGE: usize = 140 << 20;
     for steps in 0..10 {
         let mut scene = Scene::begin();
@@ -607,7 +608,7 @@ fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
     assert_eq!((scene.answers.get(&verify), scene.state().conn), (Some(&false), ConnectionState::WfConnection));
 }
 
-/// The state is Connected while the size is written, and again while the name of the resync is.
+/// The state is Connected while the size is written, and again while the resync UUID is written.
 #[test]
 fn a_verify_is_refused_until_the_resync_of_what_was_added_has_begun() {
     let mut settings = settings();

@@ -1,10 +1,10 @@
-//! Resyncs that end, stop and begin again, with words that come in an awkward order.
+//! Tests of resyncs that finish, abort and restart, with packets in awkward orders.
 
 use super::*;
 use crate::wire::auth::DigestAlgorithm;
 use crate::wire::packet::{BlockRequest, ReadReply};
 
-/// Names of resyncs.
+/// Resync UUIDs.
 const NAME: GenerationId = GenerationId(0x3000);
 const NEXT_NAME: GenerationId = GenerationId(0x4000);
 const SECTORS_PER_RANGE: u64 = 256;
@@ -28,8 +28,8 @@ fn request(block: u64) -> Packet {
     })
 }
 
-/// A write that an earlier resync began ends when the next one has begun, so nothing has flushed it when the source finds
-/// that both have the same.
+/// A write from an earlier resync completes during the next one, so it is still unflushed when the source reports equal
+/// checksums.
 #[test]
 fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
     for flushed in [false, true] {
@@ -54,7 +54,7 @@ fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
             scene.let_go();
             assert_eq!(scene.bits(), Vec::<u64>::new());
         }
-        // Changed pages of the bitmap are written now and then.
+        // Let the periodic write-back save the bitmap.
         scene.pass(Duration::from_secs(3));
         scene.lose_power();
         let expected = if flushed { (0xee, vec![]) } else { (0, vec![3]) };
@@ -62,8 +62,8 @@ fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
     }
 }
 
-/// Its last word comes on the one stream, its last acknowledgement on the other; a ping that was on its way before tells
-/// nothing of it.
+/// The target's final P_STATE and its last acknowledgement arrive on different streams. A ping sent earlier proves
+/// nothing about them.
 #[test]
 fn a_target_that_is_done_is_heard_out() {
     for acknowledged in [true, false] {
@@ -85,7 +85,7 @@ fn a_target_that_is_done_is_heard_out() {
             assert_eq!((state.conn, state.pdsk), (ConnectionState::Connected, DiskState::UpToDate));
             assert_eq!(scene.bits(), Vec::<u64>::new());
         } else {
-            // No more comes: it has stopped early.
+            // No more acknowledgements come, so the target stopped early.
             scene.say(Stream::Meta, &Packet::PingAck);
             assert!(scene.state().conn < ConnectionState::Connected);
             assert_eq!(scene.bits(), [2]);
@@ -93,8 +93,7 @@ fn a_target_that_is_done_is_heard_out() {
     }
 }
 
-/// At once, and to a peer that is there; the own resync goes on at that pace too, whatever the peer had told.
-/// The target wants a block once more whose answer was older than a write to it.
+/// The target requests a block again because the first reply was older than a write to it.
 #[test]
 fn a_block_that_was_refused_and_taken_later_has_not_failed() {
     let mut scene = Scene::begin();
@@ -157,7 +156,7 @@ fn late_words_to_a_target_whose_disk_went_are_overlooked() {
     }
 }
 
-/// The refusal of the first range moves the cursor back over the others, which are still on their way.
+/// Cancelling the first range moves the cursor back over the others, which are still outstanding.
 #[test]
 fn a_range_that_was_cancelled_is_asked_for_again_and_no_other() {
     let mut scene = Scene::begin();
@@ -177,7 +176,7 @@ fn a_range_that_was_cancelled_is_asked_for_again_and_no_other() {
     assert_eq!(scene.bits(), Vec::<u64>::new());
 }
 
-/// The target's disk went in the midst of a resync, and is back before its last acknowledgement is here.
+/// The target loses its disk during a resync, and reattaches it before its last acknowledgement arrives.
 #[test]
 fn a_source_does_not_begin_again_before_the_echoes_are_over() {
     let mut scene = Scene::begin();
@@ -198,7 +197,7 @@ fn a_source_does_not_begin_again_before_the_echoes_are_over() {
     assert_eq!(scene.heard_all(sync_uuid_of).len(), 1);
 }
 
-/// Our disk went in the midst of a resync, and is back before the last answer is here.
+/// The local disk is lost during a resync, and reattached before the last reply arrives.
 #[test]
 fn a_target_does_not_ask_again_before_the_echoes_are_over() {
     let mut scene = Scene::begin();
@@ -225,7 +224,7 @@ fn a_target_does_not_ask_again_before_the_echoes_are_over() {
     assert_eq!((scene.block_on_disk(3), scene.bits()), (0xee, vec![]));
 }
 
-/// What applications write the target sees, and paces itself; what they read from our disk only we know.
+/// The target sees application writes and paces itself, but only the source sees application reads.
 #[test]
 fn a_source_whose_disk_is_read_lets_applications_pass() {
     let served =
@@ -244,7 +243,7 @@ fn a_source_whose_disk_is_read_lets_applications_pass() {
             scene.read(500, 9);
         }
         scene.said.clear();
-        // The first of a tick passes.
+        // The first request of a tick passes.
         (390..396).for_each(|block| scene.say(Stream::Data, &request(block)));
         let case = (min_rate_kib, reads);
         assert_eq!(served(&scene), at_once, "{case:?}");
@@ -252,15 +251,15 @@ fn a_source_whose_disk_is_read_lets_applications_pass() {
             scene.read(500, 9);
         }
         scene.pass(Duration::from_millis(100));
-        // They have stopped.
+        // One more request passes per tick. Then the reads stop, and the rest follows.
         assert_eq!(served(&scene), at_once.max(2), "{case:?}");
         scene.pass(Duration::from_millis(100));
         assert_eq!(served(&scene), 6, "{case:?}");
     }
 }
 
-/// A Primary that died is source of what it may have written, and is promoted while the name of that resync is on its way to
-/// the disk. The target takes over, at the end, the generation that it was told of last.
+/// A crashed Primary is source for what it may have written, and is promoted while the resync UUID is being written. At
+/// the end, the target adopts the last generation that it received.
 #[test]
 fn a_target_hears_of_a_new_generation_before_the_resync_has_a_name() {
     let mut scene = Scene::begin();
@@ -285,7 +284,7 @@ fn a_target_hears_of_a_new_generation_before_the_resync_has_a_name() {
     assert!(told < first(&|packet| sync_uuid_of(packet).is_some()), "{:?}", scene.said);
 }
 
-/// The source's agreement and its new generation come over different streams.
+/// The source's agreement and its new generation arrive on different streams.
 #[test]
 fn a_target_that_asks_to_detach_does_not_end_its_resync() {
     for (detaches, expected) in [(false, DiskState::UpToDate), (true, DiskState::Inconsistent)] {
@@ -301,7 +300,7 @@ fn a_target_that_asks_to_detach_does_not_end_its_resync() {
     }
 }
 
-/// The write may be one that the source's disk has failed before this resync.
+/// The write may have failed on the source's disk before this resync.
 #[test]
 fn a_block_that_a_write_is_on_its_way_to_is_not_compared_by_checksum() {
     let mut sender = Scene::begin();

@@ -1,4 +1,4 @@
-//! What is decided with the peer, or about it.
+//! Tests of handshake decisions, split-brain policies and role changes.
 
 use super::handlers::with;
 use super::*;
@@ -28,8 +28,8 @@ fn a_peer_that_leaves_and_outdates_itself_leaves_a_new_generation_at_once() {
     assert!(scene.said.contains(&Packet::ConnectionStateChangeReply(1)));
 }
 
-/// Each node is asked for what it told the other, or they come to results that do not go together: one change against two
-/// is a loss for the Primary, and then nothing is done.
+/// Each node must decide from the count that it sent, or their results conflict. With one change against two the
+/// Primary loses, and then no resync starts.
 #[test]
 fn a_split_brain_is_judged_by_the_changes_that_were_told() {
     let mut settings = settings();
@@ -49,8 +49,8 @@ fn a_split_brain_is_judged_by_the_changes_that_were_told() {
     }
 }
 
-/// Two Primaries meet, and theirs has changed more. Ours is demoted, and with one Primary less another policy counts, which
-/// solves nothing: so the next handshake says that our data is given up. Used once more, it is not.
+/// Two Primaries connect, and the peer has changed more. The local one is demoted. The policy for one Primary would
+/// resolve nothing, so it sets discard-my-data for the next handshake. Another promotion clears that.
 #[test]
 fn of_two_primaries_the_one_that_loses_gives_up_its_data_at_the_next_handshake() {
     let mut settings = with(&[Handler::InitialSplitBrain, Handler::PriLostAfterSb, Handler::SplitBrain]);
@@ -90,7 +90,7 @@ fn a_dry_run_changes_nothing() {
             scene.promote();
             scene.write(3, 1);
         }
-        // What is changed in the bitmap is written now and then.
+        // Let the periodic write-back save the bitmap.
         scene.pass(Duration::from_secs(10));
         let before = (scene.generations(), scene.bits(), scene.state().disk, scene.view.clone());
         scene.shake_hands(&Theirs { dry_run: true, ..theirs });
@@ -102,7 +102,7 @@ fn a_dry_run_changes_nothing() {
     }
 }
 
-/// The answer does not wait for the pages of the bitmap.
+/// The command's reply does not wait for the bitmap pages.
 #[test]
 fn an_invalidated_disk_is_synced_whole_after_a_power_loss_too() {
     for connected in [false, true] {
@@ -125,7 +125,7 @@ fn an_invalidated_disk_is_synced_whole_after_a_power_loss_too() {
     }
 }
 
-/// On its way down a Primary demotes itself. That this is done is no answer to those who wait for the end.
+/// During `down` a Primary demotes itself. The reply to that internal demotion must not count as the reply to `down`.
 #[test]
 fn a_primary_that_goes_down_says_so_when_its_disk_is_closed() {
     let mut scene = Scene::begin();
@@ -147,7 +147,7 @@ fn a_primary_that_goes_down_says_so_when_its_disk_is_closed() {
     assert_eq!((scene.answers.get(&ids[0].0), scene.state().disk), (Some(&true), DiskState::Diskless));
 }
 
-/// A Primary may be opened as long as it is one, also while it waits to step down.
+/// A client may open a Primary at any time, even while it waits to be demoted.
 #[test]
 fn a_resource_that_somebody_opens_on_its_way_down_stays_up() {
     let mut scene = Scene::begin();
@@ -172,8 +172,8 @@ fn a_resource_that_somebody_opens_on_its_way_down_stays_up() {
     assert_eq!((scene.answers.get(&again), scene.state().disk), (Some(&true), DiskState::Diskless));
 }
 
-/// A disk takes so long over what a demotion writes that the node lets it go, is Primary on the peer's copy, and is demoted
-/// once more: each of the two is answered.
+/// A demotion's metadata write is so slow that the node detaches, becomes Primary on the peer's disk, and is demoted
+/// again. Both demotions get a reply.
 #[test]
 fn a_demotion_that_a_slow_disk_keeps_is_answered_although_another_one_follows() {
     let mut scene = Scene::begin();
@@ -192,7 +192,7 @@ fn a_demotion_that_a_slow_disk_keeps_is_answered_although_another_one_follows() 
     assert_eq!((scene.answers.get(&first), scene.state().disk), (Some(&true), DiskState::Diskless));
 }
 
-/// A split brain is solved against a Primary that has users (`rr-conflict`).
+/// A split brain is resolved against a Primary that is in use (`rr-conflict`).
 #[test]
 fn a_primary_does_not_take_the_peers_data_unless_it_is_told_to() {
     use ConnectionState::{StandAlone, WfBitMapT, WfConnection};
@@ -214,7 +214,8 @@ fn a_primary_does_not_take_the_peers_data_unless_it_is_told_to() {
     }
 }
 
-/// A Primary without a disk has read here. When it comes back as it was it must see that somebody else has been Primary.
+/// A diskless Primary has read from this disk. If it returns, it must be able to see that another node has been
+/// Primary.
 #[test]
 fn who_becomes_primary_after_one_without_a_disk_begins_a_generation() {
     let mut scene = Scene::begin();
@@ -233,7 +234,8 @@ fn who_becomes_primary_after_one_without_a_disk_begins_a_generation() {
     assert!(ours.bitmap[0].same_as(read_there.bitmap[0]), "the disk that it once had is as old as before");
 }
 
-/// A peer that has named our loss looks like one that was Primary meanwhile, and has written.
+/// A peer that started a generation for this node's lost disk looks the same as one that was Primary and wrote
+/// meanwhile.
 #[test]
 fn a_primary_without_a_disk_takes_no_generation_that_it_was_not_told_of() {
     let mut scene = Scene::begin();
@@ -258,7 +260,7 @@ fn a_target_whose_disk_failed_before_it_said_so_does_not_take_that_disk_back() {
     scene.cut();
     scene.order(Command::Detach { volume: 0, force: true });
     assert_eq!(scene.machine.volumes[0].exposed, THEIRS);
-    // The generations say nothing if the resync was between equal ones.
+    // The generations reveal nothing if the resync was between equal ones.
     for exposed in [THEIRS, COMMON] {
         scene.machine.volumes[0].exposed = exposed;
         (scene.view, scene.stable) = (as_good.clone(), as_good.clone());
@@ -267,7 +269,7 @@ fn a_target_whose_disk_failed_before_it_said_so_does_not_take_that_disk_back() {
     }
 }
 
-/// A Primary has written alone, and lost its disk; its peer has none either, and tells of the generation before.
+/// A Primary that wrote alone and then lost its disk. Its peer is diskless too, and reports the previous generation.
 fn offered_an_old_disk() -> Scene {
     let mut scene = Scene::begin();
     scene.promote();
@@ -290,7 +292,7 @@ fn an_old_disk_that_comes_with_ours_is_none_until_they_are_compared() {
     assert_eq!((scene.state().disk, scene.state().conn), (DiskState::UpToDate, ConnectionState::WfBitMapS));
 }
 
-/// Our attach forgets the peer's generations, to compare those that it answers with.
+/// The local attach forgets the peer's generations, in order to compare those in its reply.
 #[test]
 fn a_peer_of_another_generation_stays_old_by_a_word_that_crosses_our_attach() {
     let mut scene = offered_an_old_disk();
@@ -312,7 +314,7 @@ fn an_older_peer_is_not_served_from_if_our_disk_fails_in_the_handshake() {
     scene.fail_held();
     scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!((scene.state().disk, scene.state().pdsk), (DiskState::Diskless, DiskState::Outdated));
-    // Nor when it comes again, and has not heard of that.
+    // The same holds when the peer reconnects unaware that it is outdated.
     scene.cut();
     scene.shake_hands(&EQUAL);
     assert_ne!(scene.state().pdsk, DiskState::UpToDate);

@@ -1,15 +1,15 @@
-//! What a resync would discard is kept before the source hears that it may begin, and stays as it was.
+//! Tests that data discarded by a resync is saved before the source may start, and stays unchanged afterwards.
 
 use super::super::snapshot::{DiskMark, FoundSnapshot};
 use super::*;
 use crate::model::units::SectorRange;
 
-/// What the peer of a split brain says of itself.
+/// The handshake values of the peer in a split brain.
 const RIVAL: Theirs = Theirs { current: THEIRS, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
 const NAME: GenerationId = GenerationId(0x3000);
 
 impl Scene {
-    /// It has written blocks 1 and 2 alone, is a Secondary again, and gives that up to a peer that wrote 2 and 3.
+    /// Writes blocks 1 and 2 alone, demotes, and discards that in favor of a peer that wrote blocks 2 and 3.
     fn lose(&mut self, without_undo: bool) {
         self.write_alone();
         self.meet_again(without_undo);
@@ -33,7 +33,7 @@ impl Scene {
         }
         self.say(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
         let (protocol, parameters, sizes) = (self.heard(protocol_of), self.heard(parameters_of), self.heard(sizes_of));
-        // That one side gives its changes up is the business of that side.
+        // The peer does not echo discard-my-data, which only one side sets.
         self.say(Stream::Data, &Packet::Protocol(Protocol { discard_my_data: false, ..protocol }));
         self.say(Stream::Data, &Packet::SyncParam(parameters));
         self.say(Stream::Data, &Packet::Sizes(sizes));
@@ -67,7 +67,7 @@ fn the_source_hears_nothing_before_all_is_durable() {
     let ours = scene.block_on_disk(1);
     scene.holds_stores = true;
     scene.meet_again(false);
-    // Each step of the store is let go by itself; only after the last the bitmap leaves.
+    // Complete the store operations one by one. The bitmap is sent only after the last.
     let mut steps = 0;
     while !scene.held_stores.is_empty() {
         assert!(!scene.is_answered(), "after {steps} steps");
@@ -84,7 +84,7 @@ fn the_source_hears_nothing_before_all_is_durable() {
     assert!(matches!(scene.stored.last(), Some(StoreOperation::Read { .. })), "and what is read is what is kept");
 }
 
-/// The policies would take the peer's changes for ours, and give up the wrong side.
+/// Otherwise the policies would count the peer's changes as local ones, and discard the wrong side.
 #[test]
 fn a_decision_that_was_cut_off_is_made_again_with_the_same_numbers() {
     let changed = |packet: &Packet| if let Packet::Uuids(uuids) = packet { Some(uuids.dirty_bits) } else { None };
@@ -122,7 +122,7 @@ fn without_room_nothing_is_discarded() {
     scene.meet_again(false);
     assert!(!scene.is_answered());
     assert_eq!(scene.state().conn, ConnectionState::StandAlone);
-    // Outdated, as DRBD leaves a target that has not begun: somebody has decided that the other's data is the good one.
+    // The disk is Outdated, as DRBD leaves a target that has not begun: the peer's data was chosen.
     assert_eq!((scene.state().disk, scene.block_on_disk(1)), (DiskState::Outdated, ours));
     assert_eq!(scene.generations(), generations);
     let status = scene.machine.status(scene.now);
@@ -139,7 +139,7 @@ fn a_connection_that_ends_meanwhile_leaves_nothing_behind() {
     scene.let_stores_go();
     assert!(matches!(scene.stored.last(), Some(StoreOperation::Remove)));
     assert_eq!(scene.machine.snapshot(0), None);
-    // A disk can be taken away at any time.
+    // A disk can be detached at any time.
     let mut scene = Scene::begin();
     scene.holds_stores = true;
     scene.lose(false);
@@ -154,7 +154,7 @@ fn a_first_overwrite_waits_until_the_old_content_is_durable() {
     scene.lose(false);
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
     scene.cut();
-    // On its own again: it may not be promoted while Inconsistent, but by force, and then it writes.
+    // Disconnected and Inconsistent, the node needs a forced promotion to write.
     let id = scene.command(Command::Primary { force: true });
     assert_eq!(scene.answers.get(&id), Some(&true));
     scene.holds_stores = true;
@@ -167,7 +167,7 @@ fn a_first_overwrite_waits_until_the_old_content_is_durable() {
     assert_ne!(scene.block_on_disk(7), 0);
     assert_eq!(scene.image(7), 0, "the image stays");
     assert_eq!(scene.kept_blocks(), [1, 2, 3, 7], "once");
-    // No room later: the image goes, the writes do not.
+    // If the store fills up later, the snapshot is deleted and writes still succeed.
     scene.kept = None;
     let last = scene.write(9, 1);
     assert_eq!(scene.replies.get(&last), Some(&true));
@@ -240,12 +240,12 @@ fn a_refusal_of_a_split_brain_remembers_what_the_peer_said() {
     assert_eq!(scene.machine.split_brain(0), None, "solved");
 }
 
-/// It has written blocks 1 and 2 alone, and was invalidated.
+/// A node that wrote blocks 1 and 2 alone and was then invalidated.
 fn invalidated() -> Scene {
     let mut scene = Scene::begin();
     scene.write_alone();
     scene.order(Command::Invalidate { volume: 0 });
-    // Said twice, it knows no less.
+    // A second `invalidate` must not forget which blocks differed.
     scene.order(Command::Invalidate { volume: 0 });
     scene
 }
@@ -296,7 +296,7 @@ fn who_has_invalidated_a_disk_gets_the_peers_data_also_without_room_for_a_copy()
     }
 }
 
-/// Alone, it would wait for an operator, who is not there under a manager.
+/// Going StandAlone would need an operator, and under a manager there is none.
 #[test]
 fn a_disk_that_cannot_be_read_for_a_snapshot_goes_under_a_manager() {
     for is_managed in [false, true] {

@@ -1,4 +1,4 @@
-//! Under a cluster manager: leases that end and are renewed, copies that stop counting, and the end of a tenure.
+//! Tests under a cluster manager: lease expiry and renewal, replicas leaving the in-sync set, and the end of a tenure.
 
 use super::*;
 use crate::replica::Grant;
@@ -20,7 +20,7 @@ fn permit(scene: &mut Scene, counts_own: bool, counts_peer: bool) {
     scene.event(Event::Permitted(Some(grant)));
 }
 
-/// Primary with a live lease, and the peer is connected and in sync.
+/// A Primary with a live lease and a connected, in-sync peer.
 fn primary() -> Scene {
     let mut scene = Scene::begin_with(managed());
     scene.shake_hands(&EQUAL);
@@ -59,7 +59,7 @@ fn nothing_is_answered_after_the_lease_and_everything_after_its_renewal() {
     assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(true); 2]);
 }
 
-/// What was read before the end of the lease may be old by now for whoever asks after it.
+/// Data read before the lease expired may be stale by the time the reply is sent.
 #[test]
 fn a_read_that_ends_after_the_lease_waits_too() {
     let mut scene = primary();
@@ -72,7 +72,7 @@ fn a_read_that_ends_after_the_lease_waits_too() {
     assert_eq!(replied(&scene, read), Some(true));
 }
 
-/// Its client would stay for ever, and the resource could not go down.
+/// Otherwise its client would wait forever, and the resource could not go down.
 #[test]
 fn a_read_that_ends_after_the_tenure_fails() {
     let mut scene = primary();
@@ -84,7 +84,7 @@ fn a_read_that_ends_after_the_tenure_fails() {
     assert_eq!(replied(&scene, read), Some(false));
 }
 
-/// The peer may follow without that write.
+/// The peer may take over without that write.
 #[test]
 fn a_read_that_may_have_seen_a_write_is_answered_after_it() {
     let mut scene = primary();
@@ -113,7 +113,7 @@ fn a_lost_copy_stops_counting_before_anything_is_answered_without_it() {
     assert_eq!((scene.state().pdsk, scene.bits()), (DiskState::Outdated, vec![3]));
 }
 
-/// A generation of ours beside the successor's would be taken for a split brain.
+/// A local generation beside the successor's would look like a split brain.
 #[test]
 fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
     let mut scene = Scene::begin_with(Settings { is_managed: true, ..settings() });
@@ -126,7 +126,7 @@ fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
     assert_eq!((scene.state().role, current(&scene)), (Role::Secondary, COMMON.masked()));
 }
 
-/// It has started again so fast that the record goes on without it while it is connected.
+/// The peer restarted so quickly that the cluster removes it from the in-sync set while it is connected.
 #[test]
 fn a_peer_that_is_there_when_the_data_goes_on_is_compared_anew() {
     let mut scene = primary();
@@ -180,7 +180,7 @@ fn a_peer_comes_back_when_it_is_settled_whether_it_counts() {
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
 }
 
-/// One write is answered and one is not; a flush waits for both when the connection ends.
+/// Loses the peer with one acknowledged and one unacknowledged write, and a flush that waits for both.
 fn lose_with_unconfirmed_writes() -> (Scene, [u64; 2]) {
     let mut scene = primary();
     scene.write(3, 1);
@@ -224,7 +224,7 @@ fn a_peer_that_is_back_as_another_start_or_with_other_data_waits_for_the_record(
     }
 }
 
-/// The `Drop` has committed all the same, and this node has not read it when its own disk goes.
+/// The peer's removal (`Drop`) was committed anyway, and this node has not applied it when its own disk fails.
 #[test]
 fn a_disk_that_may_be_the_last_that_counts_is_not_compared() {
     let mut scene = primary();
@@ -237,7 +237,8 @@ fn a_disk_that_may_be_the_last_that_counts_is_not_compared() {
     assert_eq!(scene.lost, [LostCopy::Own, LostCopy::Peer(0)], "nothing waits for the peer's copy to stay");
 }
 
-/// If this node died between the two, the peer would be promoted without the second, which was answered.
+/// If this node crashed between the two retransmissions, the peer would be promoted without the second, acknowledged
+/// write.
 #[test]
 fn an_answered_write_is_not_overwritten_by_an_older_one_that_is_sent_again() {
     let mut scene = primary();
@@ -309,7 +310,7 @@ fn a_disk_that_fails_after_the_tenure_makes_nothing_wait_for_data() {
     assert_eq!((replied(&scene, write), scene.state().role), (Some(false), Role::Secondary));
 }
 
-/// A Primary that was cut off has not noticed yet that its peer is gone when its manager ends the tenure.
+/// An isolated Primary has not yet noticed the loss of its peer when its manager ends the tenure.
 #[test]
 fn a_tenure_that_ends_with_the_peer_connected_begins_no_generation_either() {
     let mut scene = primary();
@@ -341,7 +342,7 @@ fn a_planned_move_waits_for_what_is_under_way_and_not_for_clients_to_leave() {
     assert_ne!(scene.answers.get(&down), Some(&false), "clients of the last tenure are on their way out");
 }
 
-/// Else the manager could not promote the peer, which has all of it.
+/// Otherwise the manager could not promote the peer, which has all the data.
 #[test]
 fn a_planned_move_does_not_wait_for_data_that_cannot_be_reached() {
     let mut scene = primary();
@@ -374,7 +375,7 @@ fn nobody_is_looked_for_before_it_is_known_who_that_is() {
     assert!(has_begun(&scene));
 }
 
-/// A Primary that hears nobody but its peer learns there that it is none any more.
+/// A Primary that can reach only its peer learns from it that its grant is superseded.
 #[test]
 fn a_peer_that_follows_a_later_grant_ends_the_connection_and_says_why() {
     let mut scene = primary();
@@ -416,7 +417,7 @@ fn a_copy_that_counts_is_not_overwritten_by_a_secondary() {
     }
 }
 
-/// The peer's log lags: it does not know that it counts, and may be granted the volume at any moment.
+/// The peer's log lags: it does not know that it is in the in-sync set, and may be granted the volume at any moment.
 #[test]
 fn a_secondary_is_no_source_for_a_copy_that_counts() {
     use Precedence::{Generations, NextHolder, Own, Theirs};
@@ -474,7 +475,7 @@ fn a_disk_of_ours_that_is_lost_just_before_it_comes_to_count_is_told_of() {
     assert_eq!(scene.lost, [LostCopy::Own]);
 }
 
-/// Its state comes over the other stream, later or never; and the peer could be promoted meanwhile.
+/// The peer's new disk state comes on the other stream, later or never, and the peer could be promoted meanwhile.
 #[test]
 fn a_write_that_a_counted_peer_refuses_waits_until_that_does_not_count() {
     let mut scene = primary();
@@ -499,7 +500,7 @@ fn a_read_that_ends_in_the_next_tenure_fails() {
     assert_eq!(replied(&scene, read), Some(false));
 }
 
-/// Between equal generations its bit alone would say nothing.
+/// Between equal generations, the bit alone would be ignored.
 #[test]
 fn a_write_that_reaches_the_disk_after_the_tenure_is_compared_later() {
     let mut scene = primary();
@@ -574,7 +575,7 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
     assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(false); 2]);
 }
 
-/// The Primary had lost its disk for a moment only, and the record has gone on with that one.
+/// The Primary lost its disk only briefly, and the cluster continued with that disk.
 #[test]
 fn a_secondarys_interim_generation_yields_unless_it_alone_counts() {
     for (precedence, yields) in [(Precedence::Generations, true), (Precedence::Own, false)] {
@@ -621,7 +622,7 @@ fn a_hole_is_told_of_only_where_a_read_would_be_answered() {
     assert!(!shows(&scene, 3), "writes go to the peer alone");
 }
 
-/// It has not heard yet that its tenure is over. Nobody would tell the two to connect again.
+/// The peer has not learned yet that its tenure is over. No operator would reconnect the two nodes.
 #[test]
 fn a_peer_that_is_still_primary_is_looked_for_again() {
     let mut scene = primary();
@@ -659,7 +660,7 @@ fn a_volume_does_not_grow_while_only_the_secondarys_copy_counts() {
     assert_eq!(scene.answers.get(&id), Some(&false));
 }
 
-/// Both disks have gone at once, so the peer's has begun no generation.
+/// Both disks were lost at once, so the peer's has started no generation.
 #[test]
 fn a_primarys_disk_that_does_not_count_is_no_source_for_the_one_that_does() {
     let mut scene = primary();

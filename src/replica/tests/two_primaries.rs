@@ -1,10 +1,10 @@
-//! Two Primaries that write the same sectors, from either end.
+//! Tests of two Primaries that write the same sectors, from the deciding node's side and from the other.
 
 use super::*;
 use crate::replica::settings::OnIoError;
 use crate::wire::packet::{DataFlags, Trim};
 
-/// What the machine has said of a write.
+/// The node's reply to a peer write, with the write's block ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Word {
     Written(u64),
@@ -33,7 +33,7 @@ fn settings_for_two() -> Settings {
     settings
 }
 
-/// Both are Primary; the machine holds the conflict flag or the peer does.
+/// Two connected Primaries. `flag` is true if the node under test has the conflict flag.
 fn two_primaries(flag: bool) -> Scene {
     let mut scene = Scene::begin_with(settings_for_two());
     scene.shake_hands(&EQUAL);
@@ -50,7 +50,7 @@ fn reply_of(packet: &Packet) -> Option<i32> {
     if let Packet::StateChangeReply(code) = packet { Some(*code) } else { None }
 }
 
-/// A write of the peer's: sectors by block, filled with its number.
+/// A write from the peer, filled with the byte `id`.
 fn theirs(sequence: u32, id: u64, start: Sector, bytes: usize) -> Packet {
     Packet::Data(Data {
         sector: start,
@@ -66,7 +66,7 @@ fn block(number: u64) -> Sector {
     BlockIndex(number).sector()
 }
 
-/// The peer's word on our last write.
+/// The peer's acknowledgement of the node's last write.
 fn word_on(scene: &Scene, sequence: u32) -> BlockAck {
     let data = scene.heard(data_of);
     BlockAck { sector: data.sector, block_id: data.block_id, bytes: data.payload.len() as u32, sequence }
@@ -123,7 +123,7 @@ fn a_part_of_ours_is_done_anew_by_the_peer() {
     }
 }
 
-/// The peer's flush waits for no epoch that a superseded write is in: what covers it must be safe before.
+/// The peer's flush does not wait for a superseded write's epoch, so the covering write must be durable first.
 #[test]
 fn what_covers_a_write_is_durable_before_the_peer_hears_of_it() {
     let mut scene = two_primaries(true);
@@ -136,7 +136,7 @@ fn what_covers_a_write_is_durable_before_the_peer_hears_of_it() {
     assert_eq!(scene.stable[5 * 4096], id as u8);
 }
 
-/// The same, and the connection goes before the disk has answered.
+/// As above, but the connection is lost before the flush completes.
 #[test]
 fn a_loss_while_the_covering_write_is_flushed_leaves_nothing_behind() {
     let mut scene = two_primaries(true);
@@ -159,7 +159,7 @@ fn zeroes_meet_writes_as_data_does() {
     assert_eq!(scene.heard_all(word_of), [Word::Retry(77)]);
 }
 
-/// The peer had our write when it sent its own: there is no conflict, although its word comes later.
+/// The peer had the local write when it sent its own, so there is no conflict, although its ack arrives later.
 #[test]
 fn a_write_waits_for_the_acknowledgement_that_was_sent_before_it() {
     let mut scene = two_primaries(true);
@@ -199,7 +199,7 @@ fn a_write_of_ours_that_is_not_under_way_lets_theirs_pass() {
     }
 }
 
-/// The other node: theirs waits until the peer has said what becomes of ours.
+/// On the node without the flag, the peer's write waits for the peer's decision on the local one.
 #[test]
 fn theirs_is_written_over_ours_once_ours_is_superseded() {
     let mut scene = two_primaries(false);
@@ -219,7 +219,7 @@ fn theirs_is_written_over_ours_once_ours_is_superseded() {
     assert_eq!(scene.state().conn, ConnectionState::Connected, "both count the same");
 }
 
-/// On its way back to us "do it anew" may overtake the write that it is to be done after.
+/// RetryWrite may overtake the peer write that the retry must follow.
 #[test]
 fn ours_is_done_anew_after_theirs_whatever_comes_first() {
     for word_first in [true, false] {
@@ -246,7 +246,7 @@ fn ours_is_done_anew_after_theirs_whatever_comes_first() {
     }
 }
 
-/// What was to be done anew stands on our disk only.
+/// The write that was to be retried is only on the local disk.
 #[test]
 fn a_loss_before_ours_is_done_anew_marks_it() {
     for arrived in [true, false] {
@@ -264,7 +264,7 @@ fn a_loss_before_ours_is_done_anew_marks_it() {
     }
 }
 
-/// The same after a loss of power: the log remembers.
+/// The same after a power loss: the activity log covers the write.
 #[test]
 fn a_crash_before_ours_is_done_anew_marks_it() {
     let mut scene = two_primaries(false);
@@ -289,7 +289,7 @@ fn a_loss_before_the_verdict_leaves_nothing_behind() {
     assert!(scene.machine.is_drained(0), "a new connection may begin");
 }
 
-/// Ours was written, but not answered, when the peer acknowledged it: what comes after waits its turn.
+/// The peer acknowledges the local write before it completes locally. A later peer write simply waits for it.
 #[test]
 fn a_write_that_both_have_decides_nothing_any_more() {
     let mut scene = two_primaries(true);
@@ -303,7 +303,7 @@ fn a_write_that_both_have_decides_nothing_any_more() {
     assert_eq!((scene.replies.get(&id), scene.block_on_disk(5)), (Some(&true), 77));
 }
 
-/// Whom a target asks for its blocks writes them, too, and so does the target's application.
+/// The resync source writes the requested block too, and so does an application on the target.
 #[test]
 fn an_answer_of_a_resync_and_two_writers_do_not_wait_in_a_circle() {
     let mut scene = Scene::begin_with(settings_for_two());
@@ -344,8 +344,8 @@ fn a_promotion_does_not_wait_for_a_primary_that_writes_on() {
     assert_eq!(scene.state().role, Role::Primary);
 }
 
-/// A kernel still counts a write that it has sent back, and never confirms the epoch that it came in: what is sent after that
-/// is in another one.
+/// Kernel DRBD still counts a write that it rejected, and never confirms that epoch, so later writes must go into
+/// another.
 #[test]
 fn a_write_that_is_sent_back_ends_its_epoch() {
     let mut scene = two_primaries(false);
@@ -361,7 +361,7 @@ fn a_write_that_is_sent_back_ends_its_epoch() {
     assert!(last_barrier.is_some() && last_barrier < last_write, "{last_barrier:?}, then {last_write:?}");
 }
 
-/// The numbers of what came before count from the first packet on, not from when the option is set.
+/// Sequence numbers are tracked from the first packet on, not from when the option is set.
 #[test]
 fn a_second_primary_that_is_allowed_later_makes_no_write_early() {
     let mut scene = Scene::begin();
@@ -374,7 +374,7 @@ fn a_second_primary_that_is_allowed_later_makes_no_write_early() {
     assert_eq!(scene.heard_all(word_of).last(), Some(&Word::Written(77)));
 }
 
-/// The cache that our own disk has lost held a write of the peer, too: a later flush would succeed without it.
+/// The lost cache of the local disk also held a peer write, and a later flush would succeed without it.
 #[test]
 fn a_disk_that_fails_us_confirms_nothing_to_the_peer() {
     for policy in [OnIoError::Detach, OnIoError::PassOn] {
@@ -400,7 +400,7 @@ fn a_write_fails_with_its_disk_and_the_connection() {
     assert_eq!(scene.replies.get(&write), Some(&false), "neither copy can be reached");
 }
 
-/// What the other Primary has written since must not be overwritten with what is older.
+/// The other Primary's newer writes must not be overwritten by older ones.
 #[test]
 fn a_connection_that_is_too_short_to_tell_sends_nothing_again() {
     let mut scene = two_primaries(true);
@@ -415,7 +415,7 @@ fn a_connection_that_is_too_short_to_tell_sends_nothing_again() {
     assert!(scene.heard_all(data_of).is_empty());
 }
 
-/// The first of two disks that fail at once has ended the connection; the other one finds none.
+/// The first of two disks that fail at once ends the connection, so the second finds none.
 #[test]
 fn the_other_primary_may_have_gone_on_however_many_disks_have_failed() {
     let mut scene = two_primaries(true);

@@ -1,4 +1,4 @@
-//! Online verifies: what both ends say, what they mark, and what writes in their midst make of them.
+//! Tests of online verify: what source and target send, what they mark, and how concurrent writes are ordered.
 
 use super::handlers::with;
 use super::*;
@@ -28,7 +28,7 @@ fn asked_of_verify(packet: &Packet) -> Option<u64> {
     if let Packet::OnlineVerifyRequest(request) = packet { Some(blocks(request.sector)) } else { None }
 }
 
-/// Block, and whether it differs.
+/// The block of a P_OV_RESULT, and whether it differs.
 fn result_of(packet: &Packet) -> Option<(u64, bool)> {
     let Packet::OnlineVerifyResult(ack) = packet else { return None };
     Some((blocks(ack.sector), ack.block_id == BlockId::OUT_OF_SYNC))
@@ -68,7 +68,7 @@ impl Scene {
         scene
     }
 
-    /// VerifyS with a peer that agrees.
+    /// Starts a verify as source, with the peer's agreement.
     fn become_verify_source(&mut self, start: Option<u64>, stop: Option<u64>) {
         self.said.clear();
         let id = self.command(verify(start, stop));
@@ -78,7 +78,7 @@ impl Scene {
         assert_eq!((self.answers.get(&id), self.state().conn), (Some(&true), ConnectionState::VerifyS));
     }
 
-    /// VerifyT of a peer that asks for it; what it is answered.
+    /// Sends the peer's request to start a verify, and returns the node's reply code.
     fn ask_for_verify(&mut self) -> i32 {
         let mask = StateWord::default().with_conn(31);
         let value = StateWord::default().with_conn(ConnectionState::VerifyS.number());
@@ -113,7 +113,7 @@ impl Scene {
     }
 }
 
-/// Answers come in any order; the peer's last block is what it is.
+/// The digests arrive out of order, and the verify runs to the volume's last block.
 #[test]
 fn a_source_marks_what_differs_and_tells_the_target() {
     let mut scene = Scene::connected_for_verify();
@@ -133,7 +133,7 @@ fn a_source_marks_what_differs_and_tells_the_target() {
     assert_eq!(results, whole.iter().map(|&block| (block, differs(block))).collect::<Vec<_>>());
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Connected, vec![3, 4, 700]));
     assert_eq!(scene.heard(state_of).conn(), ConnectionState::Connected.number(), "the target hears of the end");
-    // Nothing forces the changed pages out, but they do not wait for long.
+    // Nothing forces the bitmap to disk, but the periodic write-back soon saves it.
     scene.pass(Duration::from_secs(3));
     scene.lose_power();
     assert_eq!(scene.bits(), [3, 4, 700]);
@@ -143,7 +143,7 @@ fn a_source_marks_what_differs_and_tells_the_target() {
 fn a_source_keeps_the_pace_of_the_resync() {
     let mut scene = Scene::connected_for_verify();
     scene.become_verify_source(None, None);
-    // 10,000 KiB/s are 1,000 KiB in a tenth of a second.
+    // 10,000 KiB/s is 1,000 KiB per 100 ms tick.
     assert_eq!(scene.heard_all(asked_of_verify).len(), 250);
     scene.pass(Duration::from_millis(100));
     assert_eq!(scene.heard_all(asked_of_verify).len(), 500);
@@ -155,7 +155,7 @@ fn a_source_keeps_the_pace_of_the_resync() {
     assert_eq!(scene.heard_all(asked_of_verify).len(), 510, "40 KiB more");
 }
 
-/// The source and the target each have their own, and both know what differs.
+/// Source and target both know what differs, and each runs its own handler.
 #[test]
 fn a_verify_that_has_found_differences_runs_the_handler_once_on_either_node() {
     let settings = Settings { handlers: with(&[Handler::OutOfSync]).handlers, ..verifying_settings() };
@@ -183,7 +183,7 @@ fn a_verify_that_has_found_differences_runs_the_handler_once_on_either_node() {
     }
 }
 
-/// The peer's digest is of what it had when it answered: our own write comes after it, or before.
+/// The peer's digest reflects its data at the time of the reply, so a local write must be entirely before or after it.
 #[test]
 fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
     let mut scene = Scene::connected_for_verify();
@@ -201,7 +201,7 @@ fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
     scene.let_go();
     let write_ack =
         |request: u64, block: u64| Packet::WriteAck(BlockAck { block_id: BlockId::from_u64(request), ..ack(block, 1) });
-    // The keys of the two writes are those of a table that was empty.
+    // The two writes got the first keys of an empty slab.
     for (key, block) in [(0, 1), (1, 0)] {
         scene.say(Stream::Meta, &write_ack(key, block));
     }
@@ -212,7 +212,7 @@ fn writes_of_ours_wait_for_the_comparison_and_it_for_them() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Connected, vec![]));
 }
 
-/// Of the peer's writes the source compares those that it received before the digest, and no others.
+/// The source's read includes exactly the peer writes that arrived before the digest.
 #[test]
 fn a_source_reads_at_the_place_of_the_answer_in_the_stream() {
     let mut scene = Scene::connected_for_verify();
@@ -234,7 +234,7 @@ fn a_target_answers_with_digests_and_takes_the_verdicts() {
     scene.say_write(6, 0xaa);
     assert_eq!(scene.ask_for_verify(), 1);
     assert_eq!(scene.state().conn, ConnectionState::VerifyT);
-    // Before it has heard us it may say something else.
+    // The source may send an older state before it gets the agreement.
     scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
     (5..8).for_each(|block| scene.say(Stream::Data, &Packet::OnlineVerifyRequest(block_request(block))));
     let digests = [(5, digest_of(0)), (6, digest_of(0xaa)), (7, digest_of(0))];
@@ -243,7 +243,7 @@ fn a_target_answers_with_digests_and_takes_the_verdicts() {
     scene.say_result(5, false);
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::VerifyT, vec![6]));
 
-    // It stops there; its last verdict is on the other stream.
+    // The source stops here. Its last result is still on the other stream.
     scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
     assert_eq!((scene.state().conn, scene.heard_all(ping_of).len()), (ConnectionState::VerifyT, 1));
     scene.say_result(7, true);
@@ -258,7 +258,7 @@ fn a_target_is_done_with_the_verdict_on_the_last_block() {
     let last = scene.volume_blocks() - 1;
     for block in [last - 1, last] {
         scene.say(Stream::Data, &Packet::OnlineVerifyRequest(block_request(block)));
-        // A verdict that is said twice counts once.
+        // A duplicate result counts once.
         (0..2).for_each(|_| scene.say_result(last - 1, true));
     }
     assert_eq!(scene.state().conn, ConnectionState::VerifyT);
@@ -266,7 +266,7 @@ fn a_target_is_done_with_the_verdict_on_the_last_block() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Connected, vec![last - 1]));
 }
 
-/// A write of an application waits while the target reads, and the target for it.
+/// An application write waits for the target's read, and a later read waits for the write.
 #[test]
 fn a_target_that_is_primary_reads_between_its_writes() {
     let mut scene = Scene::connected_for_verify();
@@ -284,7 +284,7 @@ fn a_target_that_is_primary_reads_between_its_writes() {
         place(|packet| matches!(packet, Packet::Data(_))),
     );
     assert!(digest < data, "the write is behind the digest in the stream, too");
-    // The write is not acknowledged yet: what is asked for now is what comes of it.
+    // The write is not acknowledged yet, so the new request waits and then sees its data.
     scene.say(Stream::Data, &Packet::OnlineVerifyRequest(block_request(2)));
     assert_eq!(scene.heard_all(digest_in).len(), 1);
     scene.say(Stream::Meta, &Packet::WriteAck(BlockAck { block_id: BlockId::from_u64(0), ..ack(2, 1) }));
@@ -365,7 +365,7 @@ fn a_verify_ends_with_the_disk_and_late_words_of_it_are_overlooked() {
     assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Connected, vec![0]));
 }
 
-/// What cannot be read cannot be called equal.
+/// An unreadable block must not count as equal.
 #[test]
 fn blocks_that_the_peer_does_not_read_are_left_out() {
     let mut scene = Scene::connected_for_verify();
@@ -425,7 +425,7 @@ fn a_verify_that_cannot_be_is_refused_to_the_operator_and_to_the_peer() {
     assert_eq!(scene.answers.get(&again), Some(&false), "one that runs begins nowhere else");
 }
 
-/// The target would take a later one for the beginning, and be done one block early.
+/// Otherwise the target would take a later block for the start, and finish one block early.
 #[test]
 fn the_first_block_of_a_verify_is_asked_for_first_though_it_is_being_written() {
     let mut scene = Scene::begin_with(verifying_settings());

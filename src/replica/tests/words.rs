@@ -1,4 +1,4 @@
-//! What a peer may say, and what it may not, whatever it is.
+//! Tests of which requests and packets the node accepts from a peer, and which it rejects.
 
 use super::super::refusal::Code;
 use super::*;
@@ -14,7 +14,7 @@ fn written_of(packet: &Packet) -> Option<Sector> {
     if let Packet::WriteAck(ack) = packet { Some(ack.sector) } else { None }
 }
 
-/// A connected pair of good disks, ours Primary or not; what it answers to a wish, and whether anything has changed.
+/// Sends a state change request to a connected, in-sync node. Returns its reply code and whether its state changed.
 fn wish(is_primary: bool, mask: StateWord, value: StateWord) -> (i32, bool) {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
@@ -111,7 +111,7 @@ fn what_a_peer_says_it_changed_is_no_more_than_a_device_has() {
     assert_eq!(theirs.theirs.changed_blocks, DEVICE_SECTORS_MAX / BLOCK_SECTORS);
 }
 
-/// Whatever it is, a kernel takes it for an error.
+/// Kernel DRBD treats any other packet between the pieces as an error.
 #[test]
 fn nothing_comes_between_the_pieces_of_a_bitmap_for_a_kernel() {
     for (features, waits) in [(Features::OURS, true), (Features(0xf), false)] {
@@ -121,7 +121,7 @@ fn nothing_comes_between_the_pieces_of_a_bitmap_for_a_kernel() {
         scene.greet(&EQUAL);
         let link = scene.machine.peers[0].link_mut().expect("it is up");
         link.features = features;
-        // The socket takes nothing for a while.
+        // Simulate a full socket.
         link.data_queued += 2 << 20;
         scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
         assert_eq!(scene.heard_all(bitmap_of).is_empty(), waits);
@@ -145,13 +145,13 @@ fn one_block_over_a_range_is_written_out() {
     scene.say(Stream::Data, &Packet::WriteSame(pattern.clone()));
     assert_eq!(scene.heard(written_of), range.sector);
     assert_eq!(scene.view[4 * 4096..7 * 4096], block.repeat(24));
-    // Beyond the end nothing is made of it.
+    // A range beyond the end is a protocol error, and is not expanded.
     let range = Trim { sector: Sector(1 << 30), bytes: 128 << 20, ..range };
     scene.say(Stream::Data, &Packet::WriteSame(Pattern { range, ..pattern }));
     assert!(scene.state().conn < ConnectionState::Connected);
 }
 
-/// Whoever gave the command asks again if that may help.
+/// The caller retries only if that may help.
 #[test]
 fn a_refusal_that_passes_is_told_apart_from_one_that_stays() {
     for (theirs, expected) in [
