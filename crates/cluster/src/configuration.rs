@@ -1,7 +1,8 @@
-//! What a cluster is meant to do: its nodes, its services, and the rules between them.
+//! The cluster configuration: nodes, services, and the constraints between them.
 //!
-//! Values only. A service is what the manager starts and stops; Pacemaker calls it a resource. What is `None` was not said,
-//! and is inherited from what the service is in, or has the default that stands beside the field.
+//! These are plain values. A service is what the manager starts and stops; Pacemaker calls it a resource. A field that
+//! is `None` is unset: it is inherited from the enclosing group or clone, or has the default given in its
+//! documentation.
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,78 +18,78 @@ use super::score::Score;
 use super::status::Moment;
 use super::template::Template;
 
-/// A whole configuration.
+/// The complete configuration of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// What holds for all.
+    /// The cluster-wide options.
     pub options: Options,
-    /// The machines, each once.
+    /// The nodes, without duplicates.
     pub nodes: Vec<Node>,
-    /// Services, groups and clones, in the order in which they were written down.
+    /// Primitives, groups and clones, in configuration order.
     pub services: Vec<Service>,
-    /// What several primitives have in common. `domain::compile` writes it out in each of them.
+    /// Resource templates. `domain::compile` expands them into the primitives that use them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub templates: Vec<Template>,
-    /// What holds for services that do not say it themselves.
+    /// The default meta attributes of services (`rsc_defaults`).
     pub defaults: Meta,
-    /// Which node a service likes.
+    /// The location constraints.
     pub locations: Vec<Location>,
-    /// Which service goes where another one is.
+    /// The colocation constraints.
     pub colocations: Vec<Colocation>,
-    /// Which action comes first.
+    /// The ordering constraints.
     pub orders: Vec<Order>,
-    /// Who is told of what happens.
+    /// The configured alerts.
     pub alerts: Vec<Alert>,
-    /// Sets of nodes that services prefer, as rgmanager has them.
+    /// rgmanager-style failover domains: sets of nodes that services prefer.
     pub domains: Vec<Domain>,
-    /// What is said about services in rgmanager's words, by their names. `domain::compile` says the same in all other words.
+    /// rgmanager-style policies, by service name. `domain::compile` translates them into the other fields.
     pub policies: BTreeMap<String, Policy>,
-    /// When and how fast things are done.
+    /// Limits on concurrent actions and on fencing.
     pub pace: Pace,
-    /// What decides between halves, and what keeps a node from acting.
+    /// The quorum disk, and the checks that can veto a takeover.
     #[serde(default)]
     pub tiebreakers: Tiebreakers,
-    /// Which devices fence which node, and in which order.
+    /// The fencing topology: which devices fence which node, and in which order.
     pub levels: Vec<Level>,
-    /// Which nodes a service likes by what is said about them, or by the time.
+    /// Location constraints that depend on node attributes or on the time.
     pub location_rules: Vec<LocationRule>,
-    /// Services that go together, or apart, as a whole.
+    /// Colocation constraints between sets of services.
     pub colocation_sets: Vec<ColocationSet>,
-    /// Actions of many services in an order; all that [`Order`] cannot say.
+    /// Ordering constraints between sets of services, and any others that [`Order`] cannot express.
     pub order_sets: Vec<OrderSet>,
-    /// What holds for operations that do not say it themselves.
+    /// The default settings of operations (`op_defaults`).
     pub operation_defaults: OperationDefaults,
-    /// How services are to be treated as long as a rule holds; the first that says something counts, and more than what the
-    /// service itself says.
+    /// Meta attributes that apply while a rule holds. The first rule that sets an attribute wins, and overrides the
+    /// service's own value.
     pub meta_rules: Vec<MetaRule>,
-    /// What agents are told as long as a rule holds, in the same way.
+    /// Agent parameters that apply while a rule holds, with the same precedence as `meta_rules`.
     pub parameter_rules: Vec<ParameterRule>,
 }
 
-/// How a service is to be treated as long as a rule holds.
+/// Meta attributes that apply to a service while a rule holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaRule {
-    /// Which one; `None`: every one that does not say it itself.
+    /// The service; `None` makes these defaults for all services.
     pub service: Option<String>,
-    /// When. Nothing is known about nodes there.
+    /// The condition. It is evaluated without node attributes.
     pub rule: Rule,
-    /// How.
+    /// The meta attributes to apply.
     pub meta: Meta,
 }
 
-/// What an agent is told as long as a rule holds.
+/// Agent parameters that apply to a service while a rule holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParameterRule {
-    /// Of which service.
+    /// The service's name.
     pub service: String,
-    /// When, and on which nodes.
+    /// The condition on the time and on node attributes.
     pub rule: Rule,
-    /// What.
+    /// The parameters to apply.
     pub parameters: BTreeMap<String, String>,
 }
 
 impl Configuration {
-    /// What the agent of a service is told on a node of which `attributes` are known.
+    /// The parameters of a service on a node with `attributes` at time `now`, after applying the parameter rules.
     #[must_use]
     pub fn parameters(
         &self,
@@ -104,7 +105,8 @@ impl Configuration {
         told
     }
 
-    /// What is said now about how a service is to be treated, or about all of them.
+    /// The meta attributes `own`, overridden by the rules that hold at `now` for `service` (or for the defaults, if it
+    /// is `None`).
     pub(super) fn metas(&self, service: Option<&str>, own: &Meta, now: Moment) -> Meta {
         let ours = self.meta_rules.iter().filter(|rule| rule.service.as_deref() == service);
         let valid = ours.filter(|rule| rule.rule.holds(&BTreeMap::new(), now));
@@ -112,39 +114,42 @@ impl Configuration {
     }
 }
 
-/// Options of the cluster.
+/// The cluster-wide options (Pacemaker's cluster properties).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Options {
     /// What a partition without quorum does.
     pub no_quorum: NoQuorum,
-    /// Whether a service may run where no rule says anything.
+    /// Whether services may run on any node by default (`symmetric-cluster`).
     pub is_symmetric: bool,
-    /// Nothing is touched or watched.
+    /// Whether all services are unmanaged and unmonitored (`maintenance-mode`).
     pub is_maintained: bool,
-    /// Nothing runs.
+    /// Whether all services must be stopped (`stop-all-resources`).
     pub stops_all: bool,
-    /// Whether the state of a service is asked for on nodes where it is not known.
+    /// Whether services are probed on nodes where their state is unknown.
     pub probes: bool,
-    /// Whether lost nodes are fenced, and those that were never seen.
+    /// Whether fencing is enabled for lost and never-seen nodes (`stonith-enabled`).
     pub fences: bool,
-    /// What is done to a node that is fenced: `reboot` or `off`.
+    /// The fence action: `reboot` or `off` (`stonith-action`).
     pub fencing_action: String,
-    /// Whether a node on which a start has failed is out at once; if not, it counts like any other failure.
+    /// Whether one failed start bans a service from the node (`start-failure-is-fatal`). Otherwise it counts like any
+    /// other failure.
     pub is_start_failure_fatal: bool,
-    /// Whether nothing is started any more; what runs goes on.
+    /// Whether new starts are forbidden. Running services continue.
     pub is_locked: bool,
-    /// Whether nodes that were never seen are fenced, too. Without that they may run anything, and nobody looks.
+    /// Whether nodes that were never seen are fenced too (`startup-fencing`). Otherwise they may be running services
+    /// unnoticed.
     pub fences_unseen: bool,
-    /// Whether all of them are fenced at the same time. If not, each waits for the one before it.
+    /// Whether several nodes are fenced in parallel instead of one after the other (`concurrent-fencing`).
     #[serde(default)]
     pub fences_at_once: bool,
-    /// Whether what has left the configuration is stopped where it runs.
+    /// Whether services that were removed from the configuration are stopped (`stop-orphan-resources`).
     pub stops_leftovers: bool,
-    /// What counts when several nodes are equally good.
+    /// How to choose among nodes with equal scores (`placement-strategy`).
     pub balance: Balance,
-    /// How long to wait before the most important node is fenced, if half of the nodes or more are lost: it should win.
+    /// The delay before fencing the node with the highest priority if at least half of the nodes are lost, so that it
+    /// wins a fence race.
     pub priority_fencing_delay: Duration,
-    /// A line for the shell that says where services go.
+    /// The shell command that decides placement (`policy-exec`).
     #[serde(default)]
     pub policy: Option<AbsolutePath>,
 }
@@ -171,173 +176,177 @@ impl Default for Options {
     }
 }
 
-/// What counts when several nodes are equally good; Pacemaker's `placement-strategy`.
+/// How to choose among nodes with equal scores; Pacemaker's `placement-strategy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Balance {
-    /// How many services a node has; what they need is not looked at (`default`).
+    /// Prefer the node with the fewest services, and ignore utilization (`default`).
     #[default]
     Number,
-    /// How many services a node has, among those that have room (`utilization`).
+    /// Prefer the node with the fewest services among those with enough capacity (`utilization`).
     Room,
-    /// How much is free (`balanced`).
+    /// Prefer the node with the most free capacity (`balanced`).
     Free,
-    /// Nothing but the order of the nodes, so that as few as possible are used (`minimal`).
+    /// Fill nodes in order, to use as few as possible (`minimal`).
     Few,
 }
 
 /// What a partition without quorum does with its services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoQuorum {
-    /// They stop.
+    /// Stop all services.
     Stop,
-    /// What runs goes on; nothing is added.
+    /// Keep running services, but start no new ones.
     Freeze,
-    /// As if there were quorum.
+    /// Continue as if the partition had quorum.
     Ignore,
-    /// What is promoted is demoted and goes on; everything else stops.
+    /// Demote promoted instances and keep them running; stop everything else.
     Demote,
     /// All nodes of the partition are fenced.
     Suicide,
 }
 
-/// A machine.
+/// The configuration of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// As services name it.
+    /// The node's name, which constraints refer to.
     pub name: String,
-    /// As the status names it.
+    /// The node's id, which the status refers to.
     pub id: String,
-    /// What was said about it for good, `standby` and `maintenance` among it.
+    /// The permanent node attributes, including `standby` and `maintenance`.
     pub attributes: BTreeMap<String, String>,
-    /// How much it has of what services need, as `cpu` or `memory`.
+    /// The node's utilization capacity, such as `cpu` or `memory`.
     pub capacity: BTreeMap<String, i64>,
 }
 
-/// Something that runs, or several such things under one name.
+/// A configured service: a primitive, a group or a clone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// Its name.
+    /// The service's name.
     pub id: String,
-    /// How it is to be treated.
+    /// The service's meta attributes.
     pub meta: Meta,
-    /// What it is.
+    /// The service's kind and contents.
     pub kind: ServiceKind,
 }
 
-/// What a service consists of.
+/// Whether a service is a primitive, a group or a clone, with its contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ServiceKind {
-    /// One thing that an agent starts and stops.
+    /// A single service that one agent starts and stops.
     Primitive(Primitive),
-    /// Members that run on one node, each after the one before it.
+    /// A group, whose members run on one node and start in order.
     Group(Vec<Service>),
-    /// The same primitive or group on several nodes.
+    /// A clone, which runs the same primitive or group on several nodes.
     Clone(Box<Service>),
 }
 
-/// One thing that an agent starts and stops.
+/// A single service that one agent starts and stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Primitive {
-    /// `class:provider:type`, or `class:type`.
+    /// The agent's name: `class:provider:type`, or `class:type`.
     pub agent: String,
-    /// What the agent is told.
+    /// The agent's parameters (instance attributes).
     pub parameters: BTreeMap<String, String>,
-    /// What is said about single operations.
+    /// The configured operations.
     pub operations: Vec<Operation>,
-    /// How much it needs of what nodes have.
+    /// The service's utilization: how much of each node capacity it needs.
     pub needs: BTreeMap<String, i64>,
-    /// The template from which it has all that it does not say itself. The agent stands in both.
+    /// The template that supplies unset values. The agent name is stored in both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub template: Option<String>,
 }
 
 impl Primitive {
-    /// Whether it is what fences nodes.
+    /// Whether the primitive is a fence device.
     #[must_use]
     pub fn is_device(&self) -> bool {
         self.agent.starts_with("stonith:")
     }
 }
 
-/// What is said about an operation; one with an interval is repeated.
+/// The settings of one operation of a service. An operation with an interval is recurring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// `monitor`, `start`, `stop` and so on.
     pub name: String,
-    /// Zero for what is done once.
+    /// The interval of a recurring operation, or zero for a one-off operation.
     pub interval: Duration,
-    /// How long it may take.
+    /// The operation's timeout.
     pub timeout: Duration,
-    /// The role in which it is repeated; `None` is whenever the service runs.
+    /// The role in which the operation recurs; `None` is whenever the service runs.
     pub role: Option<Role>,
-    /// What follows from a failure.
+    /// The reaction to a failure (`on-fail`).
     pub on_fail: Option<OnFail>,
-    /// Whether it is done at all.
+    /// Whether the operation is enabled.
     pub is_enabled: bool,
-    /// What else is said about it, as the agent is told it: `OCF_CHECK_LEVEL`, and `start-delay`, by which a monitor begins later.
+    /// Other attributes, which are passed to the agent: `OCF_CHECK_LEVEL`, and `start-delay`, which postpones a
+    /// monitor's first run.
     pub attributes: BTreeMap<String, String>,
 }
 
-/// What holds for operations that do not say it themselves.
+/// The default settings of operations (`op_defaults`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationDefaults {
-    /// How long one may take; 20 seconds.
+    /// The default timeout; 20 seconds if unset.
     pub timeout: Option<Duration>,
-    /// What follows from a failure; it depends on the operation.
+    /// The default reaction to a failure; if unset, it depends on the operation.
     pub on_fail: Option<OnFail>,
 }
 
-/// How a service is to be treated.
+/// The meta attributes of a service, which control how the manager treats it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// Who is placed first; 0.
+    /// Services with a higher priority are placed first. Default: 0.
     pub priority: Option<Score>,
-    /// The most that is wanted of it; as much as possible.
+    /// The highest role that the service may reach. Default: no limit.
     pub target_role: Option<Role>,
-    /// Whether the manager may start and stop it; yes.
+    /// Whether the manager may start and stop the service. Default: yes.
     pub is_managed: Option<bool>,
-    /// Whether it is left alone and not even watched; no.
+    /// Whether the service is in maintenance, so neither managed nor monitored. Default: no.
     pub is_maintained: Option<bool>,
-    /// How much it likes to stay where it runs; 0, and 1 for instances of clones.
+    /// The score for staying on the current node. Default: 0, or 1 for clone instances.
     pub stickiness: Option<Score>,
-    /// Failures on a node after which it goes elsewhere; zero is never, and so many that only a ban reaches it is the default.
+    /// The number of failures after which the service leaves a node; 0 means never. The default is so high that only a
+    /// ban reaches it.
     pub migration_threshold: Option<Score>,
-    /// When failures are forgotten; never.
+    /// The time after which failures expire. Default: never.
     pub failure_timeout: Option<Duration>,
-    /// Instances of a clone in all; one for each node.
+    /// The total number of clone instances. Default: one per node.
     pub clone_max: Option<usize>,
-    /// Whether instances of clones that depend on each other do so node by node; no.
+    /// Whether a clone's instance depends only on the other clone's instance on the same node (`interleave`). Default:
+    /// no.
     pub interleaves: Option<bool>,
-    /// Whether some instances may be promoted; no.
+    /// Whether clone instances can be promoted. Default: no.
     pub is_promotable: Option<bool>,
-    /// How many may be; 1.
+    /// The maximum number of promoted instances. Default: 1.
     pub promoted_max: Option<usize>,
-    /// How many of them may be on one node; 1.
+    /// The maximum number of promoted instances on one node. Default: 1.
     pub promoted_node_max: Option<usize>,
-    /// Whether instances of a clone are told what happens to the others; no.
+    /// Whether clone instances are notified of actions on the other instances (`notify`). Default: no.
     pub notifies: Option<bool>,
-    /// How many instances must run before what is ordered after the clone may start; as many as are going to.
+    /// How many instances must run before services ordered after the clone may start. Default: all that are going to
+    /// run.
     pub clone_min: Option<usize>,
-    /// Whether instances start one after the other; no.
+    /// Whether instances start one after the other. Default: no.
     pub is_ordered: Option<bool>,
-    /// Whether the members of a group run on one node; they do.
+    /// Whether the members of a group are colocated. Default: yes.
     pub is_together: Option<bool>,
-    /// Whether instances differ, and have numbers; no.
+    /// Whether clone instances are distinct and numbered (`globally-unique`). Default: no.
     pub is_unique: Option<bool>,
-    /// How many such instances may be on one node; 1.
+    /// The maximum number of unique instances on one node. Default: 1.
     pub clone_node_max: Option<usize>,
-    /// What happens when it is found on several nodes.
+    /// The recovery when the service is found active on several nodes.
     pub multiple_active: Option<MultipleActive>,
-    /// What must be sure before it may start.
+    /// The precondition for starting the service.
     pub requires: Option<Requirement>,
-    /// Whether it may move while it runs; no.
+    /// Whether the service supports live migration (`allow-migrate`). Default: no.
     pub migrates: Option<bool>,
-    /// Whether others move with it when it has to; yes.
+    /// Whether the services that this one is colocated with move when it must move (`critical`). Default: yes.
     pub is_critical: Option<bool>,
 }
 
 impl Meta {
-    /// What is said here, and for the rest what is said by `outer`.
+    /// Returns these attributes, with unset ones taken from `outer`.
     #[must_use]
     pub fn or(&self, outer: &Self) -> Self {
         Self {
@@ -367,32 +376,33 @@ impl Meta {
     }
 }
 
-/// What happens to a service that is found on several nodes.
+/// The recovery for a service that is found active on several nodes (`multiple-active`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MultipleActive {
-    /// It is stopped everywhere, and started on one.
+    /// Stop the service everywhere, then start it on one node.
     #[default]
     Restart,
-    /// It is stopped everywhere.
+    /// Stop the service everywhere.
     Stop,
-    /// Nobody touches it until an operator has looked.
+    /// Leave the service untouched until an operator intervenes.
     Block,
-    /// It is stopped where it should not be.
+    /// Stop the service only where it should not run.
     StopUnexpected,
 }
 
-/// What must be sure before a service may start.
+/// The precondition for starting a service (`requires`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Requirement {
-    /// Nothing.
+    /// No precondition.
     Nothing,
-    /// That this partition may decide for all.
+    /// The partition has quorum.
     Quorum,
-    /// That no lost node does anything any more.
+    /// All lost nodes have been fenced.
     Fencing,
 }
 
-/// How far up a service is. What cannot be promoted is Started; an instance of a promotable clone is at least Unpromoted.
+/// The role of a service. A running instance of a promotable clone is Unpromoted or Promoted; other running services
+/// are Started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
     /// Not running.
@@ -402,7 +412,7 @@ pub enum Role {
     Started,
     /// Running, and could be promoted.
     Unpromoted,
-    /// Running, and the one that counts.
+    /// Running and promoted (for a volume, Primary).
     Promoted,
 }
 
@@ -417,150 +427,152 @@ impl fmt::Display for Role {
     }
 }
 
-/// What follows from a failure, the gravest last: of several it is the one that happens.
+/// The reaction to a failed operation (`on-fail`), in increasing severity. If several apply, the most severe wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OnFail {
-    /// Nothing.
+    /// Ignore the failure.
     Ignore,
-    /// It is demoted, and may be promoted again.
+    /// Demote the service. It may be promoted again.
     Demote,
-    /// It is stopped and started.
+    /// Stop the service and start it again.
     Restart,
-    /// It goes to another node.
+    /// Move the service to another node.
     Migrate,
-    /// Nobody touches it until an operator has looked.
+    /// Leave the service untouched until an operator intervenes.
     Block,
-    /// It stays stopped.
+    /// Stop the service and keep it stopped.
     Stop,
-    /// Everything leaves the node.
+    /// Move all services off the node.
     Standby,
     /// The node is fenced.
     Fence,
 }
 
-/// Which node a service likes.
+/// A location constraint: a service's score on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Location {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// Which service.
+    /// The service that the constraint applies to.
     pub service: String,
-    /// Which node.
+    /// The node that the score applies to.
     pub node: String,
-    /// How much.
+    /// The score. A positive one prefers the node, and a negative one avoids it.
     pub score: Score,
-    /// Whether it is about being promoted there rather than running there.
+    /// Whether the score is for the Promoted role instead of for running on the node.
     pub is_for_promoted: bool,
-    /// Whether it is only there to move the service, and goes when that is done.
+    /// Whether the constraint exists only to move the service, and is removed after the move.
     pub is_temporary: bool,
 }
 
-/// Which service goes where another one is.
+/// A colocation constraint: places one service relative to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Colocation {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// Who is placed by it.
+    /// The service that is placed relative to `primary`.
     pub dependent: String,
-    /// The role in which.
+    /// The role of `dependent` that the constraint applies to; `None` means any.
     pub dependent_role: Option<Role>,
-    /// Whom it looks at.
+    /// The service that `dependent` follows or avoids.
     pub primary: String,
-    /// The role in which.
+    /// The role of `primary` that the constraint applies to; `None` means any.
     pub primary_role: Option<Role>,
-    /// How much it wants to be there, or elsewhere.
+    /// The score. A positive one keeps the services together, and a negative one keeps them apart.
     pub score: Score,
-    /// Nodes that agree in this attribute count as one place.
+    /// Nodes with the same value of this attribute count as one location (`node-attribute`).
     pub attribute: Option<String>,
-    /// Whether the primary would move for the dependent; if that is critical.
+    /// Whether the dependent influences the primary's placement (`influence`). Default: whether the dependent is
+    /// critical.
     pub has_say: Option<bool>,
 }
 
-/// Which action comes first.
+/// An ordering constraint between the actions of two services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// Whose action comes first.
+    /// The service whose action comes first.
     pub first: String,
-    /// Which one.
+    /// The action of `first`.
     pub first_action: OrderedAction,
-    /// Whose action comes then.
+    /// The service whose action comes second.
     pub then: String,
-    /// Which one.
+    /// The action of `then`.
     pub then_action: OrderedAction,
-    /// Whether `then` can do without `first`.
+    /// Whether `then` requires `first`. If false, the order applies only when both actions are planned.
     pub is_mandatory: bool,
     /// Whether the opposite actions go in the opposite order.
     pub is_symmetric: bool,
 }
 
-/// Which nodes a service likes by what is said about them, or by the time.
+/// A location constraint whose rule depends on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocationRule {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// Which service.
+    /// The service that the constraint applies to.
     pub service: String,
-    /// For which nodes it holds, and when.
+    /// The condition that selects the nodes and times.
     pub rule: Rule,
-    /// How much these are liked.
+    /// The score of the matching nodes.
     pub worth: Worth,
-    /// Whether it is about being promoted there rather than running there.
+    /// Whether the score is for the Promoted role instead of for running on the node.
     pub is_for_promoted: bool,
-    /// Whether the service is looked for there.
+    /// Whether the service is probed on the matching nodes.
     pub discovery: Discovery,
 }
 
-/// How much a node is liked.
+/// The source of a location rule's score.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Worth {
-    /// That much.
+    /// A fixed score.
     Score(Score),
-    /// As much as this attribute of the node says.
+    /// The value of this node attribute (`score-attribute`).
     Attribute(String),
 }
 
-/// Whether a service is looked for on a node where its state is not known.
+/// Whether a service is probed on a node where its state is unknown (`resource-discovery`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Discovery {
-    /// Yes.
+    /// Probe the service on the node.
     #[default]
     Always,
     /// No.
     Never,
-    /// Yes, and nowhere else; nor does it run anywhere else.
+    /// Probe and run the service only on nodes with this setting.
     Exclusive,
 }
 
-/// Services of which a constraint speaks together.
+/// A resource set: services that a constraint refers to as a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceSet {
-    /// Their names.
+    /// The names of the services.
     pub services: Vec<String>,
-    /// Whether each depends on the one before it; if not, they do not care for each other.
+    /// Whether each service depends on the previous one. Otherwise they are independent.
     pub is_sequential: bool,
 }
 
-/// Services that go together, or apart, as a whole.
+/// A colocation constraint between sets of services.
 ///
-/// Inside a set each goes where the one before it is; each set goes where the set after it is.
+/// Within a set, each service is placed with the previous one. Each set is placed with the next set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColocationSet {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// How much they want to be together, or apart.
+    /// The score. A positive one keeps the services together, and a negative one keeps them apart.
     pub score: Score,
-    /// The sets, each with the role that counts.
+    /// The sets, each with the role that the constraint applies to.
     pub sets: Vec<(ServiceSet, Option<Role>)>,
 }
 
-/// Actions of many services in an order: set after set, and in each set one after the other or all at once.
+/// An ordering constraint between sets of services. The sets act in order; within a set, actions are sequential or
+/// parallel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderSet {
-    /// Its name.
+    /// The constraint's id.
     pub id: String,
-    /// How strict it is.
+    /// How strictly the order is enforced.
     pub kind: OrderKind,
     /// Whether the opposite actions go in the opposite order.
     pub is_symmetric: bool,
@@ -568,43 +580,43 @@ pub struct OrderSet {
     pub sets: Vec<OrderedSet>,
 }
 
-/// A set in an order.
+/// One set of services in an ordering constraint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderedSet {
-    /// Whose actions.
+    /// The services in the set.
     pub set: ServiceSet,
-    /// Which action.
+    /// The action that is ordered.
     pub action: OrderedAction,
-    /// Whether all of them must be done before the next set; if not, one is enough.
+    /// Whether all actions must complete before the next set (`require-all`). Otherwise one is enough.
     pub needs_all: bool,
 }
 
-/// How strict an order is.
+/// How strictly an ordering constraint is enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OrderKind {
-    /// What comes later cannot do without what comes first.
+    /// The later action requires the earlier one.
     Mandatory,
-    /// It matters only if both are done.
+    /// The order applies only if both actions are planned.
     Optional,
-    /// They are not done at the same time, whichever comes first.
+    /// The actions never run concurrently, but may run in either order.
     Serialize,
 }
 
 /// An action that can be ordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OrderedAction {
-    /// From Stopped.
+    /// Start the service.
     Start,
-    /// To Stopped.
+    /// Stop the service.
     Stop,
-    /// To Promoted.
+    /// Promote the service.
     Promote,
-    /// From Promoted.
+    /// Demote the service.
     Demote,
 }
 
 impl OrderedAction {
-    /// What undoes it.
+    /// The action that undoes this one.
     #[must_use]
     pub const fn opposite(self) -> Self {
         match self {
@@ -616,14 +628,15 @@ impl OrderedAction {
     }
 }
 
-/// Only what remembers gives a vote; the rest can only forbid.
+/// Tie-breakers for quorum. Only the disk keeps state and gives a vote; `ping` and `exec` are stateless and can only
+/// block a takeover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tiebreakers {
     /// The shared disk that is the third vote of two nodes.
     pub disk: Option<AbsolutePath>,
-    /// Addresses of which one must answer a node; none: nothing is asked.
+    /// Addresses of which at least one must reply to the node's ping (`quorum-ping`). An empty list disables the check.
     pub ping: Vec<IpAddr>,
-    /// A line for the shell that must end with 0 on a node.
+    /// A shell command that must exit with 0 on the node (`quorum-exec`).
     pub exec: Option<AbsolutePath>,
 }
 
@@ -631,16 +644,16 @@ pub struct Tiebreakers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbsolutePath(pub String);
 
-/// When and how fast things are done.
+/// Limits on concurrent actions and on fencing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pace {
-    /// Actions that run at the same time in the whole cluster; 0: as many as the nodes can do.
+    /// The maximum number of concurrent actions in the whole cluster; 0 leaves only the per-node limit.
     pub actions_max: usize,
     /// Actions that run at the same time on one node; 0 means 32.
     pub node_actions_max: usize,
-    /// How long fencing a node may take.
+    /// The timeout for fencing a node.
     pub fencing: Duration,
-    /// How often fencing a node is tried before the next round of decisions.
+    /// The number of attempts to fence a node before the scheduler runs again.
     pub fencing_attempts_max: usize,
 }
 
@@ -650,40 +663,40 @@ impl Default for Pace {
     }
 }
 
-/// A program that is told of what happens.
+/// An alert: a program that is run for cluster events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// Its name.
+    /// The alert's id.
     pub id: String,
-    /// The program.
+    /// The path of the alert agent.
     pub path: String,
-    /// Variables that it gets.
+    /// Additional environment variables for the agent.
     pub variables: BTreeMap<String, String>,
-    /// For whom it is called: once for each, and once for nobody in particular if there is none.
+    /// The recipients. The agent runs once for each, or once without a recipient if there is none.
     pub recipients: Vec<Recipient>,
-    /// What it is told of.
+    /// The kinds of event that trigger the alert.
     pub kinds: BTreeSet<AlertKind>,
-    /// How long it may take.
+    /// The timeout for one run of the agent.
     pub timeout: Duration,
-    /// How it likes to read the time, as `date` would print it.
+    /// The `date`-style format of the timestamp that the agent receives.
     pub timestamp_format: String,
-    /// Whether it is called at all.
+    /// Whether the alert is enabled.
     pub is_enabled: bool,
 }
 
-/// For whom an alert is.
+/// A recipient of an alert.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recipient {
-    /// Its name.
+    /// The recipient's id.
     pub id: String,
-    /// What the program is given: an address, a file, a channel.
+    /// The value passed to the alert agent, such as an address, a file or a channel.
     pub value: String,
 }
 
-/// What an alert can be about.
+/// A kind of event that can trigger an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlertKind {
-    /// A node came or went.
+    /// A node joined, left or was lost.
     Nodes,
     /// A node was fenced, or could not be.
     Fencing,
@@ -708,11 +721,11 @@ impl Default for Alert {
     }
 }
 
-/// How long an operation may take if nobody says it.
+/// The default timeout of an operation.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 impl Operation {
-    /// An operation of which nothing else is said.
+    /// Creates an enabled operation with default settings.
     #[must_use]
     pub fn new(name: impl Into<String>, interval: Duration) -> Self {
         Self {
@@ -728,7 +741,7 @@ impl Operation {
 }
 
 impl Location {
-    /// A wish to run on a node, or not to.
+    /// Creates a permanent location constraint for running `service` on `node`.
     #[must_use]
     pub fn new(id: impl Into<String>, service: impl Into<String>, node: impl Into<String>, score: Score) -> Self {
         let (id, service, node) = (id.into(), service.into(), node.into());
@@ -737,7 +750,7 @@ impl Location {
 }
 
 impl Colocation {
-    /// A wish to be where another service is, or elsewhere, whatever their roles.
+    /// Creates a colocation constraint that applies to all roles.
     #[must_use]
     pub fn new(id: impl Into<String>, dependent: impl Into<String>, primary: impl Into<String>, score: Score) -> Self {
         let (id, dependent, primary) = (id.into(), dependent.into(), primary.into());
@@ -746,7 +759,7 @@ impl Colocation {
 }
 
 impl Order {
-    /// One starts before the other, which cannot do without it, and stops after it.
+    /// Creates a mandatory, symmetric order: `first` starts before `then` and stops after it.
     #[must_use]
     pub fn new(id: impl Into<String>, first: impl Into<String>, then: impl Into<String>) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! What a look at the host says about a service's addresses, in the codes that agents answer with.
+//! Turns the host's current addresses into an OCF status for a virtual IP service.
 
 use core::net::IpAddr;
 
@@ -7,44 +7,44 @@ use super::parameters::ParameterError;
 use super::place::{Place, PlaceError};
 use crate::status::code;
 
-/// An agent's code for everything that is wrong and has none of its own.
+/// `OCF_ERR_GENERIC`: the exit code for any failure without a more specific code.
 const FAILED: u8 = 1;
 
-/// The answer to an operation, as an agent would give it.
+/// The result of a virtual IP operation, in the form that an OCF agent would return.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// 0 for done or running, 7 for not running; the others are OCF's, too.
+    /// The OCF exit code: 0 for success or running, 7 for not running.
     pub code: u8,
-    /// What an operator should know about it; empty if there is nothing to say.
+    /// An explanation for the operator, or empty.
     pub words: String,
 }
 
 impl Report {
-    /// Done, or running.
+    /// A report of success, or that the service is running.
     #[must_use]
     pub const fn good() -> Self {
         Self { code: code::OK, words: String::new() }
     }
 
-    /// Not running, and cleanly so.
+    /// A report that the service is cleanly stopped.
     #[must_use]
     pub fn stopped(words: impl Into<String>) -> Self {
         Self { code: code::NOT_RUNNING, words: words.into() }
     }
 
-    /// It did not work, or runs and does not work. Another node may do better.
+    /// A report that the operation or the running service failed. Another node may succeed.
     #[must_use]
     pub fn failed(words: impl Into<String>) -> Self {
         Self { code: FAILED, words: words.into() }
     }
 
-    /// Whether it is done, or runs.
+    /// Whether the operation succeeded or the service is running.
     #[must_use]
     pub const fn is_good(&self) -> bool {
         self.code == code::OK
     }
 
-    /// Whether nothing of it is there.
+    /// Whether the service is cleanly stopped.
     #[must_use]
     pub const fn is_stopped(&self) -> bool {
         self.code == code::NOT_RUNNING
@@ -70,16 +70,16 @@ impl From<&PlaceError> for Report {
 /// An address that the host has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Present {
-    /// Which.
+    /// The IP address.
     pub address: IpAddr,
     /// The interface's name.
     pub interface: String,
-    /// Whether we have set it up, in this run or an earlier one.
+    /// Whether shimai added the address, in this run of the daemon or an earlier one.
     pub is_ours: bool,
 }
 
-/// Whether a service runs. `places` has where each address belongs, the link there, and whether it is claimed: held, or waiting for
-/// its link to come back.
+/// Reports whether a virtual IP service is running, stopped or failed. For each address, `places` has its placement,
+/// the link state there, and whether it is claimed (held, or waiting for its link to return).
 #[must_use]
 pub fn judge(places: &[(Place, Link, bool)], present: &[Present]) -> Report {
     let found = places.iter().map(|(place, link, is_claimed)| find(place, *link, *is_claimed, present));
@@ -107,7 +107,7 @@ fn find(place: &Place, link: Link, is_claimed: bool, present: &[Present]) -> Opt
         Some(own) if own.interface != *interface => {
             fault(false, format!("{address} is on interface {} instead of {interface}", own.interface))
         }
-        // With its link an IPv6 address goes, and it comes back with it: that is no clean stop.
+        // An IPv6 address disappears with its link and returns with it, which is not a clean stop.
         None if !is_claimed || link == Link::Up => match present.iter().find(|present| present.address == *address) {
             Some(other) => {
                 fault(true, format!("{address} is on interface {}, where another program added it", other.interface))

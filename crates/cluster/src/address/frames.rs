@@ -1,4 +1,5 @@
-//! What neighbours say to each other about who has an address: ARP (RFC 826, 5227) and neighbour discovery (RFC 4861, 4862).
+//! Builds and parses frames that probe for and announce an address: ARP (RFC 826, 5227), neighbour discovery (RFC 4861,
+//! 4862).
 //!
 //! ```text
 //!            0        6         12     14
@@ -15,9 +16,9 @@ use bytes::BufMut;
 
 use super::Hardware;
 
-/// The type of ARP on Ethernet.
+/// The Ethernet frame type of ARP.
 pub const ARP: u16 = 0x0806;
-/// The type of IPv6 on Ethernet.
+/// The Ethernet frame type of IPv6.
 pub const IPV6: u16 = 0x86dd;
 
 const EVERYBODY: Hardware = Hardware([0xff; 6]);
@@ -26,40 +27,40 @@ const NOBODY: Hardware = Hardware([0; 6]);
 const REQUEST: u16 = 1;
 const REPLY: u16 = 2;
 
-/// Ethernet, 28 bytes of ARP.
+/// The length of an Ethernet header plus 28 bytes of ARP.
 const ARP_LENGTH: usize = 42;
-/// Ethernet, IPv6, a message of neighbour discovery without options.
+/// The length of the Ethernet and IPv6 headers plus a neighbour discovery message without options.
 const DISCOVERY_LENGTH: usize = 78;
 
 const ICMPV6: u8 = 58;
-/// Neighbour discovery is believed only if no router has passed it on.
+/// The hop limit of neighbour discovery. A lower value means that a router forwarded the message, so it is ignored.
 const HOPS: u8 = 255;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
-/// In an option: the hardware address of the target.
+/// The option type for the target's link-layer address.
 const TARGET_HARDWARE: u8 = 2;
 const IS_ROUTER: u32 = 1 << 31;
 const OVERRIDES: u32 = 1 << 29;
 
-/// Another host that has to do with an address.
+/// Another host's use of, or probe for, an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Its card.
+    /// The other host's MAC address.
     pub by: Hardware,
-    /// Whether it has the address; otherwise it asks, as one does who is about to take it.
+    /// True if the host has the address, false if it is probing before taking it.
     pub is_holder: bool,
 }
 
-/// A word of 32 bits in a frame: where it begins, which of its bits count, and what they are.
+/// A packet filter condition on 32 bits of a frame: byte offset, mask and expected value.
 pub type Word = [u32; 3];
 
-/// The type of frame in which neighbours talk about the address.
+/// The Ethernet frame type used to resolve `address`: ARP or IPv6.
 #[must_use]
 pub const fn ethertype(address: IpAddr) -> u16 {
     if address.is_ipv4() { ARP } else { IPV6 }
 }
 
-/// Asks who has the address, in the name of nobody: neighbours do not note anything from it.
+/// Builds a duplicate address probe. Its source address is unspecified, so neighbours do not update their caches.
 #[must_use]
 pub fn question(address: IpAddr, own: Hardware) -> Vec<u8> {
     match address {
@@ -73,25 +74,26 @@ pub fn question(address: IpAddr, own: Hardware) -> Vec<u8> {
     }
 }
 
-/// Tells everybody that the address is here. There are two forms for IPv4, and each has neighbours that heed only that one.
+/// Builds the frames that announce the address on this host. IPv4 needs a gratuitous ARP request and a reply, because
+/// some neighbours accept only one form.
 #[must_use]
 pub fn announcements(address: IpAddr, own: Hardware, is_router: bool) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(four) => vec![
             arp(own, REQUEST, (own, four), (NOBODY, four)),
-            // Linux takes a reply for an announcement only if it names the sender twice.
+            // Linux treats a reply as gratuitous only if its target is the same as its sender.
             arp(own, REPLY, (own, four), (own, four)),
         ],
         IpAddr::V6(six) => {
             let all = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
-            // Who was a router and says that it is none loses the routes that lead through it.
+            // If a router clears this flag, its neighbours drop the routes through it.
             let flags = OVERRIDES | if is_router { IS_ROUTER } else { 0 };
             vec![discovery(own, (six, all), ADVERTISEMENT, flags, six, Some(own))]
         }
     }
 }
 
-/// The frames that [`claim`] wants to see: those in which all words of a row are as they say.
+/// The packet filter for the frames that [`claim`] needs. A frame passes if it meets all conditions of any one row.
 #[must_use]
 pub fn interesting(address: IpAddr) -> Vec<Vec<Word>> {
     match address {
@@ -114,7 +116,7 @@ pub fn interesting(address: IpAddr) -> Vec<Vec<Word>> {
     }
 }
 
-/// Whether another host than ours has the address, or is about to take it.
+/// Parses `frame`, and returns a claim if it shows that another host has the address or is probing for it.
 #[must_use]
 pub fn claim(address: IpAddr, own: Hardware, frame: &[u8]) -> Option<Claim> {
     let claim = match address {
@@ -144,13 +146,13 @@ fn discovery_claim(address: Ipv6Addr, frame: &[u8]) -> Option<Claim> {
     let [kind] = bytes_at(frame, 54)?;
     match kind {
         ADVERTISEMENT => Some(Claim { by: hardware_option(frame).unwrap_or(by), is_holder: true }),
-        // With a source it is somebody who wants to talk to the address.
+        // A solicitation with a source address is ordinary address resolution, not a probe.
         SOLICITATION if source == [0; 16] => Some(Claim { by, is_holder: false }),
         _ => None,
     }
 }
 
-/// A proxy answers in the name of another card.
+/// Reads the target link-layer address option. It differs from the frame's sender if a proxy replies.
 fn hardware_option(frame: &[u8]) -> Option<Hardware> {
     let (start, [kind, units]) = (DISCOVERY_LENGTH, bytes_at(frame, DISCOVERY_LENGTH)?);
     ((kind, units) == (TARGET_HARDWARE, 1)).then(|| bytes_at(frame, start + 2).map(Hardware))?
@@ -209,7 +211,7 @@ fn ethernet(frame: &mut Vec<u8>, to: Hardware, from: Hardware, kind: u16) {
     frame.put_u16(kind);
 }
 
-/// Of a message of an even length, as if the addresses stood in front of it (RFC 4443, 2.3).
+/// The `ICMPv6` checksum of an even-length message, including the pseudo-header (RFC 4443, 2.3).
 fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
     let words = |bytes: &[u8]| bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum::<u32>();
     let length = u32::try_from(message.len()).expect("32 bytes at most");
@@ -256,7 +258,7 @@ mod tests {
         assert!(told.ends_with("a000000020010db8000000000000000000abcdef0201020000000001"), "{told}");
     }
 
-    /// The rule by which a receiver checks it: with the sum in place all words add up to ones.
+    /// Uses the receiver's check: with the checksum in place, all 16-bit words add up to all ones.
     #[test]
     fn a_receiver_finds_the_sum_right() {
         let [_, six] = addresses();
@@ -303,7 +305,7 @@ mod tests {
                 let count = at.min(told.len()).min(frame.len());
                 frame[..count].copy_from_slice(&told[..count]);
                 let _ = claim(address, OURS, &frame);
-                // What the filter keeps back was of no interest.
+                // The filter never drops a frame that contains a claim.
                 prop_assert!(claim(address, OURS, &frame).is_none() || passes(address, &frame));
             }
         }

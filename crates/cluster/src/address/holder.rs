@@ -1,7 +1,7 @@
-//! One address on one host, from the question whether it is free to the last second in which the kernel keeps it.
+//! The state machine for one virtual IP on one host, from the duplicate address probe until the address is removed.
 //!
 //! ```text
-//!  start ──> Asking ──nobody answers──> Putting ──the kernel has it──> Held <── every 250 ms: valid for one second more
+//!  start ──> Asking ──no probe reply──> Putting ──the kernel has it──> Held <── every 250 ms: valid for one second more
 //!               │    ╲                  ╱   │                           │
 //!          it is taken  lease too short    refused                  the lease ends
 //!               │        ╲            ╱     │                           │
@@ -9,11 +9,10 @@
 //!             Ended <───── the lease ends ──┘                         Lapsed ──a longer lease──> Asking
 //! ```
 //!
-//! To stop is to drop the machine and remove the address.
+//! To stop the service, the caller drops the state machine and removes the address.
 //!
-//! Invariants: the kernel is told to keep an address only while the lease has at least as long to go as it is told; an address is
-//! taken only after the segment was asked, and one that was held is put back without asking only within the same lease; after
-//! `Ended` nothing is done any more.
+//! Invariants: the lifetime given to the kernel never exceeds the remaining lease. An address is added only after a
+//! probe, and is restored without one only within the same lease. No action follows `Ended`.
 
 use core::net::IpAddr;
 use std::time::Duration;
@@ -22,79 +21,80 @@ use super::frames::Claim;
 use super::{Hardware, Lease, Link};
 use shimai_model::time::Instant;
 
-/// How long the kernel keeps an address that nobody prolongs, in seconds, its smallest unit. It takes up to 0.3 s longer.
+/// The address lifetime given to the kernel, in seconds (its smallest unit). Removal can take up to 0.3 s longer.
 pub const VALID_SECONDS: u32 = 1;
 const VALID: Duration = Duration::from_secs(VALID_SECONDS as u64);
 
-/// How often the address is prolonged: three attempts may be late.
+/// How often the address lifetime is renewed. Three renewals may be late before it expires.
 const PROLONG_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the segment is asked, and how long each time. A kernel answers within a millisecond; the rest is for networks that are
-/// busy, and to be short, since clients wait.
+/// The number of duplicate address probes, sent `QUESTION_INTERVAL` apart. A kernel replies within a millisecond. The
+/// rest allows for busy networks, but is short because clients are waiting.
 const QUESTIONS: u32 = 3;
 const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pauses between announcements: neighbours should know at once, and those that were busy or cut off soon after.
+/// Pauses between announcements. They grow so that neighbours learn immediately, and busy or unreachable ones soon
+/// after.
 const ANNOUNCEMENT_PAUSES: [Duration; 6] = [
     Duration::from_millis(100),
     Duration::from_millis(300),
     Duration::from_secs(1),
     Duration::from_secs(3),
     Duration::from_secs(10),
-    // From then on: for a neighbour or a switch that was told something else meanwhile.
+    // Repeats indefinitely, to correct a neighbour or switch that has since learned another location.
     Duration::from_secs(60),
 ];
 
-/// How often another host with the same address is spoken of, and spoken against (RFC 5227, 2.4).
+/// The minimum time between warnings about, and defences against, an address conflict (RFC 5227, 2.4).
 const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What can happen to an address.
+/// An input to the `Holder` state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Its lease lasts until then. What is held for good has none, and stays.
+    /// The lease now lasts until this time. Ignored for a permanent address.
     Extended(Instant),
-    /// Its interface has changed.
+    /// The link state of the interface has changed.
     Link(Link),
-    /// Another host has spoken for it.
+    /// Another host uses the address or is probing for it.
     Claimed(Claim),
-    /// What became of [`Action::Put`].
+    /// The result of [`Action::Put`].
     Put(Result<(), String>),
-    /// Parts of the network that did not hear each other do so again: each may have learned something else.
+    /// A network partition has healed. Each side may have learned a different MAC address.
     Healed,
-    /// It is [`Holder::next_deadline`].
+    /// [`Holder::next_deadline`] has been reached.
     Timer,
 }
 
-/// What can be asked for.
+/// An action that the `Holder` asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask the segment who has it.
+    /// Send a duplicate address probe.
     Ask,
-    /// Have the kernel keep it for so many seconds, or for good.
+    /// Add the address to the interface, or renew its lifetime.
     Put {
-        /// Whether it must not be there yet.
+        /// Whether the address must not exist yet.
         is_new: bool,
-        /// How long.
+        /// The address lifetime, or `None` for unlimited.
         seconds: Option<u32>,
     },
-    /// Tell the segment that it is here.
+    /// Announce the address with gratuitous ARP or a neighbour advertisement.
     Announce,
-    /// Take it away.
+    /// Remove the address from the interface.
     Remove,
-    /// The start has ended: it is here, or why not.
+    /// Report the result of the start operation.
     Started(Result<(), String>),
-    /// Something for an operator to know.
+    /// Warn the operator.
     Warn(String),
 }
 
-/// The machine of an address.
+/// The state machine that probes for, adds, renews and announces one virtual IP.
 #[derive(Clone, Debug)]
 pub struct Holder {
     address: IpAddr,
     lease: Lease,
     link: Link,
     state: State,
-    /// Whether somebody still waits for the start to end.
+    /// Whether the result of the start operation has yet to be reported.
     is_starting: bool,
 }
 
@@ -110,22 +110,22 @@ enum State {
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
-    /// When the kernel was last told successfully to keep it.
+    /// When the address was last added or renewed successfully.
     put: Instant,
-    /// When it is told again; `None` if that is not needed, or not allowed.
+    /// When to renew the lifetime next; `None` if that is not needed or not allowed.
     prolong: Option<Instant>,
-    /// How many pauses have begun.
+    /// The index of the next pause in `ANNOUNCEMENT_PAUSES`.
     announced: usize,
     announce: Instant,
-    /// When another host with the address was last spoken against.
+    /// When the address was last defended against a conflicting host.
     defended: Option<Instant>,
-    /// Whether the kernel has refused last time; it is told of once.
+    /// Whether the kernel refused the last renewal. Used to warn only once.
     is_refused: bool,
 }
 
 impl Holder {
-    /// Begins to take an address. `asks` is false where there is nobody to ask, or nobody wants it; `is_there` is true if the host
-    /// has it already from an earlier run of ours.
+    /// Starts acquiring an address. `asks` is false if probing is impossible or disabled. `is_there` is true if the
+    /// host still has the address from an earlier run of the daemon.
     #[must_use]
     pub fn start(
         now: Instant,
@@ -146,7 +146,7 @@ impl Holder {
         holder
     }
 
-    /// Something has happened.
+    /// Processes an event and appends the resulting actions.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Extended(until) => self.on_lease(now, until, actions),
@@ -159,7 +159,7 @@ impl Holder {
         self.on_time(now, actions);
     }
 
-    /// Whether the kernel has it from us.
+    /// Whether this state machine has added the address and still holds it.
     #[must_use]
     pub const fn is_held(&self) -> bool {
         matches!(self.state, State::Held(_))
@@ -176,7 +176,7 @@ impl Holder {
             State::Asking { next, .. } => Some(next),
             State::Waiting { .. } => end,
             State::Held(held) => {
-                // Nobody is woken to find the lease too short: a longer one is an event.
+                // Skip a renewal for which the lease would be too short. An extension arrives as an event.
                 let prolong = held.prolong.filter(|at| self.seconds(*at).is_some());
                 [end, prolong, Some(held.announce)].into_iter().flatten().min()
             }
@@ -200,11 +200,11 @@ impl Holder {
     fn keep(&mut self, now: Instant, mut held: Held, actions: &mut Vec<Action>) {
         let seconds = self.seconds(now).filter(|_| held.prolong.is_some_and(|at| at <= now));
         if held.prolong.is_some_and(|at| at <= now) {
-            // With less to go the address ends with the lease, not after it.
+            // With too little lease left, stop renewing so that the address does not outlive the lease.
             held.prolong = seconds.flatten().map(|_| now + PROLONG_INTERVAL);
         }
         if let Some(seconds) = seconds {
-            // An announcement that is due, too, waits for the answer.
+            // An announcement that is also due waits for the kernel's reply.
             actions.push(Action::Put { is_new: false, seconds });
         } else if held.announce <= now {
             held.announce = now + ANNOUNCEMENT_PAUSES[held.announced];
@@ -216,7 +216,7 @@ impl Holder {
         self.state = State::Held(held);
     }
 
-    /// Whether the kernel still has it, as far as is known here.
+    /// Whether the kernel should still have the address: the last renewal succeeded and has not expired.
     fn is_here(&self, now: Instant, held: &Held) -> bool {
         !held.is_refused && (self.lease == Lease::Permanent || now.since(held.put) < VALID)
     }
@@ -225,7 +225,7 @@ impl Holder {
         if self.lease == Lease::Permanent {
             return;
         }
-        // A lease that ended while nobody looked has ended all the same, and another node may have the address by now.
+        // The lease may have expired unnoticed before this extension, and another node may have the address by now.
         if matches!(self.state, State::Waiting { .. } | State::Held(_)) && self.is_over(now) {
             self.lapse(actions);
         }
@@ -236,7 +236,7 @@ impl Holder {
                 let is_new = *is_new;
                 self.put(now, is_new, actions);
             }
-            // It was given up for lack of a lease, and nobody may have taken it since; the segment is asked all the same.
+            // The address was removed when the lease expired. Probe again, although it may still be free.
             State::Lapsed if may_ask => self.state = State::Asking { asked: 0, next: now },
             State::Held(held) if self.link != Link::Down => held.prolong = held.prolong.or(Some(now)),
             _ => {}
@@ -329,7 +329,7 @@ impl Holder {
         }
     }
 
-    /// For how long the kernel may be told to keep it: `Some(None)` is for good, `None` is not at all.
+    /// The lifetime that the lease allows: `Some(None)` is unlimited, and `None` means that too little lease is left.
     fn seconds(&self, now: Instant) -> Option<Option<u32>> {
         match self.lease {
             Lease::Permanent => Some(None),

@@ -1,16 +1,15 @@
-//! Addresses that move with a service from node to node: the native kind `vip`.
+//! Virtual IP addresses: the built-in `vip` agent.
 //!
-//! Clients know one address; the node that runs the service has it. Before a node takes it, it asks the segment whether somebody
-//! answers for it; afterwards it tells the segment, several times, whose hardware it belongs to now.
+//! Clients use one address, which the node that runs the service holds. A node probes the network segment before it
+//! adds the address, and afterwards announces its own MAC address several times.
 //!
-//! Such an address is on loan. The kernel is told that it is valid for one second, and is told so again every quarter of a second
-//! for as long as the manager's lease lasts. A daemon that is stopped, killed or cut off tells nobody anything, and the address
-//! leaves its host all the same, before a successor may take it.
+//! The kernel gets the address with a lifetime of one second, renewed every 250 ms while the manager's lease lasts. If
+//! the daemon is suspended, killed or cut off, the kernel therefore removes the address before a successor may take it.
 //!
-//! Invariants: nothing that another program has set up is changed or removed; an address is never prolonged past its lease;
-//! who has reported that a service does not run does not bring its address back.
+//! Invariants: addresses added by other programs are never changed or removed. An address is never renewed past its
+//! lease. A node that has reported a service as stopped does not restore its address.
 //!
-//! Not here: sockets and the kernel's tables (`manager::address`).
+//! Sockets and the kernel's tables are handled in `manager::address`.
 
 pub mod finding;
 pub mod frames;
@@ -25,13 +24,13 @@ use shimai_model::time::Instant;
 /// For how long an address may be held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
-    /// Until it is stopped. For a manager without leases: a host that hangs keeps the address until it is fenced.
+    /// Until the service is stopped. For a manager without leases: a hung host keeps the address until it is fenced.
     Permanent,
-    /// Until then, unless it is prolonged.
+    /// Until this time, unless the lease is extended.
     Until(Instant),
 }
 
-/// The address of a network card.
+/// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hardware(pub [u8; 6]);
 
@@ -43,14 +42,14 @@ impl fmt::Display for Hardware {
     }
 }
 
-/// What an interface can do at the moment.
+/// The link state of an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
-    /// An operator has switched it off; the kernel removes its IPv6 addresses then.
+    /// The interface is administratively down, which makes the kernel remove its IPv6 addresses.
     Down,
-    /// It is on, and nobody is at the other end.
+    /// The interface is up but has no carrier.
     NoCarrier,
-    /// Packets pass.
+    /// The interface is up and has a carrier.
     Up,
 }
 

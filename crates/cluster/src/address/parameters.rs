@@ -1,79 +1,79 @@
-//! What an operator says about an address, in our words or in those of `ocf:heartbeat:IPaddr2`.
+//! Parses the parameters of the `vip` agent, under their own names or those of `ocf:heartbeat:IPaddr2`.
 //!
-//! One table has every word: what it is called here, what it is called there, and what becomes of it. What that agent can do and
-//! we cannot is refused when it is asked for, and not when it is only written down as switched off.
+//! One table lists each parameter with its IPaddr2 aliases and how it is handled. An unsupported IPaddr2 feature is
+//! refused only if the configuration enables it.
 
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-/// As many as one service may have. Each has a socket of its own.
+/// The maximum number of addresses in one service. Each needs its own socket.
 pub const ADDRESSES_MAX: usize = 64;
 
-/// What is known about the addresses of a service before looking at the host.
+/// The parsed parameters of a virtual IP service, before they are matched to the host's interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameters {
-    /// The addresses, each with the length of its prefix if that was said; at least one.
+    /// The addresses (at least one), each with its prefix length if one was given.
     pub addresses: Vec<(IpAddr, Option<u8>)>,
-    /// The interface; otherwise the one that has a network with the address in it.
+    /// The interface to use. The default is the one whose network contains the address.
     pub interface: Option<String>,
-    /// What `ip address` shows behind the interface's name, for programs that still look for `eth0:web`. IPv4 only.
+    /// The address label after the interface name, for programs that still look for `eth0:web`. IPv4 only.
     pub label: Option<String>,
     /// The broadcast address, if it is not the last one of the network. IPv4 only.
     pub broadcast: Option<Ipv4Addr>,
-    /// Whether the segment is asked before the address is taken.
+    /// Whether to probe for a duplicate before adding the address.
     pub checks_duplicates: bool,
-    /// Whether connections that this host begins may come from the address.
+    /// Whether outgoing connections may use the address as their source.
     pub is_source: bool,
     /// Whether the kernel adds a route to the address's network.
     pub has_route: bool,
 }
 
-/// What is wrong with what was said.
+/// Why the parameters of a virtual IP service are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ParameterError {
-    /// No address.
+    /// No address was given.
     #[error("`address` is missing: the address or addresses to hold, such as 192.0.2.10/24")]
     Missing,
-    /// A word that nobody knows.
+    /// A parameter name is unknown.
     #[error("vip has no parameter `{name}`; its parameters are {}", known())]
     Unknown {
-        /// The word.
+        /// The unknown name.
         name: String,
     },
-    /// The same thing said in two words.
+    /// One parameter was set under two of its names.
     #[error("`{name}` and `{other}` are the same parameter; set only one of them")]
     Twice {
-        /// One of them.
+        /// The first name.
         name: String,
-        /// The other.
+        /// The second name.
         other: String,
     },
-    /// A value that cannot be.
+    /// A parameter has an invalid value.
     #[error("`{name}` cannot be `{value}`: {allowed}")]
     Value {
-        /// Of which parameter, as it was written.
+        /// The parameter's name, as the operator wrote it.
         name: String,
-        /// What was said.
+        /// The invalid value.
         value: String,
-        /// What may be said.
+        /// A description of the allowed values.
         allowed: &'static str,
     },
 }
 
-/// What is done with a word.
+/// How a parameter is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Use {
-    /// It is read.
+    /// The value is used.
     Read,
-    /// It changes nothing: what it tunes happens by itself here.
+    /// The value is ignored, because the behaviour that it tunes is automatic here.
     Idle,
-    /// Only with this value, or with none.
+    /// Only this value, or an empty one, is accepted.
     Only(&'static str),
 }
 
-/// Our word, IPaddr2's words, and what is done with them.
+/// Each parameter's name, its IPaddr2 aliases, and how it is handled.
 const WORDS: &[(&str, &[&str], Use)] = &[
     ("address", &["ip"], Use::Read),
     ("prefix", &["cidr_netmask", "netmask"], Use::Read),
@@ -104,17 +104,17 @@ const WORDS: &[(&str, &[&str], Use)] = &[
     ("network_namespace", &[], Use::Only("")),
 ];
 
-/// The parameters, for people.
+/// Lists the parameter names for an error message.
 pub(crate) fn known() -> String {
     let ours = WORDS.iter().take_while(|(name, ..)| *name != "nodad").map(|(name, ..)| *name);
     format!("{}, and those of ocf:heartbeat:IPaddr2", ours.collect::<Vec<_>>().join(", "))
 }
 
 impl Parameters {
-    /// Reads what was said.
+    /// Parses the configured name-value pairs.
     ///
     /// # Errors
-    /// The first thing that cannot be, with the parameter's name and what is allowed.
+    /// The first invalid parameter, with its name and the allowed values.
     pub fn parse(said: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
         let said = Said::sort(said)?;
         let prefix = said.read("prefix", "expected a prefix length: 1 to 32, or 1 to 128 for IPv6", length)?;
@@ -147,7 +147,7 @@ impl Parameters {
     }
 }
 
-/// Values by our words, each with the word that was used.
+/// Maps each canonical parameter name to the name that the operator used and its value.
 struct Said<'a>(BTreeMap<&'static str, (&'a str, &'a str)>);
 
 impl<'a> Said<'a> {
@@ -159,7 +159,7 @@ impl<'a> Said<'a> {
             let value = value.trim();
             let is_off = value.is_empty() || flag(value) == Some(false);
             match what {
-                // An empty value is how a configuration says that nothing is said.
+                // An empty value means that the parameter is unset.
                 Use::Read if value.is_empty() => {}
                 Use::Read => {
                     if let Some((other, _)) = sorted.insert(*ours, (name.as_str(), value)) {
@@ -176,7 +176,7 @@ impl<'a> Said<'a> {
         Ok(Self(sorted))
     }
 
-    /// The error about a value, with the word that the operator used.
+    /// Builds an invalid-value error, with the parameter name that the operator used.
     fn fault(&self, ours: &'static str, value: &str, allowed: &'static str) -> ParameterError {
         refused(self.0.get(ours).map_or(ours, |(name, _)| name), value, allowed)
     }
@@ -221,7 +221,8 @@ impl<'a> Said<'a> {
         }
     }
 
-    /// IPaddr2 once took the label as part of the interface's name, and old configurations still say it so.
+    /// Returns the interface name and label. Also accepts IPaddr2's old form `eth0:web`, which old configurations still
+    /// use.
     fn interface(&self) -> Result<(Option<String>, Option<String>), ParameterError> {
         const INTERFACE: &str = "the name of an interface has 1 to 15 characters, no `/` and no space";
         const LABEL: &str = "a label has 1 to 13 characters, no `:` and no space";

@@ -1,6 +1,7 @@
-//! On which interface of a host an address belongs.
+//! Chooses the interface for a virtual IP.
 //!
-//! The one that was named, or the one that has a network with the address in it; of several networks the narrowest, as for a route.
+//! It is the configured interface, or the one whose network contains the address. As in routing, the longest prefix
+//! wins.
 
 use core::net::{IpAddr, Ipv4Addr};
 
@@ -9,25 +10,25 @@ use thiserror::Error;
 use super::parameters::Parameters;
 use super::{Hardware, Link};
 
-/// The kernel keeps no longer label, the interface's name and a colon in it.
+/// The kernel's limit on the length of a label, including the interface name and the colon.
 const LABEL_MAX: usize = 15;
 
 /// An interface of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// Its number.
+    /// The kernel's interface index.
     pub index: u32,
-    /// Its card's address, if it is on a segment where neighbours find each other by such addresses.
+    /// The MAC address, if the interface is on a segment that uses MAC addresses.
     pub hardware: Option<Hardware>,
-    /// What it can do at the moment.
+    /// The current link state.
     pub link: Link,
-    /// Its own addresses with the lengths of their prefixes.
+    /// The interface's addresses, with their prefix lengths.
     pub networks: Vec<(IpAddr, u8)>,
 }
 
-/// An address with all that the kernel is told about it.
+/// A virtual IP with its chosen interface and all attributes needed to add it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The address.
@@ -36,29 +37,29 @@ pub struct Place {
     pub prefix: u8,
     /// The interface's name.
     pub interface: String,
-    /// The interface's number.
+    /// The kernel's interface index.
     pub index: u32,
-    /// The whole label, the interface's name in front.
+    /// The full label, such as `eth0:web`.
     pub label: Option<String>,
     /// The broadcast address.
     pub broadcast: Option<Ipv4Addr>,
-    /// Whether the segment is asked before the address is taken.
+    /// Whether to probe for a duplicate before adding the address.
     pub checks_duplicates: bool,
-    /// Whether connections that this host begins may come from it.
+    /// Whether outgoing connections may use the address as their source.
     pub is_source: bool,
-    /// Whether a route to its network comes with it.
+    /// Whether the kernel adds a route to the address's network.
     pub has_route: bool,
 }
 
-/// Why there is no place for an address on this host.
+/// Why an address cannot be assigned on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PlaceError {
     /// The named interface does not exist.
     #[error("this node has no interface {name}; its interfaces are {present}")]
     NoInterface {
-        /// Its name.
+        /// The configured interface name.
         name: String,
-        /// Those that exist.
+        /// The names of the existing interfaces.
         present: String,
     },
     /// No interface was named, and none has a network for the address.
@@ -67,7 +68,7 @@ pub enum PlaceError {
         /// The address.
         address: IpAddr,
     },
-    /// The first and the last address of a network belong to no host.
+    /// The address is the network address or the broadcast address.
     #[error("`address` cannot be {address}/{prefix}: that is the network address or the broadcast address")]
     NoHost {
         /// The address.
@@ -84,10 +85,10 @@ pub enum PlaceError {
 }
 
 impl Parameters {
-    /// Where each address belongs.
+    /// Chooses the interface and attributes for each address.
     ///
     /// # Errors
-    /// One of them belongs nowhere.
+    /// If an address cannot be assigned on this host.
     pub fn places(&self, interfaces: &[Interface]) -> Result<Vec<Place>, PlaceError> {
         self.addresses.iter().map(|(address, prefix)| self.place(*address, *prefix, interfaces)).collect()
     }
@@ -135,7 +136,7 @@ impl Parameters {
     }
 }
 
-/// Whether an address is in the network that another one is in.
+/// Whether `address` is in the network `other`/`length`.
 fn is_within(address: IpAddr, other: IpAddr, length: u8) -> bool {
     let shares =
         |difference: u128, bits: u32| difference.checked_shr(bits - u32::from(length).min(bits)).unwrap_or(0) == 0;
@@ -210,7 +211,7 @@ mod tests {
             assert!(error.contains(words), "{said:?}: {error}");
         };
         check(&[("ip", "172.16.0.1")], "172.16.0.1; name one with `interface`");
-        // The address itself, left from an earlier run, is no sign of where its network is.
+        // A leftover of the address itself from an earlier run does not identify its network.
         check(&[("ip", "192.0.2.10")], "no interface of this node");
         check(&[("ip", "10.1.2.1"), ("nic", "eth7")], "no interface eth7; its interfaces are lo, eth0, eth1");
         check(&[("ip", "10.1.2.0")], "10.1.2.0/24: that is the network address");

@@ -1,4 +1,4 @@
-//! The life of an address, told event by event, and thousands of lives with random events in a model of the kernel.
+//! Tests of the virtual IP state machine: scripted scenarios, and random events against a model of the kernel.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const fn until(milliseconds: u64) -> Lease {
     Lease::Until(at(milliseconds))
 }
 
-/// A holder whose kernel does as it is told at once.
+/// A scenario fixture: a `Holder` whose kernel requests succeed immediately.
 struct Story {
     holder: Holder,
     actions: Vec<Action>,
@@ -50,7 +50,7 @@ impl Story {
         self
     }
 
-    /// All that is due until then, each at its time; what was asked for, with the times.
+    /// Fires every timer up to `to` milliseconds, and returns the actions with their times.
     fn run(&mut self, to: u64) -> Vec<(u64, String)> {
         let mut seen = Vec::new();
         let mut now = 0;
@@ -120,7 +120,7 @@ fn an_address_is_prolonged_while_the_lease_has_a_second_to_go_and_removed_with_i
         (2_000, "192.0.2.10 was removed because the lease expired"),
     ];
     assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
-    // A lease that comes back in time brings it back, but not unasked.
+    // A renewed lease restores the address, but only after probing.
     story.tell(2_500, Event::Extended(at(9_000)));
     let seen = story.run(2_900);
     assert_eq!(seen.iter().map(|(_, what)| what.as_str()).collect::<Vec<_>>()[..4], ["ask", "ask", "ask", "take 1 s"]);
@@ -203,7 +203,7 @@ fn a_process_that_was_stopped_gives_up_or_puts_back_what_the_kernel_has_removed(
     story.words();
     story.tell(4_000, Event::Timer);
     assert!(story.words().starts_with("keep 1 s, "), "the lease still lasts");
-    // Stopped between the look at the clock and the call: the kernel has it again, and the lease is over.
+    // The process is suspended between reading the clock and the system call, so it renews after the lease has ended.
     story.holder.handle(at(4_300), Event::Timer, &mut story.actions);
     assert_eq!(story.words(), "keep 1 s");
     story.holder.handle(at(12_000), Event::Put(Ok(())), &mut story.actions);
@@ -216,7 +216,7 @@ enum Step {
         milliseconds: u64,
         is_punctual: bool,
     },
-    /// The process was stopped, and the first that it hears is that its lease goes on.
+    /// The process is suspended, and its first event afterwards is a lease extension.
     Sleep(u64),
     Lease(u64),
     Link(Link),
@@ -238,7 +238,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The kernel's part, and what was promised to others about it.
+/// A simulation run: a model of the kernel, with the state needed to check the invariants.
 struct World {
     holder: Holder,
     now: Instant,

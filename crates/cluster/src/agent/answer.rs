@@ -1,4 +1,4 @@
-//! What an agent answers, and what its exit codes mean.
+//! The result of an agent call, and the meaning of OCF exit codes.
 
 use std::collections::BTreeSet;
 
@@ -6,38 +6,38 @@ use serde::{Deserialize, Serialize};
 
 use crate::status::code;
 
-/// What has become of a call.
+/// The result of an agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The exit code; `None` if its time was up, a signal ended it, or it could not be begun.
+    /// The exit code; `None` if the agent timed out, was killed by a signal, or could not be started.
     pub code: Option<u8>,
-    /// Why it failed, in the agent's own words or ours; empty if nobody said anything.
+    /// The reason for a failure, from the agent or from shimai; empty if there is none.
     pub reason: String,
-    /// Of an agent that takes some parameters while its service runs: the others.
+    /// For an agent that can reload some parameters while its service runs, the parameters that it cannot reload.
     pub fixed: Option<BTreeSet<String>>,
 }
 
 impl Answer {
-    /// An exit code without words.
+    /// A result with an exit code and no reason.
     #[must_use]
     pub const fn of(code: u8) -> Self {
         Self { code: Some(code), reason: String::new(), fixed: None }
     }
 
-    /// An exit code, and why.
+    /// A result with an exit code and a reason.
     #[must_use]
     pub fn because(code: u8, reason: impl Into<String>) -> Self {
         Self { code: Some(code), reason: reason.into(), fixed: None }
     }
 
-    /// There was no exit code.
+    /// A result without an exit code, and the reason for that.
     #[must_use]
     pub fn none(reason: impl Into<String>) -> Self {
         Self { code: None, reason: reason.into(), fixed: None }
     }
 }
 
-/// Whether an answer is what was expected. Worse than it should be is still running.
+/// Whether exit code `found` satisfies `expected`. A degraded service counts as running.
 #[must_use]
 pub fn is_expected(found: u8, expected: u8) -> bool {
     match found {
@@ -47,7 +47,7 @@ pub fn is_expected(found: u8, expected: u8) -> bool {
     }
 }
 
-/// An exit code in words.
+/// The text that describes an OCF exit code.
 #[must_use]
 pub fn words(found: u8) -> &'static str {
     match found {
@@ -67,11 +67,11 @@ pub fn words(found: u8) -> &'static str {
     }
 }
 
-/// What begins the line that says why an agent failed.
+/// The prefix of the standard error line in which an agent gives its exit reason.
 pub const REASON_PREFIX: &str = "ocf-exit-reason:";
 
-/// Why an agent failed, from what it wrote to its standard error: the last such line, since an agent that tries several things
-/// says last what counted.
+/// Extracts the exit reason from an agent's standard error. The last reason wins, because an agent that tries several
+/// things reports the deciding failure last.
 #[must_use]
 pub fn reason(errors: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(errors);
@@ -80,7 +80,7 @@ pub fn reason(errors: &[u8]) -> Option<String> {
     Some(clean).filter(|reason| !reason.is_empty())
 }
 
-/// Characters of a reason that are kept: it goes into the log of all members, and onto one line of a status.
+/// The maximum length of an exit reason in characters. It goes into the cluster log and onto one status line.
 const REASON_MAX: usize = 300;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One call of an agent, with all that it is told.
+//! One call of a resource agent, and the environment that the agent receives.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,40 +8,42 @@ use serde::{Deserialize, Serialize};
 use super::answer::REASON_PREFIX;
 use super::name::{Class, Name, NameError};
 
-/// The rules of Pacemaker 2.1.5. Agents ask for this number to find out which options its tools know; ours know those.
+/// The CRM feature set of Pacemaker 2.1.5. Agents read it to learn which tool options exist; shimai's tools support
+/// those.
 const FEATURE_SET: &str = "3.16.2";
 
-/// What an agent is asked to do.
+/// A request to run one operation of a resource agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// With which service.
+    /// The name of the service.
     pub service: String,
-    /// Which agent, as the configuration names it. A name that is wrong is answered like any other fault of the configuration.
+    /// The agent's name as configured. An invalid name fails like any other configuration error.
     pub agent: String,
     /// `start`, `stop`, `monitor` and so on.
     pub operation: String,
-    /// Zero for what is done once.
+    /// The interval of a recurring operation, or zero for a one-off operation.
     pub interval: Duration,
-    /// How long it may take.
+    /// The operation's timeout.
     pub timeout: Duration,
-    /// What the configuration says about the service.
+    /// The service's instance attributes.
     pub parameters: BTreeMap<String, String>,
-    /// What the manager says besides, without the `CRM_meta_` that stands before each name.
+    /// The meta attributes from the manager, without the `CRM_meta_` prefix.
     pub meta: BTreeMap<String, String>,
-    /// How closely a monitor looks; the agent decides what that means.
+    /// The monitor depth (`OCF_CHECK_LEVEL`). The agent defines its meaning.
     pub check_level: Option<String>,
 }
 
 impl Call {
-    /// The agent's name.
+    /// Parses the agent's name.
     ///
     /// # Errors
-    /// If it is none.
+    /// If the name is invalid.
     pub fn name(&self) -> Result<Name, NameError> {
         self.agent.parse()
     }
 
-    /// The variables that a program gets, by the rules of its class. Folders and the search path are added by who runs it.
+    /// The environment variables for the agent; empty unless its class is OCF. The agent runner adds directories and
+    /// `PATH`.
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();

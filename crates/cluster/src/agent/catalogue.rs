@@ -1,8 +1,8 @@
-//! What the agents of a cluster say about themselves, and a change of the configuration in the light of it.
+//! The metadata of the cluster's agents, and validation of a configuration change against it.
 //!
-//! Only what a change brings is judged: a fault that was forced once stands in nobody's way afterwards.
+//! Only faults that a change introduces are reported, so a fault that was forced once does not block later changes.
 //!
-//! Not here: asking them (`manager::survey`).
+//! `manager::survey` collects the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +17,23 @@ use crate::fencing::device::{Device, PROVIDES, UNFENCING};
 use crate::words::{Change, draft};
 use shimai_model::names;
 
-/// By the name of the agent. One that is not in it could not be asked.
+/// Agent descriptions by agent name. An agent is missing if it could not be queried.
 pub type Catalogue = BTreeMap<String, Description>;
 
-/// What is known of an agent.
+/// The result of asking an agent for its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Description {
-    /// It looks after services.
+    /// The metadata of a resource agent.
     Agent(Metadata),
-    /// It fences.
+    /// The metadata of a fence agent.
     Device(fencing::metadata::Metadata),
-    /// Its class has no meta-data.
+    /// The agent's class has no metadata.
     Silent,
-    /// It is not there, or says nonsense; in words.
+    /// The agent is not installed or its metadata is invalid. Holds the explanation.
     Unusable(String),
 }
 
-/// Why a change is not made.
+/// The faults in one service for which a configuration change is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{service}: {} (use --force to accept it anyway)", faults.join("; "))]
 pub struct Objection {
@@ -41,10 +41,10 @@ pub struct Objection {
     faults: Vec<String>,
 }
 
-/// A volume has all else from its resource's own configuration.
+/// The parameters of the `volume` agent. All other settings come from the resource's `.res` file.
 const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
 
-/// The templates, and each primitive with all that it may ever be told.
+/// All templates and primitives by id. Each primitive includes the parameters from its template and from any rule.
 fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
     let mut found: BTreeMap<_, _> =
         configuration.templates.iter().map(|it| (it.id.as_str(), it.primitive.clone())).collect();
@@ -58,17 +58,18 @@ fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
     found
 }
 
-/// The agents that have a say about a change.
+/// The agents of the primitives and templates that a change adds or modifies.
 #[must_use]
 pub fn concerned(before: &Configuration, after: &Configuration) -> BTreeSet<String> {
     let known = primitives(before);
     primitives(after).into_iter().filter(|(id, new)| known.get(id) != Some(new)).map(|(_, new)| new.agent).collect()
 }
 
-/// Holds a change to what agents say. What is forced, or could not be judged, becomes a hint.
+/// Validates a configuration change against the agents' metadata. Forced faults, and agents without a description,
+/// become hints in `change`.
 ///
 /// # Errors
-/// An agent is not there, or does not take its parameters.
+/// If an agent is not installed or does not accept its parameters.
 pub fn judge(
     catalogue: &Catalogue,
     before: &Configuration,
@@ -87,7 +88,7 @@ pub fn judge(
             continue;
         };
         let mut accepted = old.map(|old| description.faults(id, old)).unwrap_or_default();
-        // What a template lacks, those who use it may say.
+        // A template may omit required parameters, because the primitives that use it can set them.
         if change.configuration.template(id).is_some() && !matches!(description, Description::Unusable(_)) {
             accepted.extend(description.faults(id, &Primitive { parameters: BTreeMap::new(), ..new.clone() }));
         }
@@ -103,7 +104,8 @@ pub fn judge(
     Ok(())
 }
 
-/// The leader has to know which devices let nodes in, and need not have their agents.
+/// Sets `provides=unfencing` on devices whose agent unfences nodes. The leader must know this, and may not have the
+/// agent installed.
 fn provide_unfencing(catalogue: &Catalogue, configuration: &mut Configuration) {
     draft::for_each_primitive(&mut configuration.services, &mut |primitive| {
         if matches!(catalogue.get(&primitive.agent), Some(Description::Device(metadata)) if metadata.lets_in()) {
@@ -113,7 +115,7 @@ fn provide_unfencing(catalogue: &Catalogue, configuration: &mut Configuration) {
 }
 
 impl Description {
-    /// Of an agent that is not among those that are installed.
+    /// The description of an agent that is not installed, with the nearest installed name as a suggestion.
     #[must_use]
     pub fn missing(agent: &str, installed: &[String]) -> Self {
         let nearest = names::nearest(agent, installed.iter().map(String::as_str));
@@ -145,7 +147,7 @@ impl Description {
         }
     }
 
-    /// For people.
+    /// Formats the description as help text.
     #[must_use]
     pub fn text(&self, agent: &str) -> String {
         match self {
@@ -210,7 +212,7 @@ mod tests {
         <action name="monitor" timeout="30s"/><action name="monitor" depth="10" timeout="45s"/></resource-agent>"#;
     const FABRIC: &str = r#"<resource-agent><action name="on" automatic="1"/><action name="off"/></resource-agent>"#;
 
-    /// The configuration and the hints after these commands, or the objection.
+    /// Runs `;`-separated commands, and returns the configuration and hints, or the refusal.
     fn typed(lines: &str) -> String {
         let catalogue = Catalogue::from([
             ("ocf:heartbeat:gate".into(), Description::Agent(Metadata::parse(GATE).unwrap())),

@@ -1,7 +1,7 @@
-//! What an agent says about itself: its parameters, and how long its operations take.
+//! Parses an agent's OCF metadata: its parameters, and the advised timeouts of its operations.
 //!
-//! Agents are asked for it with `meta-data`. Parameters of a service are judged by it when they are typed, so that a typing error is
-//! found then and not when the service has to start at night.
+//! An agent prints it for the `meta-data` operation. A service's parameters are validated against it when they are
+//! configured, so that a typing error is found then and not when the service must start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,45 +14,45 @@ use thiserror::Error;
 
 use crate::cib::values::duration;
 
-/// What an agent says about itself.
+/// The parsed OCF metadata of a resource agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// Its name.
+    /// The agent's name.
     pub name: String,
-    /// What it looks after, in a few words.
+    /// The agent's short description (`shortdesc`).
     pub summary: String,
-    /// The same at length.
+    /// The agent's long description (`longdesc`).
     pub description: String,
-    /// What it can be told.
+    /// The parameters that the agent accepts.
     pub parameters: Vec<Parameter>,
-    /// Its operations, with advice for them.
+    /// The supported operations, with their advised settings.
     pub operations: Vec<Advice>,
 }
 
-/// Something that an agent can be told.
+/// One parameter in an agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
-    /// Its name.
+    /// The parameter's name.
     pub name: String,
-    /// What it means, in a few words.
+    /// The parameter's short description.
     pub summary: String,
-    /// The same at length.
+    /// The parameter's long description.
     pub description: String,
-    /// What it can be.
+    /// The type of the value.
     pub kind: Kind,
-    /// What the agent takes if it is not told.
+    /// The value that the agent uses if the parameter is unset.
     pub default: Option<String>,
-    /// Whether it must be told.
+    /// Whether the parameter must be set.
     pub is_required: bool,
     /// Two services of this agent must not have the same values for all parameters of one group.
     pub unique_group: Option<String>,
-    /// Whether a change reaches the agent without a restart.
+    /// Whether a new value can be applied without restarting the service.
     pub is_reloadable: bool,
-    /// Whether there is a better one.
+    /// Whether the parameter is deprecated.
     pub is_deprecated: bool,
 }
 
-/// What a value can be.
+/// The type of a parameter's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
     /// Any text.
@@ -60,85 +60,85 @@ pub enum Kind {
     Text,
     /// A whole number.
     Integer,
-    /// Yes or no.
+    /// A boolean, such as `yes` or `no`.
     Boolean,
-    /// A time.
+    /// A duration.
     Time,
-    /// One of these.
+    /// One of the listed values.
     Select(Vec<String>),
 }
 
-/// Advice for an operation.
+/// The settings that an agent advises for one operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Advice {
-    /// Which.
+    /// The operation's name.
     pub name: String,
-    /// How long it may take.
+    /// The advised timeout.
     pub timeout: Option<Duration>,
-    /// How often it should be repeated.
+    /// The advised interval of a recurring operation.
     pub interval: Option<Duration>,
-    /// How long to wait before the first time.
+    /// The advised delay before the first run.
     pub start_delay: Option<Duration>,
-    /// In which role.
+    /// The role that the advice applies to.
     pub role: Option<String>,
-    /// How closely it looks: `OCF_CHECK_LEVEL`.
+    /// The monitor depth (`OCF_CHECK_LEVEL`).
     pub depth: Option<String>,
 }
 
-/// Why meta-data cannot be read.
+/// Why an agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum MetadataError {
-    /// It is no XML.
+    /// The text is not valid XML.
     #[error("the agent's meta-data is not valid XML: {0}")]
     Xml(#[from] Box<quick_xml::Error>),
-    /// It is about something else.
+    /// The XML has no `resource-agent` element.
     #[error("the agent's meta-data has no element `resource-agent`")]
     Other,
 }
 
-/// What is wrong with a parameter.
+/// A mismatch between a service's parameters and its agent's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// It must be told.
+    /// A required parameter is not set.
     #[error("{agent} needs the parameter {parameter:?} ({summary})")]
     Missing {
-        /// Who needs it.
+        /// The agent's name.
         agent: String,
-        /// Which.
+        /// The missing parameter.
         parameter: String,
-        /// What it means.
+        /// The parameter's short description.
         summary: String,
     },
-    /// The agent does not know it.
+    /// The agent has no such parameter.
     #[error("{agent} has no parameter {parameter:?}; it has {known}")]
     Unknown {
-        /// Who does not.
+        /// The agent's name.
         agent: String,
-        /// Which.
+        /// The unknown parameter.
         parameter: String,
-        /// Those that it knows.
+        /// A list of the agent's parameters.
         known: String,
     },
-    /// It cannot have this value.
+    /// A value does not match the parameter's type.
     #[error("invalid {parameter}={value:?}: expected {expected}")]
     Value {
-        /// Which.
+        /// The parameter's name.
         parameter: String,
-        /// What was said.
+        /// The invalid value.
         value: String,
-        /// What could be.
+        /// A description of the valid values.
         expected: String,
     },
 }
 
-/// What the shell library of the agents understands besides.
+/// Parameters that the OCF shell library handles for every agent.
 const ALWAYS_KNOWN: &[&str] = &["trace_ra", "trace_dir", "trace_file"];
 
 impl Metadata {
-    /// Reads what an agent has printed.
+    /// Parses the output of an agent's `meta-data` operation.
     ///
     /// # Errors
-    /// If it is not XML, or about something else.
+    /// If it is not XML, or has no `resource-agent` element.
     pub fn parse(text: &str) -> Result<Self, MetadataError> {
         let mut reader = Reader::from_str(text);
         let (mut metadata, mut open, mut is_agent) = (Self::default(), Vec::new(), false);
@@ -170,7 +170,7 @@ impl Metadata {
         if is_agent { Ok(metadata) } else { Err(MetadataError::Other) }
     }
 
-    /// Takes what a tag says; whether it is the root.
+    /// Records the attributes of an opening tag. Returns true for the root element, `resource-agent`.
     fn begin(&mut self, tag: &BytesStart<'_>) -> Result<bool, MetadataError> {
         let mut said = BTreeMap::new();
         for attribute in tag.attributes() {
@@ -232,7 +232,7 @@ impl Metadata {
         Ok(false)
     }
 
-    /// Takes words that stand between tags.
+    /// Appends XML text to the description that the open elements select.
     fn say(&mut self, open: &[String], words: &str) {
         let is_in = |name: &str| open.iter().any(|tag| tag == name);
         let parameter = self.parameters.last_mut().filter(|_| is_in("parameter"));
@@ -246,7 +246,7 @@ impl Metadata {
         target.push_str(words);
     }
 
-    /// What is wrong with the parameters of a service.
+    /// Validates a service's parameters, and returns all faults.
     #[must_use]
     pub fn judge(&self, parameters: &BTreeMap<String, String>) -> Vec<Fault> {
         let mut faults = Vec::new();
@@ -272,7 +272,8 @@ impl Metadata {
         faults
     }
 
-    /// The parameters, its own and those it is `told`, that cannot change while a service runs; `None` if none can.
+    /// The parameters, declared or in `told`, that need a restart to change. `None` if the agent has no `reload-agent`
+    /// operation.
     #[must_use]
     pub fn fixed(&self, told: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
         let reloads = self.operations.iter().any(|advice| advice.name == "reload-agent");
@@ -283,8 +284,8 @@ impl Metadata {
         })
     }
 
-    /// What no other service of this agent may have, by group: name and value of each parameter. A group of which nothing is told
-    /// is left out.
+    /// The name-value pairs of each unique group, which no other service of this agent may share. Groups with no
+    /// parameter set are omitted.
     #[must_use]
     pub fn identity<'a>(
         &'a self,
@@ -301,8 +302,8 @@ impl Metadata {
 }
 
 impl Parameter {
-    /// What would be expected instead; `None` if the value is fine. An agent whose own default does not fit its kind has been
-    /// careless with the kind, and takes anything.
+    /// Describes the expected value if `value` is invalid. If the agent's own default does not match the declared type,
+    /// the type is unreliable and any value is accepted.
     fn refuses(&self, value: &str) -> Option<String> {
         let is_careless = self.default.as_deref().is_some_and(|default| !self.kind.fits(default));
         (!is_careless && !self.kind.fits(value)).then(|| self.kind.words())
@@ -334,7 +335,7 @@ impl Kind {
     }
 }
 
-/// Lines are broken where somebody's editor was full; paragraphs are meant.
+/// Joins hard-wrapped lines and keeps paragraph breaks.
 fn tidy(text: &mut String) {
     let paragraphs = text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
     *text = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect::<Vec<_>>().join("\n\n");

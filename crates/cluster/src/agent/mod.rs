@@ -1,9 +1,9 @@
-//! What a manager and an agent say to each other: names, environment, meta-data, exit codes.
+//! The interface between the manager and resource agents: names, environment, metadata and exit codes.
 //!
-//! An agent is a program, or a part of ours, that can start, stop and look at one kind of thing. Programs that were written for
-//! Pacemaker (OCF agents, init scripts) find here all that Pacemaker tells them, under the same names.
+//! An agent is a program, or built-in code, that starts, stops and monitors one kind of service. Agents written for
+//! Pacemaker (OCF agents, init scripts) receive the same information under the same names.
 //!
-//! Not here: running it (`manager::agents`), when it is called (`execution`).
+//! `manager::agents` runs agents, and `execution` decides when.
 
 pub mod answer;
 pub mod call;

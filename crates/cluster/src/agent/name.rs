@@ -8,56 +8,56 @@ use thiserror::Error;
 /// An agent's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// By which rules it is called.
+    /// The agent's class, which determines how it is called.
     pub class: Class,
-    /// What it looks after, with what the class needs to find it.
+    /// The agent's type within its class: the script, unit, plugin or built-in name.
     pub kind: String,
 }
 
-/// By which rules an agent is called.
+/// The class of an agent, which determines its calling convention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// Open Cluster Framework: a program that gets its parameters in the environment.
     Ocf {
-        /// Whose it is: the folder that it stands in.
+        /// The OCF provider: the directory that contains the agent.
         provider: String,
     },
     /// An init script.
     Lsb,
-    /// A unit of systemd.
+    /// A systemd unit.
     Systemd,
-    /// A unit of systemd, or else an init script.
+    /// A systemd unit if one exists, otherwise an init script.
     Service,
-    /// A plugin of Nagios: a check that starts and stops nothing.
+    /// A Nagios plugin, which only monitors.
     Nagios,
-    /// What fences nodes.
+    /// A fence agent.
     Stonith,
-    /// Built in.
+    /// A built-in agent.
     Native(Native),
 }
 
-/// The kinds that are built in.
+/// The built-in agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Native {
-    /// A replicated volume; promoted, it can be written.
+    /// A replicated volume, which is writable where it is promoted.
     Volume,
-    /// An address that moves.
+    /// A virtual IP address.
     Vip,
-    /// A replicated volume as a disk of the node that serves it.
+    /// A local block device for a replicated volume, on the node that serves it.
     Disk,
     /// A file system on a device.
     Mount,
-    /// Any commands.
+    /// A service that shell commands start, stop and monitor.
     Exec,
-    /// An answer to an HTTP request.
+    /// A health check that sends an HTTP request.
     Http,
-    /// A port that takes connections.
+    /// A health check that connects to a TCP port.
     Tcp,
-    /// An answer to an SQL query.
+    /// A health check that runs an SQL query.
     Sql,
 }
 
-/// Each native kind with its name.
+/// Each built-in agent with its name.
 const NATIVE: &[(Native, &str)] = &[
     (Native::Volume, "volume"),
     (Native::Vip, "vip"),
@@ -69,43 +69,43 @@ const NATIVE: &[(Native, &str)] = &[
     (Native::Sql, "sql"),
 ];
 
-/// The class of native kinds, for who likes to write it.
+/// The optional class prefix of built-in agents, as in `shimai:vip`.
 const OWN_CLASS: &str = "shimai";
 
 impl Native {
-    /// As it is written.
+    /// The built-in agent's name in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         NATIVE.iter().find(|(kind, _)| *kind == self).map(|(_, name)| *name).expect("every kind has a row")
     }
 
-    /// All of them.
+    /// All built-in agents.
     pub fn all() -> impl Iterator<Item = Self> {
         NATIVE.iter().map(|(kind, _)| *kind)
     }
 }
 
-/// Why a text names no agent.
+/// Why an agent name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum NameError {
-    /// Nothing was written.
+    /// The name is empty.
     #[error("the resource has no agent")]
     Missing,
-    /// No such kind.
+    /// There is no built-in agent of this name.
     #[error("there is no built-in agent {0:?}; use one of {known}, or ocf:PROVIDER:TYPE, systemd:UNIT or lsb:SCRIPT", known = native_names())]
     Native(String),
     /// No such class.
     #[error("unknown agent class {0:?}; the classes are ocf, systemd, service, lsb, nagios, stonith and shimai")]
     Class(String),
-    /// Something is missing or too much.
+    /// The name has too few or too many parts for its class.
     #[error("{found:?}: agents of this class are named {form}")]
     Form {
-        /// What was written.
+        /// The name as written.
         found: String,
-        /// What should have been.
+        /// The expected form.
         form: &'static str,
     },
-    /// A part that would lead out of the folder that agents are looked for in.
+    /// The name has characters that could lead out of the agent directory.
     #[error("invalid agent name {0:?}: only letters, digits and . _ - @ : \\ are allowed")]
     Characters(String),
 }
@@ -154,7 +154,8 @@ fn native(text: &str) -> Result<Name, NameError> {
     Ok(Name { class: Class::Native(*kind), kind: (*name).into() })
 }
 
-/// Whether a part of a name stays in its folder. Units of systemd may have `@`, `:` and `\x2d` in them.
+/// Whether a part of a name is safe as a file name in the agent directory. systemd units may contain `@`, `:` and
+/// `\x2d`.
 fn plain(part: &str) -> bool {
     let is_known = |c: char| c.is_ascii_alphanumeric() || "._-@:\\".contains(c);
     part.chars().all(is_known) && !part.starts_with('.')

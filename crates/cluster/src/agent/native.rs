@@ -1,9 +1,9 @@
-//! What the built-in kinds can be told: the same description as other agents give of themselves.
+//! The metadata of the built-in agents, in the same form as that of OCF agents.
 
 use super::metadata::{Kind, Metadata, Parameter};
 use super::name::Native;
 
-/// A parameter: its kind of agent, its name, whether it must be told, what it can be, what is taken otherwise, what it means.
+/// One parameter: agent, name, whether it is required, type, default and summary.
 type Row = (Native, &'static str, bool, Kind, Option<&'static str>, &'static str);
 
 const ROWS: &[Row] = &[
@@ -64,7 +64,7 @@ const ROWS: &[Row] = &[
     (Native::Sql, "os_user", false, Kind::Text, None, "the system user that runs the query, such as postgres"),
 ];
 
-/// What a kind can be told; `None` where its own part of the program judges that.
+/// The metadata of a built-in agent. `None` for `volume` and `vip`, whose parameters are validated separately.
 #[must_use]
 pub fn describe(kind: Native) -> Option<Metadata> {
     let summary = match kind {

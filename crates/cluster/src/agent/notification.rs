@@ -1,37 +1,37 @@
-//! What instances of a clone are told about what happens to the others.
+//! Clone notifications: the `notify_*` variables that describe what happens to a clone's instances.
 //!
-//! The lists say what was so *before* the plan, and what the plan does; an agent puts the two together. They are the same in
-//! every notification of a plan, and in the starts and stops of such a clone.
+//! The lists give the state *before* the plan and the plan's actions, and the agent combines the two. They are the same
+//! in every notification of a plan, and in the starts and stops of such a clone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::configuration::Role;
 use crate::plan::{Plan, Task};
 
-/// Before an action, or after it.
+/// Whether a notification is sent before or after its action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// It begins when all have answered.
+    /// Before the action, which starts when all instances have replied.
     Pre,
-    /// It is done.
+    /// After the action has completed.
     Post,
 }
 
-/// An instance: its name and its node. What runs nowhere has none.
+/// An instance's service name and node. The node is empty for an inactive instance.
 type Instance = (String, String);
 
-/// What a plan does to the instances of a clone.
+/// The notification lists of one clone: its instances by prior state and by planned action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lists {
-    /// Whose instances they are about.
+    /// The services in the clone.
     services: BTreeSet<String>,
-    /// By what is done: `start`, `stop`, `promote`, `demote`.
+    /// Instances by planned action: `start`, `stop`, `promote`, `demote`.
     done: BTreeMap<&'static str, Vec<Instance>>,
-    /// By how it was before: `active`, `inactive`, `promoted`, `unpromoted`.
+    /// Instances by state before the plan: `active`, `inactive`, `promoted`, `unpromoted`.
     before: BTreeMap<&'static str, Vec<Instance>>,
     /// All nodes.
     nodes: Vec<String>,
-    /// Those that are there.
+    /// The nodes that are neither offline nor pending.
     available: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ pub struct Lists {
 const OLD_NAMES: &[(&str, &str)] = &[("promoted", "master"), ("unpromoted", "slave")];
 
 impl Lists {
-    /// What `plan` does to the instances of these services, which are in one clone.
+    /// Builds the lists from `plan` for `services`, which belong to one clone.
     #[must_use]
     pub fn of(plan: &Plan, services: &BTreeSet<&str>) -> Self {
         let names = services.iter().map(|service| (*service).to_owned());
@@ -79,7 +79,7 @@ impl Lists {
         self.before.get("active").into_iter().flatten()
     }
 
-    /// As an agent reads them, without what stands before every name.
+    /// The lists as agent meta attributes, without the `CRM_meta_` prefix.
     #[must_use]
     pub fn variables(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
@@ -98,13 +98,13 @@ impl Lists {
         all
     }
 
-    /// The same in a notification.
+    /// The meta attributes of a `notify` call: the lists, plus the notification's type and operation.
     #[must_use]
     pub fn notification(&self, phase: Phase, task: Task) -> BTreeMap<String, String> {
         let mut all = self.variables();
         let (phase_name, operation) =
             (if phase == Phase::Pre { "pre" } else { "post" }, verb(task).unwrap_or_default());
-        // What the key says of an action that is done is what has become of the service.
+        // In a post notification, the key names the resulting state instead of the action.
         let key = match (phase, operation) {
             (Phase::Post, "start") => "running",
             (Phase::Post, "stop") => "stopped",
@@ -123,7 +123,7 @@ impl Lists {
     }
 }
 
-/// What is told of, as agents know it.
+/// The agent's name for a task, or `None` if the task causes no notification.
 #[must_use]
 pub fn verb(task: Task) -> Option<&'static str> {
     match task {
@@ -135,7 +135,7 @@ pub fn verb(task: Task) -> Option<&'static str> {
     }
 }
 
-/// An empty list is one blank, so that it is set and says nothing.
+/// Joins a list with spaces. An empty list becomes one space, so that the variable is still set.
 fn joined<'a>(words: impl Iterator<Item = &'a String>) -> String {
     let words: Vec<&str> = words.map(String::as_str).collect();
     if words.iter().all(|word| word.is_empty()) { " ".into() } else { words.join(" ") }

@@ -1,14 +1,17 @@
-//! Which programs are told of something that has happened, and in which words: those of Pacemaker's alerts.
+//! Pacemaker-compatible alerts: which alert agents to run for an event, and with which environment.
 //!
-//! An alert is a program of the configuration. It gets all that it should know in its environment, once for each recipient, and
-//! Pacemaker's own scripts (`alert_file.sh`, `alert_snmp.sh`) run as they are.
+//! An alert agent is a program named in the configuration. It runs once for each recipient and gets the event in its
+//! environment, so Pacemaker's scripts (`alert_file.sh`, `alert_snmp.sh`) run unchanged.
 //!
 //! ```text
-//! members that come and go, fencing ── every node tells          results of operations ── the node that has run them tells
-//! attributes ── the leader tells, once                           storage events ── every member tells, arbiters too
+//! event                  sent by
+//! membership, fencing    every node
+//! operation results      the node that ran the operation
+//! attributes             the leader, once
+//! storage events         every member, including arbiters
 //! ```
 //!
-//! Not here: running programs (`manager::alerts`), what has happened (`timeline`).
+//! `manager::alerts` runs the programs, and `timeline` records the events.
 
 pub mod timestamp;
 
@@ -22,41 +25,42 @@ use super::status::{Record, code};
 use super::timeline::{Happening, Kind, StorageKind, words};
 use timestamp::Time;
 
-/// Scripts look whether this is there; the rules are those of Pacemaker 2.1.5.
+/// The value of `CRM_alert_version`, which scripts check for. Alerts follow Pacemaker 2.1.5.
 const VERSION: &str = "2.1.5";
 
-/// What Pacemaker calls the fencing of a node.
+/// Pacemaker's task name for a fencing alert.
 const FENCE_TASK: &str = "st_notify_fence";
 
-/// How an operation has ended, in Pacemaker's numbers: there is an exit code, or its time was up.
+/// Pacemaker's execution status of an operation that returned an exit code. The next constant is for a timeout.
 const STATUS_DONE: u8 = 0;
 const STATUS_TIMED_OUT: u8 = 2;
 
-/// Something that programs are told.
+/// One event to report to the alert agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
     kind: AlertKind,
-    /// Variables, without the `CRM_alert_` that stands before each name.
+    /// The event's variables, without the `CRM_alert_` prefix.
     said: Vec<(&'static str, String)>,
 }
 
-/// A program is to be run.
+/// One run of an alert agent, for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The alert's name.
     pub alert: String,
-    /// For whom; empty for nobody in particular.
+    /// The recipient; empty if the alert has none.
     pub recipient: String,
-    /// The program.
+    /// The path of the alert agent.
     pub path: String,
-    /// Its variables, besides where programs are.
+    /// The environment variables, except `PATH`.
     pub environment: BTreeMap<String, String>,
-    /// How long it may take.
+    /// The timeout for the run.
     pub timeout: Duration,
 }
 
 impl News {
-    /// What programs are told of something in the story of the cluster: services are told of by those who run them.
+    /// The alert for a timeline event about membership, fencing or storage. Service events give `None`, because the
+    /// node that ran the operation reports those.
     #[must_use]
     pub fn of_happening(state: &ClusterState, happening: &Happening) -> Option<Self> {
         let Happening { kind, node, detail, .. } = happening;
@@ -103,7 +107,7 @@ impl News {
         Self { kind: AlertKind::Resources, said }
     }
 
-    /// What they are told of the result of an operation: nothing if a first look has found what was expected.
+    /// The alert for an operation's result. `None` for a probe that found the expected state.
     #[must_use]
     pub fn of_result(node: &str, service: &str, record: &Record, took: Duration) -> Option<Self> {
         let Record { operation, interval, is_answered, code, expected, .. } = record;
@@ -128,7 +132,7 @@ impl News {
         Some(Self { kind: AlertKind::Resources, said })
     }
 
-    /// What they are told of an attribute that is another one now, or none.
+    /// The alert for a node attribute that was changed or, if `value` is `None`, removed.
     #[must_use]
     pub fn of_attribute(state: &ClusterState, node: &str, name: &str, value: Option<&str>) -> Self {
         let number = state.members.get(node).map_or(0, |member| member.number);
@@ -141,7 +145,8 @@ impl News {
         Self { kind: AlertKind::Attributes, said }
     }
 
-    /// The programs that are told. `sequence` grows with everything that this node tells of.
+    /// The agent runs for this event: one per matching, enabled alert and recipient. `sequence` increases with each
+    /// event that this node reports.
     #[must_use]
     pub fn calls(&self, alerts: &[Alert], sequence: u64, time: Time) -> Vec<Call> {
         let wanted = alerts.iter().filter(|alert| alert.is_enabled && alert.kinds.contains(&self.kind));
@@ -182,8 +187,8 @@ impl News {
     }
 }
 
-/// What has happened after `seen` while this start of a node's daemon took part. What others have seen before, it hears of all the
-/// same, when it is with them again; by then it is no news.
+/// The timeline events after number `seen` that happened while this incarnation of `node` was a member. A node that
+/// rejoins also receives the events from its absence, but must not send alerts for them.
 pub fn fresh<'a>(
     state: &'a ClusterState,
     node: &str,

@@ -1,4 +1,4 @@
-//! What programs are told, as tables of variables.
+//! Tests of the environment variables that alert agents receive.
 
 use super::*;
 use crate::configuration::Recipient;
@@ -14,7 +14,7 @@ fn start(counter: u64) -> Incarnation {
     Incarnation { counter, random: 7 }
 }
 
-/// A member `a`, and what was reported.
+/// A cluster state with the member `a`, after applying `entries`.
 fn state(entries: &[Entry]) -> ClusterState {
     let mut state = ClusterState::default();
     let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
@@ -44,7 +44,7 @@ fn alert(id: &str, kinds: &[AlertKind], recipients: &[&str]) -> Alert {
     }
 }
 
-/// What an alert is told besides what all are told.
+/// Checks the event's variables, apart from those that every alert has.
 fn check(news: &News, expected: &str) {
     let calls = news.calls(&[alert("all", &ALL, &[])], 9, TIME);
     let [call] = &calls[..] else { panic!("{calls:?}") };

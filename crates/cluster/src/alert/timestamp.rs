@@ -1,4 +1,4 @@
-//! The time as an alert likes to read it: a format as `date` takes it.
+//! Formats alert timestamps with a `date`-style format string.
 
 use crate::date::Date;
 use crate::status::Moment;
@@ -19,19 +19,19 @@ const MONTHS: [&str; 12] = [
     "December",
 ];
 
-/// A time of day, where somebody lives.
+/// A wall-clock time with its time zone offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Time {
-    /// Since 1970 (UTC).
+    /// Seconds since the Unix epoch.
     pub seconds: u64,
-    /// Of the second that has begun.
+    /// Microseconds within the second.
     pub microseconds: u32,
-    /// How many seconds the clocks there are ahead of UTC.
+    /// The local time zone's offset east of UTC, in seconds.
     pub ahead: i32,
 }
 
 impl Time {
-    /// The time in this format. What no `date` knows stays as it is.
+    /// Formats the local time with `date`-style conversions. Unknown conversions are copied unchanged.
     #[must_use]
     pub fn format(self, format: &str) -> String {
         let date = Date::from(Moment(self.seconds.saturating_add_signed(self.ahead.into())));
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_time_is_written_as_date_would_write_it() {
-        // 2026-12-22 20:15:30 UTC, and nine hours later in Tokyo.
+        // 2026-12-22 20:15:30 UTC, shown in Tokyo time (UTC+9).
         let time = Time { seconds: 1_797_970_530, microseconds: 1234, ahead: 9 * 3600 };
         let cases = [
             ("%H:%M:%S.%06N", "05:15:30.001234"),

@@ -1,11 +1,11 @@
-//! A node that hears no majority stops what it runs: somebody else may start it.
+//! Self-stop: a node without quorum stops its services, because another node may start them.
 //!
 //! ```text
-//! no majority ─▶ leases end: replies wait, addresses go ─▶ as long again ─▶ the scheduler says what runs without quorum ─▶ stops ─▶ kills
+//! no quorum ─▶ leases expire: replies wait, virtual IPs go ─▶ one more lease period ─▶ plan without quorum ─▶ stop ─▶ kill
 //! ```
 //!
-//! The plan is made and carried out here, without a log: it is only about this node. What comes of it the others learn when they are
-//! heard again, since everything is looked at anew then.
+//! The node computes and runs this plan by itself, without the cluster log, and only for its own services. The other
+//! members learn the result when it rejoins, because its services are then probed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,43 +25,43 @@ use crate::state::{Entry, LeaderId};
 use crate::status::Join;
 use shimai_model::time::Instant;
 
-/// Numbers of calls that belong to this: far from those of the executor that others demand something of.
+/// The offset of self-stop call numbers. It separates them from those of the executor that serves the leader.
 pub(super) const CALLS: i64 = 1 << 40;
 
-/// How long after a stop that has failed it is tried again.
+/// The delay before a failed stop is retried.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// What is left when a node without a majority has done what it can.
+/// What still runs on a node after its self-stop has finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rest {
     /// Nothing that another node could start.
     Empty,
-    /// Something that has not stopped, or is to stay (`no-quorum-policy`, maintenance).
+    /// A service failed to stop, or must keep running (`no-quorum-policy`, maintenance).
     Occupied,
 }
 
-/// What is stopped because nobody is heard.
+/// The state of the self-stop that follows a loss of quorum.
 #[derive(Debug, Default)]
 pub(super) struct Alone {
-    /// Since when no majority is heard.
+    /// When quorum was lost.
     since: Option<Instant>,
-    /// What is being done about it.
+    /// The local executor and the transition that stop the services.
     work: Option<(Executor, Round)>,
-    /// How many results were not in the log when this was planned.
+    /// The number of results that were not yet in the cluster log when the plan was computed.
     unlogged: usize,
-    /// Whether the plan lets something go on.
+    /// Whether the plan leaves a service running on this node.
     keeps_some: bool,
-    /// When a step of it has failed.
+    /// When a step of the plan last failed.
     failed: Option<Instant>,
-    /// Services that others may start or promote, each with the operation that has to work before.
+    /// Services that another node may start or promote, each with the operation that must first succeed here.
     owed: BTreeMap<String, &'static str>,
-    /// Whether their time is up. They are killed once, or the stop that is tried afterwards would be, too.
+    /// Whether the services in `owed` have been killed. This happens only once, or it would also kill the retried stop.
     has_killed: bool,
-    /// Whether something was stopped.
+    /// Whether a self-stop plan had any actions.
     has_acted: bool,
-    /// Since when a majority is heard again.
+    /// When quorum returned.
     back: Option<Instant>,
-    /// Whether the others know that this node was away.
+    /// Whether the cluster log has recorded this node's absence.
     is_missed: bool,
     /// Warnings that were logged since quorum was lost. A later plan repeats the actions of the earlier ones.
     logged: BTreeSet<String>,
@@ -79,7 +79,7 @@ impl Alone {
 }
 
 impl Controller {
-    /// `None` as long as a majority is heard, or something is still to be stopped for lack of one.
+    /// What still runs after the self-stop. `None` while the node has quorum or the self-stop is unfinished.
     #[must_use]
     pub fn rest(&self) -> Option<Rest> {
         if self.is_untouched {
@@ -91,7 +91,8 @@ impl Controller {
         (!is_busy).then_some(if *keeps_some || failed.is_some() { Rest::Occupied } else { Rest::Empty })
     }
 
-    /// Something may have been started since: by a leader that was heard in between, or by a call that has ended late.
+    /// Whether a service may have started since the plan was computed, because quorum briefly returned or a call
+    /// finished late.
     fn is_plan_old(&self) -> bool {
         self.alone.back.is_some() || self.alone.unlogged != self.unlogged.len()
     }
@@ -121,7 +122,7 @@ impl Controller {
             self.alone.work = Some(work);
         }
         self.tell_alone(node::Event::Tick);
-        // Others count from the end of the lease, which leaves the killing that long.
+        // The other nodes count from the expiry of the lease, which leaves one lease period for the kill.
         if now.since(since) >= SELF_STOP && !std::mem::replace(&mut self.alone.has_killed, true) {
             self.kill_owed();
         }
@@ -134,7 +135,8 @@ impl Controller {
         self.actions.extend(calls.map(Action::Kill));
     }
 
-    /// What was begun comes to its end. The others may never have missed this node, and think that all runs here that was stopped.
+    /// Lets a running self-stop finish after quorum returns. If the cluster never noticed the absence, reports this
+    /// node as left, because the log still shows the stopped services as running.
     fn come_back(&mut self, now: Instant) {
         (self.alone.since, self.alone.has_killed) = (None, false);
         let Some((_, round)) = &self.alone.work else { return self.alone = Alone::default() };
@@ -143,7 +145,7 @@ impl Controller {
             return self.tell_alone(node::Event::Tick);
         }
         let since = *self.alone.back.get_or_insert(now);
-        // What they have written about it is on its way.
+        // Allow time for the log entries about the absence to arrive.
         if now.since(since) >= self.timing.lease() / 2 {
             let Alone { has_acted, is_missed, .. } = std::mem::take(&mut self.alone);
             if has_acted && !is_missed {
@@ -153,20 +155,20 @@ impl Controller {
         }
     }
 
-    /// The log says that a node was away: all of it is looked at anew.
+    /// Notes that the log has recorded the absence of `node`, so all its services will be probed again.
     pub(super) fn on_missed(&mut self, node: &str) {
         self.alone.is_missed |= node == self.node;
     }
 
     fn plan_alone(&mut self) -> (Executor, Round) {
-        // What was started here last may not have come to the log any more.
+        // The results of the latest starts here may not have reached the log.
         let mut state = (*self.state).clone();
         for report in &self.unlogged {
             let _ = state.apply(LeaderId::default(), &Entry::Report(report.clone()));
         }
         self.alone.unlogged = self.unlogged.len();
         let mut configuration = effective::configuration(&state);
-        // Nobody is fenced by a node that may be the one that is lost, and its own stops do not wait for that.
+        // This node may be the lost one, so it fences no other node, and its stops do not wait for fencing.
         configuration.options.fences = false;
         let mut status = effective::status(&state, false);
         for (name, node) in &mut status.nodes {
@@ -176,7 +178,8 @@ impl Controller {
         }
         let date = self.date;
         let mut plan = schedule(&configuration, &status, date);
-        // A copy that steps down harms nobody, and goes on following its peer if only the manager's way to the others is cut.
+        // Only demote volumes. A Secondary is harmless, and keeps replicating if only the manager's connections are
+        // down.
         let volumes = effective::volumes(&configuration);
         plan.retain(|action| action.task != Task::Stop || !volumes.contains_key(&action.service));
         plan.retain(|_| !self.is_untouched);
@@ -202,7 +205,7 @@ impl Controller {
         (executor, Round::new(leader, 1, &plan, &state, date, Limits::default()))
     }
 
-    /// A call that belongs to this has ended, or time has passed.
+    /// Passes a finished call or a tick to the self-stop executor and transition, and runs them until both are idle.
     pub(super) fn tell_alone(&mut self, event: node::Event<'_>) {
         let Some((mut executor, mut round)) = self.alone.work.take() else { return };
         let (now, date) = (self.now, self.date);
@@ -234,7 +237,7 @@ impl Controller {
                         executor.handle(now, date, node::Event::Demand(demand), &mut done);
                         continue;
                     }
-                    // Only a log would answer these, and the next leader plans them anew.
+                    // These need the cluster log. Treat them as done; the next leader plans them again.
                     round::Action::Propose(report) => report,
                     round::Action::Release { node } => Report::Left { node, at: Some(date) },
                     _ => continue,

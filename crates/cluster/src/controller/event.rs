@@ -1,4 +1,4 @@
-//! All that can happen to a member's controller, and all that it may ask for.
+//! The events that a member's controller receives, and the actions that it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,225 +16,229 @@ use crate::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
 
-/// What can happen.
+/// An input to the controller.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// This is how things are; whatever has become possible or due is done. Follows every other event, and the deadline.
+    /// Supplies the current membership view, and runs all work that is possible or due. Sent after every other event
+    /// and at the deadline.
     Look(Sight),
-    /// The log was followed.
+    /// An entry of the cluster log was applied.
     Followed {
-        /// What it said.
+        /// The applied entry.
         entry: &'a Entry,
-        /// Whether that has changed anything.
+        /// Whether the entry changed the state.
         is_news: bool,
     },
-    /// What [`Action::Insist`] asked for is in the log.
+    /// The entry of an [`Action::Insist`] is committed.
     Written(&'a Entry),
-    /// This member leads, or does not.
+    /// This member became the leader or, with `None`, is not the leader.
     Reign(Option<Reign>),
-    /// The answer to [`Action::Confirm`].
+    /// The result of [`Action::Confirm`].
     Confirmed {
-        /// Which.
+        /// The number of the confirmation round.
         round: u64,
-        /// Whether a majority has said so, and all is applied that was written before this reign.
+        /// Whether a majority confirmed the leadership, and all entries from before this leader's term are applied.
         is_confirmed: bool,
     },
-    /// The [`Action::Grant`] of this resource has been followed or refused.
+    /// The [`Action::Grant`] for this resource was applied or refused.
     Decided(String),
-    /// A holder asks for its leases.
+    /// A holder asks this leader to renew its leases.
     Renewal(Renewal),
-    /// The leader has renewed them.
+    /// The leader has replied to this node's lease renewal.
     Renewed(grants::Answer),
-    /// The leader wants something done here.
+    /// The leader asks this node to run an operation.
     Demand(Demand),
-    /// Something that this leader wanted will not be done.
+    /// A step that this leader requested was declined.
     Declined(Declined),
-    /// The answer to [`Action::Inquire`].
+    /// The reply to [`Action::Inquire`].
     InFlight {
-        /// Of whom.
+        /// The node that replied.
         node: String,
-        /// What it has under way.
+        /// The operations that are running on that node.
         in_flight: Vec<InFlight>,
     },
-    /// An operator gives copies up.
+    /// An operator forces a grant, which discards the data of other replicas.
     Force(Force),
-    /// An agent has answered.
+    /// An agent call has finished.
     Ended {
-        /// Which call.
+        /// The number of the call.
         number: i64,
-        /// What.
+        /// The agent's result.
         answer: agent::Answer,
     },
-    /// An [`Action::Order`] is carried out.
+    /// An [`Action::Order`] has finished.
     Done {
-        /// Which.
+        /// The ticket of the order.
         ticket: Ticket,
-        /// Or why not.
+        /// Success, or the reason for the failure.
         result: Result<(), String>,
     },
-    /// The answer to [`Action::Consult`]: what the program has printed, or why that is nothing.
+    /// The result of [`Action::Consult`]: the program's output, or the reason why it failed.
     Policy(Result<Vec<u8>, String>),
-    /// A resource says something.
+    /// A local replica reports an event.
     Word(Word),
-    /// An attribute of this node. The log forgets it whenever the node joins, so it is said again and again.
+    /// Sets a transient attribute of this node. The log clears it whenever the node joins, so it is reported
+    /// repeatedly.
     Attribute {
-        /// Which.
+        /// The attribute's name.
         name: &'a str,
-        /// `None`: it has none.
+        /// The value; `None` removes the attribute.
         value: Option<String>,
     },
 }
 
-/// What may be asked for. Whatever goes to another member may be lost.
+/// An action that the controller asks its caller to perform. Any message to another member may be lost.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Have this followed, whoever leads, and do not let go before that is certain. It does no harm if it is followed twice.
+    /// Propose this entry, to any leader, until it is known to be committed. Applying it twice is harmless.
     Insist(Box<Entry>),
-    /// Try that once.
+    /// Propose this entry once, without retrying.
     Propose(Box<Entry>),
-    /// Write this as leader, or not at all: it rests on this leader's clock.
+    /// Append this grant entry only while this member is the leader, because it depends on this leader's clock.
     Grant {
-        /// About which resource.
+        /// The resource that the entry is for.
         resource: String,
-        /// What.
+        /// The change to the grant record.
         entry: grants::Entry,
     },
-    /// Ask a majority, in a round of this number that begins now, whether this member leads.
+    /// Start a new round with this number, in which a majority confirms that this member is the leader.
     Confirm(u64),
-    /// To the leader.
+    /// Send a lease renewal to the leader.
     Renew(Renewal),
-    /// To a holder.
+    /// Send the reply to a holder's lease renewal.
     Answer {
-        /// Which.
+        /// The holder's node.
         node: String,
-        /// What stands.
+        /// The reply, which lists the renewed leases.
         answer: grants::Answer,
     },
-    /// To a node.
+    /// Ask a node to run an operation.
     Demand {
-        /// Which.
+        /// The node to send the request to.
         node: String,
-        /// What it is to do.
+        /// The request.
         demand: Demand,
     },
-    /// To the leader.
+    /// Notify the leader that this node declines one of its requests.
     Decline(Declined),
-    /// Ask this node what it has under way.
+    /// Ask the named node which operations it is running.
     Inquire(String),
-    /// Make sure that a node does nothing any more; the log hears of it, or [`Event::Declined`] follows.
+    /// Fence a node. Either the cluster log records the result, or [`Event::Declined`] follows.
     Fence {
-        /// Which.
+        /// The node to fence.
         node: String,
         /// `off` or `reboot`.
         how: String,
-        /// How long it is spared.
+        /// The delay before fencing.
         delay: Duration,
-        /// For which step.
+        /// The id of the plan step that needs the fencing.
         ticket: execution::Ticket,
     },
-    /// Plans of this member count no more: nobody is fenced for them.
+    /// Cancel the fencing that this member's plans requested, because those plans are no longer valid.
     WithdrawFencing,
-    /// End this machine's run, for this reason.
+    /// Fence this machine, for the given reason.
     FenceSelf(&'static str),
-    /// Note for later daemons that something may run on this machine. Comes before the first call.
+    /// Record for later runs of the daemon that services may be running on this machine. Precedes the first agent call.
     Touch,
-    /// Call an agent other than that of volumes.
+    /// Call any agent except `volume`.
     Run {
-        /// Comes back with the answer.
+        /// The number of the call, which is returned with the result.
         number: i64,
-        /// What.
+        /// The agent call.
         call: Call,
-        /// In which this node serves the volume that the service is told of.
+        /// The tenure in which this node serves the volume named in the service's `volume` parameter.
         tenure: Option<u64>,
     },
     /// Run the program of `policy-exec`. [`Event::Policy`] follows in any case.
     Consult {
-        /// A line for the shell.
+        /// The shell command.
         program: String,
-        /// What it reads.
+        /// The program's input.
         question: Question,
     },
-    /// Kill what this stop should have ended long ago.
+    /// Kill the processes of a service whose stop is overdue.
     Kill(Call),
-    /// To whoever runs the replicas. Orders about one resource are begun in their order.
+    /// Send an order to the local replica of a resource. Orders for one resource start in the sequence in which they
+    /// were issued.
     Order {
-        /// Comes back with [`Event::Done`]; `None` if nobody waits.
+        /// Returned with [`Event::Done`]; `None` if no result is needed.
         ticket: Option<Ticket>,
-        /// Which resource.
+        /// The resource's name.
         resource: String,
-        /// What.
+        /// The order for the replica.
         order: Order,
     },
-    /// An operation has ended here. For alerts.
+    /// Report an operation that finished on this node, for alerts.
     Result(Report),
-    /// For people.
+    /// Write a message to the daemon's log.
     Log(Level, String),
 }
 
-/// How much a sentence matters.
+/// The severity of a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
-    /// As things go.
+    /// Normal operation.
     Info,
-    /// Something is wrong, and is dealt with.
+    /// A problem that is handled automatically.
     Warn,
-    /// A person has to look.
+    /// A problem that needs an operator.
     Error,
 }
 
-/// What a member knows besides the log.
+/// A member's view of quorum and of the other members, which is not in the cluster log.
 #[derive(Clone, Debug, Default)]
 pub struct Sight {
-    /// The history of voters that its store belongs to.
+    /// The voter-set epoch that this member's cluster store belongs to.
     pub charter: Charter,
-    /// Whether it and a majority follow the same leader.
+    /// Whether this member and a majority follow the same leader.
     pub has_quorum: bool,
-    /// Whether nobody can follow before this node is dead: a pair with power fencing.
+    /// Whether the node freezes instead of stopping services without quorum. True in a pair with power fencing, where
+    /// no takeover is possible while it is alive.
     pub freezes: bool,
-    /// Whether a tie-breaker forbids it to fence.
+    /// Whether a tie-breaker forbids this member to fence.
     pub is_vetoed: bool,
-    /// Who has been heard, itself too. Only a leader looks at it.
+    /// The last contact with each member, including this one. Only the leader uses it.
     pub contacts: BTreeMap<String, Contact>,
 }
 
-/// A member's last sign of life.
+/// The last message received from a member.
 #[derive(Clone, Copy, Debug)]
 pub struct Contact {
-    /// When.
+    /// When the message was received.
     pub heard: Instant,
-    /// Of which start of its daemon. The log may not know that yet.
+    /// The incarnation of the sender's daemon. The cluster log may not have it yet.
     pub start: Option<Incarnation>,
 }
 
-/// One time of this process as leader.
+/// One uninterrupted period in which this process is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
-    /// How many this process has had, this one among them.
+    /// The number of such periods in this process, including this one.
     pub number: u64,
-    /// What entries are written by, as long as it lasts.
+    /// The leader id under which entries are written in this period.
     pub id: LeaderId,
-    /// No other leader has renewed a lease since.
+    /// The time after which no other leader has renewed a lease.
     pub since: Instant,
 }
 
-/// A step of a plan that will have no result.
+/// A step of a plan that was declined and will have no result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Declined {
-    /// Which.
+    /// The id of the step.
     pub ticket: execution::Ticket,
-    /// Why.
+    /// Why the step was declined.
     pub reason: String,
 }
 
-/// An operator's word that the data on one node is good.
+/// An operator's request to grant a resource to a node and treat that node's data as current.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Force {
-    /// Of which resource.
+    /// The resource's name.
     pub resource: String,
-    /// Where.
+    /// The node that gets the grant.
     pub node: String,
-    /// The other nodes whose copies count.
+    /// The other nodes in the in-sync set, which are declared lost.
     pub lost: BTreeSet<String>,
-    /// What the node's volumes carry.
+    /// The generation on the node's disk, by volume number.
     pub found: BTreeMap<u16, u64>,
 }

@@ -1,10 +1,10 @@
-//! What only the leader does: it says who is there, makes plans and has them carried out, and lends time to holders.
+//! The leader's part of the controller: it decides membership, computes and runs plans, and renews leases.
 //!
 //! ```text
-//! elected ─▶ what is under way? ─▶ plan ─▶ round ─▶ (something has changed) ─▶ plan …
+//! elected ─▶ ask for running operations ─▶ plan ─▶ transition ─▶ (something has changed) ─▶ plan …
 //! ```
 //!
-//! What is remembered here is worth nothing in another reign. Everything that lasts is in the log.
+//! This state is valid for one leader term only. Everything durable is in the cluster log.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -27,27 +27,28 @@ use crate::words::Change;
 use crate::{domain, effective};
 use shimai_model::time::Instant;
 
-/// How often plans are made although nothing has happened: failures are forgotten after a while.
+/// How often the scheduler runs when nothing has changed, so that failures can expire.
 pub(super) const REVIEW: Duration = Duration::from_secs(10);
 
-/// Lines about a round that people are shown.
+/// The maximum number of status lines shown for a transition.
 const LINES_MAX: usize = 40;
 
-/// How long a grant is waited for: a lease that somebody else may have, and a few elections.
+/// The timeout for a grant. It covers another holder's lease and a few elections.
 const GRANT_PATIENCE: Duration = Duration::from_secs(10);
 
-/// How long plans wait for a node that lets itself in. Afterwards they take it for one in standby, and move away what runs there.
+/// How long planning waits for a node that is unfencing itself. After that, the node is treated as in standby and its
+/// services are moved.
 const UNFENCING_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Outdated plans that are discarded in a row. The next one starts its first actions anyway, so that changes that come faster than
 /// the scheduler runs cannot prevent a failover.
 const DISCARDED_PLANS_MAX: u32 = 2;
 
-/// A time as leader.
+/// The controller's state for one term as leader.
 pub(super) struct Lead {
     reign: Reign,
     grants: Leader,
-    /// Nodes that may still do what a former leader wanted.
+    /// Tracks the nodes that may still run operations for a former leader.
     inquiry: Inquiry,
     rounds: u64,
     round: Option<Round>,
@@ -57,35 +58,35 @@ pub(super) struct Lead {
     discarded_plans: u32,
     /// Something has changed since the last plan.
     is_stale: bool,
-    /// The last plan fences somebody, and this node must not.
+    /// Whether the last plan needs fencing that a tie-breaker forbids this node.
     is_vetoed: bool,
-    /// When a lost node must have stopped something that waits for it.
+    /// When the self-stop grace period of a lost node ends, if a service is waiting for that.
     doubt_ends: Option<Instant>,
-    /// When the next node is lost, unless it is heard before.
+    /// The earliest time at which a node's heartbeat times out.
     patience_ends: Option<Instant>,
-    /// Since when it has listened without a break, and with a majority behind it; and when it did last.
+    /// The latest period in which this leader has checked heartbeats without a break and with quorum.
     listening: Range<Instant>,
-    /// The word of that may come a moment after the election.
+    /// Whether quorum was seen in this term. It may be reported shortly after the election.
     has_had_quorum: bool,
     reviewed: Instant,
-    /// When a node may have joined last.
+    /// The latest time at which a node may have joined.
     joined: Instant,
     /// Promotions that wait for their grant.
     turns: Vec<Turn>,
-    /// Nodes about which something has been proposed.
+    /// Nodes whose join or loss is proposed but not committed yet.
     judging: BTreeSet<String>,
     pub(super) policy: Consultation,
 }
 
-/// A promotion that waits for its grant. The grant is wanted that long and no longer: a wish that outlived its plan would be fulfilled for the
-/// next start of that daemon, which may have lost what the other copy has.
+/// A promotion that waits for its grant. The grant is requested only during this wait. A request that outlived its plan
+/// could be granted to the daemon's next incarnation, which may have lost data that the other replica has.
 struct Turn {
     service: String,
     resource: String,
     node: String,
-    /// What the node is told then.
+    /// The request that is sent to the node once it has the grant.
     demand: Demand,
-    /// When the plan is given up that wants it.
+    /// When the wait times out and the plan is abandoned.
     until: Instant,
 }
 
@@ -94,7 +95,8 @@ impl Lead {
         self.round.iter().for_each(Round::check);
     }
 
-    /// When a member may have been heard last: another leader may have heard it until this one was elected.
+    /// The latest time at which a member may have been in contact. The previous leader may have had contact until this
+    /// one was elected.
     fn heard(&self, contact: Option<&Contact>) -> Instant {
         contact.map_or(self.reign.since, |contact| contact.heard.max(self.reign.since))
     }
@@ -134,7 +136,7 @@ impl Controller {
             reign,
             grants: Leader::new(self.timing, seed),
             inquiry: Inquiry::new(now, nodes),
-            // Nodes listen to the latest round, and a leader that has started again may lead on in the same term.
+            // Nodes obey the highest transition number, and a restarted leader may continue in the same Raft term.
             rounds: self.incarnation.counter << 40 | reign.number << 20,
             round: None,
             planning: Planning::Idle,
@@ -162,7 +164,7 @@ impl Controller {
         }
     }
 
-    /// What is done now, and what waits for what; or why nothing is done.
+    /// The leader's current activity for the status display: running and waiting steps, or the reason why it is idle.
     #[must_use]
     pub fn work(&self) -> Work {
         let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
@@ -196,7 +198,7 @@ impl Controller {
         }
     }
 
-    /// What the plan was made from has changed.
+    /// Marks the current plan as outdated, because `what` has changed.
     pub(super) fn on_change(&mut self, what: &str) {
         self.tell_round(round::Event::Changed(what));
         if let Some(lead) = &mut self.lead {
@@ -204,7 +206,7 @@ impl Controller {
         }
     }
 
-    /// Who may write changes while a plan is carried out, and because of it: it is looked at again afterwards.
+    /// Requests a new plan after the current one. It is not aborted, because plans themselves change grant records.
     pub(super) fn on_record_changed(&mut self) {
         if let Some(lead) = &mut self.lead {
             lead.is_stale = true;
@@ -220,7 +222,7 @@ impl Controller {
         if let (Some(lead), Report::Joined { .. }) = (&mut self.lead, report) {
             lead.joined = self.now;
         }
-        // What was stopped until a node comes or goes may start.
+        // Services that were stopped until the next membership change may start now.
         let is_change = matches!(report, Report::Joined { .. } | Report::Lost { .. } | Report::Left { .. });
         if self.lead.is_some() && is_change {
             self.configure_after(report);
@@ -231,7 +233,7 @@ impl Controller {
         }
     }
 
-    /// What rgmanager's words say about nodes that come and go, and about a cluster that begins anew.
+    /// Applies the rgmanager-style policies for a membership change and for the first node to join.
     fn configure_after(&mut self, report: &Report) {
         let written = effective::written(&self.state);
         let takes_part = |name: &String| self.state.status.nodes.get(name).is_some_and(|node| node.is_member);
@@ -243,7 +245,7 @@ impl Controller {
         }
     }
 
-    /// Changes the configuration as it follows from what has happened. If somebody else changes it at the same time, it follows again.
+    /// Proposes an automatic configuration change. If it conflicts with a concurrent change, it is derived again later.
     pub(super) fn configure(&mut self, Change { configuration, sentence, .. }: Change) {
         let revision = Revision { number: 0, at: self.date, by: self.node.clone(), sentence, configuration };
         self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));
@@ -263,13 +265,14 @@ impl Controller {
         self.make_plan();
     }
 
-    /// Who is heard takes part; who is not is lost.
+    /// Proposes a join for each node that is in contact again, and a loss for each that timed out or restarted.
     fn judge_members(&mut self) {
         let Some(lead) = &mut self.lead else { return };
         let (now, at) = (self.now, Some(self.date));
         // Several heartbeats may be late on a busy machine.
         let patience = self.timing.lease() * 2 / 3;
-        // To a leader that was cut off, or stood still, everybody is silent; and what it finds would be written by its successor.
+        // A leader that was cut off or suspended sees every node as silent, and its successor would commit those
+        // losses.
         lead.has_had_quorum |= self.sight.has_quorum;
         let was_deaf = (lead.has_had_quorum && !self.sight.has_quorum) || now.since(lead.listening.end) > patience / 2;
         lead.listening = if was_deaf { now } else { lead.listening.start }..now;
@@ -290,7 +293,8 @@ impl Controller {
             lead.patience_ends = lead.patience_ends.into_iter().chain((!is_silent).then_some(heard + patience)).min();
             let takes_part = status.is_some_and(|node| node.is_member);
             let is_known = status.is_some_and(|node| node.daemon == incarnation);
-            // Who has started anew takes part when the log knows that; as the start before it would be lost at once.
+            // Admit a restarted node only after the log has its new incarnation. Admitted under the old one, it would
+            // be declared lost immediately.
             let is_latest =
                 incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
             let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
@@ -446,12 +450,12 @@ impl Controller {
         }
     }
 
-    /// A node that does not hear it is asked again by the round, or is lost.
+    /// Sends a request to a node. If it does not arrive, the transition resends it or the node is declared lost.
     fn demand(&mut self, node: String, demand: Demand) {
         self.actions.push(Action::Demand { node, demand });
     }
 
-    /// Who may write changes first; then the node is told.
+    /// Sends a request that changes a volume's role. A promotion first waits until the node has the grant.
     fn begin_turn(&mut self, node: String, demand: Demand) {
         let Wish::Call { call, .. } = &demand.wish else { return self.demand(node, demand) };
         if !effective::has_grants(&call.parameters) {
@@ -473,7 +477,7 @@ impl Controller {
         }
     }
 
-    /// Grants that were waited for may stand.
+    /// Sends the waiting promotions whose grants are committed, and abandons those that timed out.
     fn take_turns(&mut self) {
         let Some(lead) = &mut self.lead else { return };
         let holds = |resource: &str, node: &str| {
@@ -495,7 +499,7 @@ impl Controller {
     fn give_up_turn(&mut self, Turn { service, resource, node, demand, .. }: Turn) {
         let reason = format!("{resource} was not granted to {node}");
         self.log(Level::Warn, format!("{reason}; computing a new plan"));
-        // Who was granted it for a plan that has ended early serves, and no plan would demote it. A probe tells them.
+        // A node that got the grant for an aborted plan is serving, but no plan would demote it. A probe reveals that.
         let holder = self.state.grants.record(&resource).and_then(|record| record.holder.as_ref());
         let is_there = |name: &String| self.state.status.nodes.get(name).is_some_and(|it| it.is_member);
         if let Some(holder) = holder.map(|it| it.node.clone()).filter(is_there) {
@@ -552,7 +556,7 @@ mod tests {
     use crate::status::Moment;
     use shimai_model::member::Incarnation;
 
-    /// At which of these looks, in ms and with a majority or without, a leader finds a node lost that it has never heard.
+    /// Gives a leader each (milliseconds, has quorum) view, and returns when it declares a silent node lost.
     fn lost_at(looks: impl IntoIterator<Item = (u64, bool)>) -> Option<u64> {
         let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
         let (addresses, fingerprint) = Default::default();

@@ -18,7 +18,7 @@ enum Flag {
     Promotion,
     Resource,
     All,
-    /// Says where in Pacemaker's files something stands, or how soon it is written there.
+    /// An ignored option, such as one that selects a place in Pacemaker's CIB or a write delay.
     Nothing,
     Utilization,
     Pattern,
@@ -95,7 +95,7 @@ impl Given {
     }
 }
 
-/// `crm_attribute`. Without a command it is a question.
+/// Parses a `crm_attribute` command line. The default command is a query.
 pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Invocation, String> {
     let given = Given::read(words, ATTRIBUTE)?;
     if given.has(Flag::Pattern) {
@@ -135,7 +135,7 @@ fn utilization(given: &Given) -> Result<Invocation, String> {
     Ok(Invocation::Query(Query::Capacity { node, name: name.clone() }, Style::Value { scope, name, default }))
 }
 
-/// `crm_master`. What it sets lasts for good, unless it says something else.
+/// Parses a `crm_master` command line. The default lifetime is `forever`.
 pub(super) fn master(words: &[String], instance: Option<&str>) -> Result<Asked, String> {
     let given = Given::read(words, MASTER)?;
     let service = given
@@ -163,7 +163,8 @@ fn asked(given: &Given, subject: Subject, name: String) -> Asked {
     Asked::Request(Request::Read { subject, name }, style)
 }
 
-/// `attrd_updater`. How long it would wait for further changes has no meaning here: the log takes each at once.
+/// Parses an `attrd_updater` command line. The dampening delay is ignored: each change goes to the cluster log
+/// immediately.
 pub(super) fn updater(words: &[String]) -> Result<Asked, String> {
     let given = Given::read(words, UPDATER)?;
     let name = given.value(Flag::Name).ok_or("command requires --name argument")?;
@@ -174,7 +175,7 @@ pub(super) fn updater(words: &[String]) -> Result<Asked, String> {
         return Ok(Asked::Request(Request::Read { subject, name: name.clone() }, Style::NodeValues(name)));
     }
     if value.is_none() && !given.has(Flag::Delete) {
-        // Only how soon it is written was to change.
+        // The command only changes the delay, which is ignored.
         return Ok(Asked::Text(String::new()));
     }
     Ok(Asked::Request(Request::Write { subject, name, value }, Style::Silent))

@@ -1,10 +1,10 @@
-//! The programs that agents call to talk to their cluster manager, under the names that they know.
+//! Replacements for the Pacemaker command-line tools that agents call.
 //!
-//! An agent says how fit its instance is to be promoted (`crm_attribute --promotion -v 100`), leaves notes about nodes
-//! (`attrd_updater`), and asks who is there (`crm_node`). A command line is understood here and becomes a [`Request`] to the
-//! daemon; its [`Reply`] is printed as the original would, since agents read it.
+//! Agents set promotion scores (`crm_attribute --promotion -v 100`), set node attributes (`attrd_updater`) and query
+//! the membership (`crm_node`). This module parses such a command line into a [`Request`] to the daemon. It formats the
+//! [`Reply`] as the original tool would, because agents parse the output.
 //!
-//! Not here: the socket between them.
+//! The socket to the daemon is handled elsewhere.
 
 mod attribute;
 mod cibadmin;
@@ -25,24 +25,24 @@ pub use view::ClusterView;
 /// The version of Pacemaker whose tools these imitate.
 const VERSION: &str = "2.1.5";
 
-/// One of the programs.
+/// A Pacemaker command-line tool that shimai imitates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tool {
-    /// Attributes of nodes, and options of the cluster.
+    /// `crm_attribute`: node attributes and cluster options.
     Attribute,
-    /// The same for promotion scores, as older agents call it.
+    /// `crm_master`: promotion scores, for older agents.
     Master,
-    /// Attributes that last until a node leaves.
+    /// `attrd_updater`: transient attributes, which last until the node leaves.
     Updater,
-    /// Who is there.
+    /// `crm_node`: cluster membership.
     Node,
-    /// Where services are.
+    /// `crm_resource`: locates and modifies services.
     Resource,
-    /// The state of everything.
+    /// `crm_mon`: the cluster status.
     Monitor,
-    /// The whole configuration, for agents that look for something in it.
+    /// `cibadmin`: the whole configuration, for agents that search it.
     Cib,
-    /// Asked for its version only.
+    /// `pacemakerd`: only `--version` is supported.
     Daemon,
 }
 
@@ -58,176 +58,176 @@ const TOOLS: &[(Tool, &str)] = &[
     (Tool::Daemon, "pacemakerd"),
 ];
 
-/// What the daemon is asked.
+/// A request from one of the tools to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// The value of an attribute. Answered with [`Reply::Values`], where one that is not set is missing.
+    /// Reads an attribute. The reply is [`Reply::Values`], which omits an unset attribute.
     Read {
-        /// Of what.
+        /// The node, nodes or cluster to read from.
         subject: Subject,
-        /// Which attribute.
+        /// The attribute's name.
         name: String,
     },
-    /// Set an attribute, or remove it. Answered with [`Reply::Done`] when the log has it.
+    /// Sets or removes an attribute. The reply is [`Reply::Done`], once the change is in the cluster log.
     Write {
-        /// Of what.
+        /// The node or cluster to change.
         subject: Subject,
-        /// Which attribute.
+        /// The attribute's name.
         name: String,
-        /// What it says from now on; `None` removes it.
+        /// The new value; `None` removes the attribute.
         value: Option<String>,
     },
-    /// Who is there. Answered with [`Reply::Members`].
+    /// Lists the cluster members. The reply is [`Reply::Members`].
     Members,
-    /// Where a service runs. Answered with [`Reply::Places`], or [`Reply::Unknown`].
+    /// Finds the nodes where a service runs. The reply is [`Reply::Places`] or [`Reply::Unknown`].
     Locate {
-        /// Which.
+        /// The service to locate.
         service: String,
     },
-    /// Forget failures, and look anew.
+    /// Clears recorded failures and probes again.
     Cleanup {
-        /// Of which service; of all.
+        /// The service to clean up; `None` means all.
         service: Option<String>,
-        /// On which node; on all.
+        /// The node to clean up; `None` means all.
         node: Option<String>,
     },
-    /// Keep a service away from a node until an operator takes it back.
+    /// Bans a service from a node until an operator clears the ban.
     Ban {
-        /// Which.
+        /// The service to ban.
         service: String,
-        /// From where; `None`: from where it runs now.
+        /// The node to ban it from; `None` means its current node.
         node: Option<String>,
     },
-    /// The state of everything, as `crm_mon` prints it. Answered with [`Reply::Text`].
+    /// Gets the cluster status as `crm_mon` prints it. The reply is [`Reply::Text`].
     Status {
-        /// Whether as XML.
+        /// Whether to format the status as XML.
         is_xml: bool,
     },
-    /// The whole configuration and status as Pacemaker's XML. Answered with [`Reply::Text`].
+    /// Gets the configuration and status as Pacemaker's CIB XML. The reply is [`Reply::Text`].
     Cib,
-    /// The value of a parameter of a service. Answered with [`Reply::Values`], or [`Reply::Unknown`].
+    /// Reads a parameter of a service. The reply is [`Reply::Values`] or [`Reply::Unknown`].
     Parameter {
-        /// Of which.
+        /// The service's name.
         service: String,
-        /// Which parameter.
+        /// The parameter's name.
         name: String,
     },
 }
 
-/// What an attribute is about.
+/// The scope of an attribute: one node, all nodes, or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
     /// A node.
     Node {
-        /// Which; `None` is the one that is asked.
+        /// The node's name; `None` is the local node.
         name: Option<String>,
-        /// Whether it lasts when the node leaves.
+        /// True for a permanent attribute, false for one that is cleared when the node leaves.
         is_for_good: bool,
     },
-    /// Every node: for questions only.
+    /// Every node. Valid only for reads.
     AllNodes,
     /// The cluster.
     Cluster,
 }
 
-/// What the daemon answers.
+/// The daemon's reply to one of the tools.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It is done.
+    /// The request succeeded.
     Done,
-    /// Values, each with the node that it is about; of the cluster and of services without one.
+    /// Pairs of node name and value. Values of the cluster or of a service have no node name.
     Values(Vec<(String, String)>),
-    /// Who is there.
+    /// The cluster membership.
     Members {
-        /// The name of the node that was asked.
+        /// The name of the local node.
         own: String,
-        /// Whether it may decide.
+        /// Whether the local node has quorum.
         has_quorum: bool,
-        /// Everybody.
+        /// All members, online or not.
         all: Vec<MemberLine>,
     },
     /// Nodes where a service runs, and whether it is promoted there.
     Places(Vec<(String, bool)>),
-    /// What is printed as it is.
+    /// Text to print unchanged.
     Text(String),
     /// There is no such service or node.
     Unknown(String),
-    /// It cannot be done, and why.
+    /// The request was refused, for this reason.
     Refused(String),
 }
 
 /// A member, for `crm_node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberLine {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its number.
+    /// The member's node id.
     pub number: u64,
-    /// Whether it is there.
+    /// Whether the member is online.
     pub is_member: bool,
 }
 
-/// A command line that was understood.
+/// A parsed command line: either fixed output or a request to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// It can be answered at once.
+    /// Text to print without contacting the daemon.
     Text(String),
-    /// The daemon has to be asked, and its answer is printed like this.
+    /// A request to the daemon, and the format of its reply.
     Request(Request, Style),
 }
 
-/// How an answer is printed.
+/// The output format for the daemon's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// Nothing but the exit code.
+    /// Print nothing; only the exit code matters.
     Silent,
-    /// The text that comes.
+    /// Print the reply's text unchanged.
     Whole,
-    /// A value, or what stands there if there is none; alone or with what it is about.
+    /// Print one value or its default, optionally with its scope and name.
     Value {
-        /// What `crm_attribute` says before it; `None`: the value alone.
+        /// The `scope=` that `crm_attribute` prints first; `None` prints only the value.
         scope: Option<&'static str>,
         /// The name of the attribute.
         name: String,
-        /// What is printed if there is none.
+        /// The value to print if the attribute is unset.
         default: Option<String>,
     },
-    /// As `attrd_updater` prints values.
+    /// Print each node's value of the named attribute, as `attrd_updater` does.
     NodeValues(String),
-    /// Something about the members.
+    /// Print membership information, as `crm_node` does.
     Members(Members),
-    /// Where a service runs; the nodes alone, if that is said.
+    /// Print the nodes where a service runs.
     Places {
-        /// Which service.
+        /// The service's name.
         service: String,
-        /// Whether nothing else is printed.
+        /// Whether to print only the node names.
         is_plain: bool,
     },
 }
 
-/// What `crm_node` is asked for.
+/// The information that a `crm_node` command prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Members {
     /// The name of this node.
     OwnName,
-    /// Its number.
+    /// The id of this node.
     OwnNumber,
-    /// Everybody, a line for each.
+    /// All members, one per line.
     All,
-    /// Those that are there, on one line.
+    /// The online members, on one line.
     Present,
-    /// Whether they may decide.
+    /// Whether this node has quorum.
     Quorum,
     /// The name of the node with this number.
     NameOf(u64),
 }
 
-/// What a program leaves.
+/// The output and exit code of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Output {
-    /// For the standard output.
+    /// The text for standard output.
     pub text: String,
-    /// For the standard error.
+    /// The text for standard error.
     pub complaint: String,
     /// The exit code.
     pub exit: u8,
@@ -252,13 +252,13 @@ impl Output {
 }
 
 impl Tool {
-    /// The program of that name, without its folder.
+    /// Looks up a tool by its file name, without a directory.
     #[must_use]
     pub fn named(program: &str) -> Option<Self> {
         TOOLS.iter().find(|(_, name)| *name == program).map(|(tool, _)| *tool)
     }
 
-    /// The names of all programs, for who puts them where agents find them.
+    /// The names of all tools, for the code that installs them where agents find them.
     pub fn names() -> impl Iterator<Item = &'static str> {
         TOOLS.iter().map(|(_, name)| *name)
     }
@@ -285,7 +285,7 @@ impl Tool {
 }
 
 impl Style {
-    /// What the program prints when the daemon has answered.
+    /// Formats the daemon's reply as the tool's output and exit code.
     #[must_use]
     pub fn print(&self, reply: &Reply) -> Output {
         match (self, reply) {

@@ -25,7 +25,7 @@ const NODE: &[Row<Flag>] = &[
     (Flag::Nothing, 'Q', &["quiet"], Value::No),
 ];
 
-/// `crm_node`. The last command counts.
+/// Parses a `crm_node` command line. If it has several commands, the last one wins.
 pub(super) fn node(words: &[String]) -> Result<Asked, String> {
     let mut members = None;
     for (flag, value) in read(words, NODE)? {
@@ -73,7 +73,7 @@ impl Members {
     }
 }
 
-/// Agents want to know whose rules hold before they call the others.
+/// Parses a `pacemakerd` command line. Agents check the version before they call the other tools.
 pub(super) fn daemon(words: &[String]) -> Result<Asked, String> {
     version(words).ok_or_else(|| "only --version is supported: the manager is a part of shimaid".into())
 }

@@ -1,4 +1,5 @@
-//! Options as the tools of Pacemaker read them: in any order, short ones together, values in the same word or in the next.
+//! Parses options as Pacemaker's tools do: in any order, with combined short options, and with values attached or in
+//! the next argument.
 
 /// An option: its letter, its long names, and whether a value follows.
 pub(super) type Row<T> = (T, char, &'static [&'static str], Value);
@@ -10,14 +11,14 @@ pub(super) enum Value {
     No,
     /// Always.
     Yes,
-    /// If what follows is no option.
+    /// Only if the next argument is not an option.
     Perhaps,
 }
 
-/// Each option that was given, with its value.
+/// Parses `words` against `table`, and returns each option with its value.
 ///
 /// # Errors
-/// A sentence about the first word that makes no sense.
+/// A message about the first invalid argument.
 pub(super) fn read<T: Copy>(words: &[String], table: &[Row<T>]) -> Result<Vec<(T, Option<String>)>, String> {
     let mut found = Vec::new();
     let mut left = words.iter().peekable();

@@ -1,4 +1,4 @@
-//! Command lines as agents type them.
+//! Tests of the tools with command lines that agents use.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn understood(line: &str) -> Result<Asked, Output> {
     Tool::named(&words[0]).unwrap().understand(&words[1..], Some("db"))
 }
 
-/// What is asked, and what is printed for the answer.
+/// The output and exit code of the command `line` if the daemon sends `reply`.
 fn answered(line: &str, reply: &Reply) -> (String, u8) {
     let Ok(Asked::Request(_, style)) = understood(line) else { panic!("{line}") };
     let output = style.print(reply);
@@ -147,7 +147,7 @@ fn what_makes_no_sense_is_refused_in_words() {
     assert_eq!(nobody.map_err(|output| output.exit), Err(64));
 }
 
-/// The shell library of the agents cuts the second word out of the line that begins like this.
+/// The OCF shell library takes the second word of the line that starts with `Pacemaker`.
 #[test]
 fn the_version_is_the_second_word() {
     let Ok(Asked::Text(text)) = understood("pacemakerd -$") else { panic!() };
