@@ -1,5 +1,5 @@
-//! Moments as dates, for rules that speak of hours and weekdays. All of them are UTC: members agree on a decision wherever they
-//! stand.
+//! Calendar dates for rules about hours and weekdays. All dates are UTC, so that members in different time zones make
+//! the same decision.
 
 use super::status::Moment;
 
@@ -11,24 +11,24 @@ const DAY: u64 = 24 * HOUR;
 const DAYS_TO_1970: i64 = 719_468;
 const DAYS_OF_400_YEARS: i64 = 146_097;
 
-/// A moment as people name it.
+/// A calendar date and time of day, in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Date {
-    /// Such as 2026.
+    /// The year, such as 2026.
     pub year: i64,
-    /// From 1.
+    /// The month, from 1.
     pub month: i64,
     /// Day of the month, from 1.
     pub day: i64,
-    /// From 0.
+    /// The hour, from 0.
     pub hour: i64,
-    /// From 0.
+    /// The minute, from 0.
     pub minute: i64,
-    /// From 0.
+    /// The second, from 0.
     pub second: i64,
 }
 
-/// Days from 1970 to a date; months may be too many.
+/// The number of days from 1970-01-01 to a date. A month above 12 carries into the year.
 fn days(year: i64, month: i64, day: i64) -> i64 {
     let months = year * 12 + (month - 1);
     // Counted from March.
@@ -59,7 +59,7 @@ impl From<Moment> for Date {
 }
 
 impl Date {
-    /// The moment; everything before 1970 is 1970.
+    /// Converts the date to a timestamp. Dates before 1970 become the Unix epoch.
     #[must_use]
     pub fn moment(&self) -> Moment {
         let hours = days(self.year, self.month, self.day) * 24 + self.hour;
@@ -78,7 +78,7 @@ impl Date {
         days(self.year, self.month, self.day) - days(self.year, 1, 1) + 1
     }
 
-    /// The year and the number of the week that it is in; a week belongs to the year that has its Thursday.
+    /// The ISO 8601 week-year and week number. A week belongs to the year that contains its Thursday.
     #[must_use]
     pub fn week(&self) -> (i64, i64) {
         let thursday = days(self.year, self.month, self.day) - self.weekday() + 4;
@@ -124,7 +124,7 @@ impl Date {
     }
 }
 
-/// When the next minute, hour or day begins.
+/// The start of the next second, minute, hour or day after `now`.
 pub(super) fn next(Moment(now): Moment, unit: Unit) -> Moment {
     let length = match unit {
         Unit::Second => 1,
@@ -135,7 +135,7 @@ pub(super) fn next(Moment(now): Moment, unit: Unit) -> Moment {
     Moment((now / length + 1).saturating_mul(length))
 }
 
-/// How finely somebody looks at the clock.
+/// The time granularity of a date rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Unit {
     Second,

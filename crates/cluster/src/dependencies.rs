@@ -24,7 +24,7 @@ impl<'a> Resources<'a> {
         self.0.get(id).map(|(_, root)| *root)
     }
 
-    /// The primitives that a name stands for.
+    /// The primitives in the group or clone `id`, or the primitive `id` itself.
     pub(crate) fn primitives(&self, id: &str) -> Vec<&'a str> {
         let all = self.0.get(id).map(|(it, _)| draft::all(std::slice::from_ref(*it))).unwrap_or_default();
         all.into_iter().filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.as_str()).collect()

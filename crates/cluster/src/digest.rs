@@ -1,4 +1,5 @@
-//! Digests of parameters: how Pacemaker notices that a service runs with others than the configured ones.
+//! Pacemaker-compatible parameter digests, which show that a service runs with parameters other than the configured
+//! ones.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use md5::{Digest, Md5};
 
-/// Of what an agent was told; an operation that is repeated was told its timeout, too.
+/// The MD5 digest of an agent's parameters. For a recurring operation, pass its `timeout`, which is part of the digest.
 #[must_use]
 pub fn of(parameters: &BTreeMap<String, String>, timeout: Option<Duration>) -> String {
     let mut all = parameters.clone();
@@ -32,7 +33,7 @@ fn escaped(value: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Found in histories that Pacemaker 2.1.5 wrote.
+    /// The expected values come from operation histories that Pacemaker 2.1.5 wrote.
     #[test]
     fn digests_are_pacemakers() {
         let none = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! What a lost node may still run, where nobody can make sure of it.
+//! The self-stop grace period: which services a lost node may still be running when fencing is disabled.
 //!
-//! A node that hears no majority stops what it runs by itself, and has [`SELF_STOP`] for it. As long as that may take, nothing of it is
-//! started a second time. That does not hold for instances of clones, for what may run twice (`requires=quorum`), nor for what runs with a
-//! replicated volume: that waits for the grant.
+//! A node without quorum stops its own services within [`SELF_STOP`]. Until then they are not started elsewhere. Exempt
+//! are clone instances, services that may run twice (`requires=quorum`), and services colocated with a promoted volume,
+//! which wait for its grant instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +16,11 @@ use super::status::{Moment, Record, Status, code};
 use super::words::draft;
 use shimai_model::time::Instant;
 
-/// How long the kernel keeps an address that nobody refreshes, beyond the end of the lease.
+/// How long after the lease expires the kernel may still keep an unrenewed address.
 const ADDRESS_LINGER: Duration = Duration::from_millis(300);
 
-/// Notes in the status what lost nodes may still run; `heard`: when each node was heard last. Says when a doubt ends next.
+/// Marks in `status` the services that lost nodes may still run, and returns when the next grace period ends. `heard`
+/// has the last contact with each node.
 pub fn note(
     configuration: &Configuration,
     status: &mut Status,
@@ -27,7 +28,7 @@ pub fn note(
     (now, date): (Instant, Moment),
     timing: Timing,
 ) -> Option<Instant> {
-    // Fencing makes sure.
+    // Fencing makes the grace period unnecessary.
     if configuration.options.fences {
         return None;
     }
@@ -56,7 +57,7 @@ pub fn note(
     next
 }
 
-/// The services that nobody doubts since they wait for a volume's grant, with all that is in them.
+/// The primitives that are colocated with a promoted volume. They wait for its grant and need no grace period.
 #[must_use]
 pub fn under_leases(configuration: &Configuration) -> BTreeSet<String> {
     let followers = volume_followers(configuration);
@@ -65,7 +66,7 @@ pub fn under_leases(configuration: &Configuration) -> BTreeSet<String> {
     inner.filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.clone()).collect()
 }
 
-/// Whether it is one that must not run twice.
+/// Whether the service must never run on two nodes at once.
 fn runs_once(configuration: &Configuration, service: &Service, date: Moment) -> bool {
     let meta = configuration.metas(Some(&service.id), &service.meta, date);
     let requires = meta.requires.or(configuration.metas(None, &configuration.defaults, date).requires);
@@ -73,7 +74,8 @@ fn runs_once(configuration: &Configuration, service: &Service, date: Moment) -> 
     !may_run_twice && !matches!(service.kind, ServiceKind::Clone(_))
 }
 
-/// The kernel takes addresses away by itself; everything else has to be stopped.
+/// The time that a node without quorum needs to stop the service. It is short for virtual IPs, which the kernel removes
+/// by itself.
 fn time_to_stop(service: &Service) -> Duration {
     let is_address = |service: &&Service| match &service.kind {
         ServiceKind::Primitive(primitive) => {
@@ -119,7 +121,7 @@ fn volume_followers(configuration: &Configuration) -> BTreeSet<&str> {
     followers
 }
 
-/// Whether the last that is known of a service is that it runs, or may.
+/// Whether the last one-off operation shows that the service is, or may be, running.
 pub(super) fn is_active(records: &[Record]) -> bool {
     let last = records.iter().rev().find(|record| record.interval.is_zero());
     last.is_some_and(|record| {
@@ -153,7 +155,7 @@ mod tests {
         }]
     }
 
-    /// `a` ran everything, and is lost; `b` is there.
+    /// A cluster in which `a` ran every service and is lost, and `b` is online.
     fn lost(text: &str) -> (Configuration, Status) {
         let nodes = ["a", "b"].map(|name| Node { name: name.into(), id: name.into(), ..Node::default() });
         let bare = Configuration { nodes: nodes.into(), ..Configuration::default() };
@@ -167,7 +169,7 @@ mod tests {
         (configuration, Status { has_quorum: true, had_quorum: true, nodes })
     }
 
-    /// What is planned so many seconds after `a` was heard last.
+    /// The planned starts, and the end of the grace period, `after_s` seconds after the last contact with `a`.
     fn planned(text: &str, after_s: f64) -> (Vec<String>, Option<Duration>) {
         let (configuration, mut status) = lost(text);
         let (now, heard) = (LOST + Duration::from_secs_f64(after_s), BTreeMap::from([("a".to_owned(), LOST)]));
@@ -184,7 +186,7 @@ mod tests {
         assert_eq!(planned(web, 22.7), (vec!["start web on b".to_owned()], None));
     }
 
-    /// Another leader begins to count anew, long after its predecessor has done so.
+    /// A new leader restarts the grace period, long after it ended under the previous leader.
     #[test]
     fn what_runs_elsewhere_by_now_goes_on() {
         let (configuration, mut status) = lost("resource create web systemd:nginx\n");

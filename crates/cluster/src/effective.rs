@@ -1,7 +1,7 @@
-//! What the scheduler sees: the configuration and the status, with what the log knows besides.
+//! The scheduler's input: the configuration and status, completed with other state from the cluster log.
 //!
-//! Nodes are those that are members. Which instance of a replicated volume may be promoted stands in its record, and nowhere else: it
-//! is said here in the form in which agents say it, as a promotion score.
+//! The nodes are the current members. Only the grant record says which instance of a volume may be promoted; this
+//! module expresses that as promotion scores, as an agent would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,34 +15,37 @@ use super::state::{ClusterState, MemberKind};
 use super::status::Status;
 use super::words::draft;
 
-/// How long an agent may take that is called by hand, if nothing is said about the operation.
+/// The timeout of a manually run operation that has none configured.
 const BY_HAND: Duration = Duration::from_secs(20);
 
-/// What an instance whose copy counts says of itself.
+/// The promotion score of a replica in the in-sync set.
 const COUNTED: &str = "1000";
 
-/// What the instance that serves says of itself: it stays where it is, if nobody has another wish.
+/// The promotion score of the grant holder. It is slightly higher, so that the role stays unless a constraint prefers
+/// another node.
 pub const SERVING: &str = "1010";
 
-/// What one says whose daemon has started again since it was counted: what nobody had flushed may be missing there.
+/// The promotion score of an in-sync replica whose daemon has restarted since it joined the set. It may lack unflushed
+/// writes.
 const RESTARTED: &str = "10";
 
-/// What the others say beside such a one: no wish for its node counts as much, short of an operator's INFINITY.
+/// The promotion score of the other in-sync replicas when one has restarted. Only a location score near INFINITY
+/// outweighs it.
 const STEADY: &str = "999000";
 
-/// The attribute by which a node says why it takes no volume over (`quorum-ping`, `quorum-exec`).
+/// The node attribute that says why a node must not take over a volume (`quorum-ping`, `quorum-exec`).
 pub const VETO: &str = "#veto";
 
-/// What an instance says of itself that lacks data: no wish for its node outweighs that.
+/// The promotion score of a replica that lacks data. No location score outweighs it.
 pub(super) const LACKING: &str = "-INFINITY";
 
-/// The attribute by which a node says that its copy of a resource counts, and cannot be served.
+/// The name of the node attribute that marks a node's in-sync copy of `resource` as unable to serve.
 #[must_use]
 pub fn diskless(resource: &str) -> String {
     format!("#diskless-{resource}")
 }
 
-/// The configuration that plans are made from.
+/// The compiled configuration that the scheduler uses.
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = compiled(&written(state));
@@ -55,12 +58,13 @@ pub fn configuration(state: &ClusterState) -> Configuration {
 pub fn compiled(written: &Configuration) -> Configuration {
     let mut configuration = crate::volume_users::with_implied(domain::compile(written));
     configuration.services.iter_mut().for_each(keep_copies);
-    // A device that does not work keeps nobody else's from its work.
+    // A broken fence device must not delay the fencing of other nodes.
     configuration.options.fences_at_once = true;
     configuration
 }
 
-/// A copy that is not promoted any more is promoted again: stopping it would take the other one its peer.
+/// Defaults the Promoted monitor of each volume to `on-fail=demote`. A replica that lost the role is then promoted
+/// again; stopping it would leave the other replica without a peer.
 fn keep_copies(service: &mut Service) {
     match &mut service.kind {
         ServiceKind::Primitive(primitive) if is_volume(primitive) => {
@@ -74,7 +78,7 @@ fn keep_copies(service: &mut Service) {
     }
 }
 
-/// The configuration as people know it, with all nodes that are members.
+/// The configuration as the operator wrote it, with the node list taken from the current members.
 #[must_use]
 pub fn written(state: &ClusterState) -> Configuration {
     let mut configuration = state.configuration().cloned().unwrap_or_default();
@@ -89,7 +93,7 @@ pub fn written(state: &ClusterState) -> Configuration {
     configuration
 }
 
-/// The status that plans are made from.
+/// The status that the scheduler uses, with promotion scores derived from the grant records.
 #[must_use]
 pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     let mut status = state.status.clone();
@@ -97,7 +101,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     if let Some(configuration) = state.configuration() {
         crate::misconfiguration::mark(configuration, &mut status);
     }
-    // Who was only just taken in, and has never started, has nothing that would have to be ended.
+    // A newly admitted member that has never started runs nothing, so it need not be fenced.
     for (name, _) in state.members.iter().filter(|(_, member)| member.incarnation.is_none()) {
         status.nodes.entry(name.clone()).or_default();
     }
@@ -133,15 +137,15 @@ pub fn add_cluster_attributes(status: &mut Status, cluster: &str, leader: Option
     }
 }
 
-/// The resource that a primitive of the kind `volume` is about: its own name, if it does not say another one. Agents for Pacemaker call
-/// the parameter `drbd_resource`.
+/// The replicated resource of a `volume` primitive: its `resource` parameter, Pacemaker's `drbd_resource`, or else the
+/// service's name.
 #[must_use]
 pub fn resource_of(service: &str, parameters: &BTreeMap<String, String>) -> String {
     let said = parameters.get("resource").or_else(|| parameters.get("drbd_resource"));
     said.cloned().unwrap_or_else(|| service.to_owned())
 }
 
-/// What an agent is told if it is called by hand; `None` if no agent looks after the service.
+/// Builds the agent call for running an operation outside a plan. `None` if `service` is not a primitive.
 #[must_use]
 pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &str, node: &str) -> Option<Call> {
     let mut left: Vec<&Service> = configuration.services.iter().collect();
@@ -169,7 +173,7 @@ pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &st
     None
 }
 
-/// The primitives that a name stands for: itself, or what is in a group or a clone. None if nothing is called so.
+/// The primitives in the group or clone `service`, or that primitive itself. Empty if the name is unknown.
 #[must_use]
 pub fn primitives(configuration: &Configuration, service: &str) -> Vec<String> {
     let found = draft::find(&configuration.services, service).map(std::slice::from_ref).unwrap_or_default();
@@ -177,7 +181,7 @@ pub fn primitives(configuration: &Configuration, service: &str) -> Vec<String> {
     primitives.map(|inner| inner.id.clone()).collect()
 }
 
-/// What keeps a service stopped because somebody has disabled it: itself, or what it is in.
+/// The id of the disabled service that keeps `service` stopped: itself, or an enclosing group or clone.
 #[must_use]
 pub fn disabled(configuration: &Configuration, service: &str) -> Option<String> {
     let mut outer = Some(service.to_owned());
@@ -190,7 +194,7 @@ pub fn disabled(configuration: &Configuration, service: &str) -> Option<String> 
     (configuration.defaults.target_role == Some(Role::Stopped)).then(|| service.to_owned())
 }
 
-/// What is said about how far up a service may go; not what is said about what it is in.
+/// The target role of the service itself, ignoring enclosing groups and clones.
 #[must_use]
 pub fn target_role(configuration: &Configuration, service: &str) -> Option<Role> {
     configuration.meta_of(draft::find(&configuration.services, service)?).target_role
@@ -202,19 +206,20 @@ pub fn volumes(configuration: &Configuration) -> BTreeMap<String, String> {
     volumes_with(configuration, |_| true)
 }
 
-/// Those of them that the cluster grants.
+/// The volume services whose promotion is controlled by grants, each with its resource.
 #[must_use]
 pub fn granted_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
     volumes_with(configuration, has_grants)
 }
 
-/// Those that people promote.
+/// The volume services without grants, which an operator promotes, each with its resource.
 #[must_use]
 pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, String> {
     volumes_with(configuration, |parameters| !has_grants(parameters))
 }
 
-/// For each volume's resource, the primitives that mandatory colocations tie to it, at once or through others. Sets are not looked at.
+/// For each volume's resource, the primitives that mandatory colocations bind to it, directly or indirectly. Colocation
+/// sets are ignored.
 #[must_use]
 pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>> {
     let mut followers = BTreeMap::<String, Vec<String>>::new();
@@ -233,8 +238,8 @@ pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>
     volumes(configuration).into_iter().map(all_behind).collect()
 }
 
-/// Whether a volume with these parameters is granted. A kernel's DRBD knows no grants, and can be promoted by hand at any time: beside it
-/// the manager only watches.
+/// Whether a volume with these parameters uses grants. Kernel DRBD has no grants and can be promoted by hand at any
+/// time, so with such a peer the manager only monitors.
 #[must_use]
 pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
     parameters.get("peer-kind").is_none_or(|kind| kind != "kernel")
@@ -274,7 +279,7 @@ pub(super) mod tests {
     use crate::status::Moment;
     use crate::{grants, schedule, words};
 
-    /// Two members that take part, and a configuration.
+    /// A cluster state with two online members and the configuration in `text`.
     pub(crate) fn state(text: &str) -> ClusterState {
         let mut state = ClusterState::default();
         for (number, node) in [(1, "a"), (2, "b")] {
@@ -341,7 +346,7 @@ pub(super) mod tests {
         assert_eq!(promoted(said), Some(OnFail::Fence));
     }
 
-    /// Otherwise the one that serves would step down for one that is never granted.
+    /// Otherwise the Primary would be demoted for a replica that never gets the grant.
     #[test]
     fn a_wish_for_a_node_does_not_promote_a_copy_that_lacks_data() {
         let text = "property set stonith-enabled=false
@@ -370,7 +375,7 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
         let planned = planned(&state);
         assert!(!planned.iter().any(|action| action == "promote data on b"), "{planned:#?}");
 
-        // Both count, and the daemon of the one that served is back at once.
+        // Both replicas are in sync, and the Primary's daemon restarts immediately.
         let claim = grants::Claim { epoch: 1, incarnation: start, version: 1 };
         let count = grants::Entry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
         state.apply(leader, &Entry::Grant { resource: "data".into(), entry: count }).unwrap();

@@ -1,16 +1,17 @@
-//! What one member does: the machine that joins leases, plans and agents to each other.
+//! The controller: the state machine of one member, which connects leases, plans and agents.
 //!
 //! ```text
-//!   every node                                          who leads (`lead`)
-//!   Executor ─▶ calls of agents                         who is heard ─▶ schedule ─▶ Round ─▶ demands
-//!      └─▶ of the volume's (`seat`) ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
-//!                 └─▶ orders to replicas, and their words (`volumes`)
-//!   without a majority (`alone`): a plan of its own stops what runs here
+//!   every node                                          the leader (`lead`)
+//!   Executor ─▶ agent calls                             membership ─▶ schedule ─▶ Round ─▶ requests to nodes
+//!      └─▶ volume agent (`seat`) ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
+//!                 └─▶ orders to replicas, and their events (`volumes`)
+//!   without quorum (`alone`): a local plan stops this node's services
 //! ```
 //!
-//! The same code runs under `manager` and under the simulator, there with the real replicas at the other end of its orders.
+//! The same code runs in `manager` and in the simulator, where its orders also go to the real replica code.
 //!
-//! Not here: the log and the ways between members, running agents and fence devices, two voters without a third (`grants::Pair`).
+//! Handled elsewhere: the Raft log, member connections, running agents and fence devices, and two-node failover
+//! (`grants::Pair`).
 
 mod alone;
 mod event;
@@ -41,11 +42,11 @@ use super::status::Moment;
 use lead::Lead;
 use shimai_model::time::Instant;
 
-/// How often is looked at what tells nobody that it has changed: who is heard, what has expired. While all is calm, only as often
-/// as leases are renewed.
+/// The interval for polling heartbeats and expiry times, which raise no events. While the cluster is idle, the lease
+/// renewal interval is used instead.
 pub const LOOK: Duration = Duration::from_millis(100);
 
-/// The machine.
+/// The state machine that makes all cluster decisions of one member. It does no I/O.
 pub struct Controller {
     node: String,
     incarnation: Incarnation,
@@ -54,22 +55,24 @@ pub struct Controller {
     date: Moment,
     state: Arc<ClusterState>,
     sight: Sight,
-    /// The configuration that agents go by.
+    /// The configuration revision that the executor last received.
     revision: Option<u64>,
-    /// Its services that follow a volume.
+    /// The services in that configuration that are colocated with a promoted volume.
     under_leases: BTreeSet<String>,
     executor: Executor,
-    /// Calls of agents that have not ended, and do more than look.
+    /// The numbers of the running agent calls, except monitors.
     changing: BTreeSet<i64>,
-    /// Calls that were answered here. Whoever has asked hears that when it has said all else.
+    /// Results of calls that the controller handled itself. They are delivered after the caller's other actions are
+    /// processed.
     ended: VecDeque<(i64, Answer)>,
-    /// No agent was called since the machine has started: nothing runs here, whatever the log remembers.
+    /// Whether no agent has been called since boot. If so, nothing runs here, whatever the log says.
     is_untouched: bool,
-    /// The last call of each service that alerts were told of: results are reported again to a new leader.
+    /// Per service, the last call that was passed to alerts. This prevents duplicates when results are resent to a new
+    /// leader.
     told: BTreeMap<String, i64>,
     /// Results of this node that are not in the log yet, and may never be if it is cut off.
     unlogged: Vec<Report>,
-    /// Attributes of this node that are on their way to the log.
+    /// Attributes of this node that are proposed but not committed yet.
     announcing: BTreeSet<String>,
     holder: Holder,
     facts: BTreeMap<String, volumes::Facts>,
@@ -78,12 +81,13 @@ pub struct Controller {
     lead: Option<Lead>,
     plans_in_background: bool,
     alone: alone::Alone,
-    /// Where actions go while an event is handled.
+    /// The actions collected while an event is handled.
     actions: Vec<Action>,
 }
 
 impl Controller {
-    /// Of a daemon that has just started; `is_untouched` unless an earlier one was asked for [`Action::Touch`] since the machine has.
+    /// Creates the controller of a daemon that has just started. `is_untouched` is true unless an earlier daemon
+    /// performed [`Action::Touch`] since boot.
     #[must_use]
     pub fn new(node: String, incarnation: Incarnation, timing: Timing, is_untouched: bool) -> Self {
         Self {
@@ -121,8 +125,8 @@ impl Controller {
         Self { plans_in_background: true, ..self }
     }
 
-    /// Follows an event. `state` is what this member has applied; that and `now` were read after whatever the event tells of. The
-    /// `date` is for people and for rules about the calendar.
+    /// Processes an event and appends the resulting actions. `state` is this member's applied state; it and `now` must
+    /// be read after the event occurred. `date` is the wall-clock time, for display and for date rules.
     pub fn handle(
         &mut self,
         (now, date): (Instant, Moment),
@@ -136,7 +140,7 @@ impl Controller {
         actions.append(&mut self.actions);
     }
 
-    /// When to come back with [`Event::Look`] at the latest.
+    /// The latest time at which the caller must send [`Event::Look`].
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
         let is_calm = self.sight.has_quorum && self.changing.is_empty() && self.lead.as_ref().is_none_or(Lead::is_idle);
@@ -146,33 +150,33 @@ impl Controller {
         own.into_iter().flatten().fold(look, Instant::min)
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     #[must_use]
     pub fn is_leading(&self) -> bool {
         self.lead.is_some()
     }
 
-    /// What this node has under way: the answer to a leader's [`Action::Inquire`].
+    /// The operations running on this node, as the reply to a leader's [`Action::Inquire`].
     #[must_use]
     pub fn in_flight(&self, now: Instant) -> Vec<InFlight> {
         self.executor.in_flight(now)
     }
 
-    /// Until when the addresses of a service may stay on a node that has `heard` a majority then. Those that follow a volume never
-    /// outlast its lease, for which alone a successor waits.
+    /// Until when this node may keep the virtual IPs of `service`, given its last contact with a majority at `heard`.
+    /// Addresses that follow a volume never outlast the volume's lease, because a successor waits only for that lease.
     #[must_use]
     pub fn addresses_until(&self, service: &str, now: Instant, heard: Instant) -> Instant {
         let answered = self.holder.answered().filter(|_| self.under_leases.contains(service));
         self.timing.lent_until(now, answered.map_or(heard, |answered| answered.min(heard)))
     }
 
-    /// Whether a watchdog may be fed: not while something is served here that should have stopped long ago.
+    /// Whether the watchdog may be fed. False while something is still served here long after it should have stopped.
     #[must_use]
     pub fn may_feed_watchdog(&self, now: Instant) -> bool {
         self.holder.may_feed_watchdog(now)
     }
 
-    /// Asserts every law.
+    /// Asserts all invariants.
     pub fn check(&self) {
         self.holder.check();
         self.lead.iter().for_each(Lead::check);
@@ -223,7 +227,8 @@ impl Controller {
         }
     }
 
-    /// By the state and not by entries: a member that was long away hears of none.
+    /// Picks up a new configuration revision. It compares the state, because a member that was long absent does not
+    /// receive the individual entries.
     fn follow_configuration(&mut self) {
         if self.revision.replace(self.state.revision()) == self.revision {
             return;

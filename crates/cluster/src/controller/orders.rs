@@ -1,4 +1,4 @@
-//! Orders to replicas that are under way, and what follows their end.
+//! Tracks the pending orders to replicas, and handles their results.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::status::code;
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
 
-/// Those whose end somebody waits for, each with its resource.
+/// The pending orders whose result is needed, each with its resource.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     last: u64,
     open: BTreeMap<Ticket, (String, Purpose)>,
 }
 
-/// A call of the volume's agent that has no answer yet.
+/// A call of the `volume` agent that is waiting for its result. `patience` is its timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     pub(super) number: i64,
@@ -27,23 +27,23 @@ pub(super) struct Caller {
     pub(super) patience: Duration,
 }
 
-/// What an order was given for.
+/// Why an order was given, which determines how its result is handled.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// The resource runs afterwards.
+    /// The `start` operation of the `volume` agent. The resource is up afterwards.
     Start(Caller),
     /// Another operation of the agent.
     Call(Caller),
-    /// This step of the holder.
+    /// The holder's promotion or demotion step with this ticket.
     Step(Ticket),
-    /// This `Count` is proposed if the copy still has everything. The holder asks again if nothing comes of it.
+    /// Propose this `Count` if the replica is still complete. Otherwise the holder asks again later.
     Count(grants::Entry),
-    /// The tenure is over.
+    /// The order ends the tenure.
     Abdication,
 }
 
 impl Controller {
-    /// Gives an order whose end nobody waits for.
+    /// Sends an order to a replica without waiting for its result.
     pub(super) fn order(&mut self, resource: &str, order: Order) {
         self.actions.push(Action::Order { ticket: None, resource: resource.to_owned(), order });
     }
@@ -75,7 +75,7 @@ impl Controller {
         }
     }
 
-    /// Callers do not wait beyond their time-out.
+    /// Fails the agent calls whose orders have timed out.
     pub(super) fn settle_orders(&mut self) {
         self.orders.open.retain(|_, (_, purpose)| {
             let (Purpose::Start(caller) | Purpose::Call(caller)) = purpose else { return true };

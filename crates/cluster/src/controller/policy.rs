@@ -1,10 +1,12 @@
-//! When the leader asks the program of `policy-exec`: before a plan, if it would be told something new, or was not asked for a while.
+//! Decides when the leader runs the `policy-exec` program: before a plan, if its input has changed or it has not run
+//! for a while.
 //!
 //! ```text
-//! Open ─▶ Asking ─▶ Heard ─▶ Writing, if the configuration lacks what it wants ─▶ one plan ─▶ Open
+//! Open ─▶ Asking ─▶ Heard ─▶ Writing, if the configuration lacks its preferences ─▶ one plan ─▶ Open
 //! ```
 //!
-//! After each answer a plan is made, whatever has changed meanwhile: neither a slow program nor a restless one keeps plans from being made.
+//! One plan follows each result, whatever has changed meanwhile. So a program that is slow, or keeps changing its
+//! output, cannot block planning.
 
 use super::lead::REVIEW;
 use super::{Action, Controller, Level};
@@ -15,15 +17,15 @@ use crate::policy::{self, Question, Wishes};
 use crate::status::Status;
 use shimai_model::time::Instant;
 
-/// What a leader remembers of the program.
+/// The leader's state for the `policy-exec` program.
 #[derive(Debug, Default)]
 pub(super) struct Consultation {
     stage: Stage,
-    /// Which program was told what last, and when.
+    /// The command, input and time of the last run.
     asked: Option<(String, Question, Instant)>,
-    /// Its last good answer. An operator may bring back a configuration that does not have it.
+    /// The last valid placement preferences. Kept because an operator may restore a configuration that lacks them.
     wishes: Option<Wishes>,
-    /// Why its last answer was not followed.
+    /// Why the last result was ignored.
     pub(super) failure: Option<String>,
 }
 
@@ -33,7 +35,7 @@ enum Stage {
     Open,
     Asking,
     Heard,
-    /// Until there is another revision than this one; or not at all, if the proposal is lost.
+    /// Waiting for a revision newer than `from`, or for the deadline `until` in case the proposal is lost.
     Writing {
         from: u64,
         until: Instant,
@@ -41,7 +43,7 @@ enum Stage {
 }
 
 impl Consultation {
-    /// Whether no plan is made now.
+    /// Whether planning must wait for the program or for its configuration change.
     pub(super) fn is_awaited(&self, now: Instant, revision: u64) -> bool {
         match self.stage {
             Stage::Asking => true,
@@ -52,7 +54,7 @@ impl Consultation {
 }
 
 impl Controller {
-    /// Whether this plan, made from this status, has to wait: the program is asked, or what it wants is written down.
+    /// Runs the program or proposes its preferences, if either is due. Returns true if `plan` must wait for that.
     pub(super) fn consult(&mut self, status: &Status, plan: &Plan) -> bool {
         let Some(Consultation { stage, asked, wishes, failure }) = self.lead.as_mut().map(|it| &mut it.policy) else {
             return false;

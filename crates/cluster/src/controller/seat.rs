@@ -1,9 +1,9 @@
-//! Who may write here: the holder's words to replicas, and what replicas say to it.
+//! Per-resource lease state: passes the holder's actions to the local replicas, and their events to the holder.
 //!
-//! A resource that is promoted goes up step by step. Each step is done by whoever runs the replicas, and is begun again after a while if
-//! it fails, as long as the grant stands.
+//! A promotion is a sequence of steps, which the replica performs. A failed step is retried after a delay while the
+//! grant is valid.
 //!
-//! Not here: which step is due (`cluster::grants`).
+//! `cluster::grants` decides which step is due.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,64 +25,65 @@ mod comparison;
 /// How long to wait before a step that has failed is tried again.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// How long it takes at the most until a disk that was just attached has told all about itself. One that is no good until then is not
-/// the one that counts.
+/// The longest time that a newly attached disk needs to report its full state. A disk that is still unusable then is
+/// not the in-sync copy.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// A promotion is asked for when the leader has seen the grant; this is how much later it may be seen here. After that it has gone to
-/// somebody else, and a call that waited on would keep every leader from making plans.
+/// How much later than the leader this node may see the grant for a promotion. After that, the grant has gone to
+/// another node, and a call that kept waiting would block planning on every leader.
 const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
 
-/// How long a replica that was promoted by force waits for its grant: for a lease that somebody else may have, and a few elections.
+/// How long a forcibly promoted replica waits for its grant. It covers another holder's lease and a few elections.
 pub const FORCE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What is known here about a resource of this node.
+/// The controller's state for one replicated resource on this node.
 #[derive(Debug, Default)]
 pub(super) struct Seat {
-    /// Whether it runs here.
+    /// Whether the resource is up on this node.
     is_up: bool,
-    /// Its service, if it has no grants: people promote it, and the plan follows them.
+    /// The service's name if the resource has no grants. An operator then promotes it, and the plan follows.
     watched: Option<String>,
-    /// Whether everything has been done to serve.
+    /// Whether the promotion is complete and the replica serves clients.
     is_serving: bool,
-    /// Since when it is Primary without a grant.
+    /// Since when the replica is Primary without a grant.
     ungranted: Option<Instant>,
-    /// What it is to know, for when it comes up.
+    /// Whether this replica is in the in-sync set. Stored so that it can be sent when the replica is up.
     standing: Option<bool>,
     permit: Option<Permit>,
-    /// What it was told of that.
+    /// The value of `standing` that was last sent to the replica.
     told_standing: Option<bool>,
     acquainted: Option<Acquaintance>,
     /// Since when the disks wait to be compared with the other in-sync copy.
     uncompared_since: Option<Instant>,
-    /// The generations that the record wants to be durable, and has not heard of yet.
+    /// The generations that the grant record requires and that are not yet reported as durable.
     advancing: Option<BTreeMap<u16, u64>>,
-    /// The step that is under way.
+    /// The running step, with its ticket and grant epoch.
     step: Option<(Ticket, u64, Step)>,
-    /// When it is tried again, if it has failed.
+    /// When to retry the step, if it failed.
     retry: Option<Instant>,
-    /// A step that waits for its disks to say what they carry, and since when.
+    /// The `Disk` step that is waiting for the disks' generations, and since when.
     looking: Option<(Ticket, Instant)>,
     /// The other replica, while it is connected.
     met: Option<Grantee>,
-    /// The other replica was lost since it was last said how far it is.
+    /// Whether the peer was lost after the last `Facts`, so that their peer state is stale.
     is_outdated: bool,
-    /// When the own disk was lost under the grant that stands. Replies wait until it does not count, which the last copy always does.
+    /// When the local disk was lost under the current grant. Replies wait until it leaves the in-sync set, which the
+    /// last copy never does.
     lost_disk: Option<Instant>,
-    /// Calls of the agent that wait for it to serve, or to serve no more.
+    /// The `promote` calls that wait for the replica to serve. `demoting` has the calls that wait for it to stop.
     promoting: Vec<Caller>,
     demoting: Vec<i64>,
 }
 
 impl Controller {
-    /// An operation of the agent for replicated volumes.
+    /// Runs an operation of the built-in `volume` agent.
     pub(super) fn run_volume(&mut self, number: i64, call: Call) {
         let resource = resource_of(&call.service, &call.parameters);
         let caller = Caller { number, asked: self.now, patience: call.timeout };
         let seat = self.seats.entry(resource.clone()).or_default();
         let answer = match call.operation.as_str() {
             "monitor" => {
-                // Who was declared good by force may serve before the plan says so. That is no failure.
+                // A forcibly promoted replica may serve before the plan promotes it. That is not a monitor failure.
                 let asks_for_role =
                     call.interval.is_zero() || call.meta.get("role").is_some_and(|role| role == "Promoted");
                 Some(Answer::of(match (seat.is_up, seat.is_serving && asks_for_role) {
@@ -100,16 +101,17 @@ impl Controller {
             "stop" => {
                 (seat.is_up, seat.is_serving) = (false, false);
                 if seat.watched.is_none() {
-                    // There may be a promotion that the plan knows nothing of. It has to be promoted anew when it is back.
+                    // There may be a promotion that the plan does not know of. The resource needs a new one after it
+                    // starts again.
                     self.order(&resource, Order::Abdicate);
                     self.tell_holder(HolderEvent::Release { resource: resource.clone() });
                 }
-                // What the disks said does not hold for the next time.
+                // The disk state is not valid for the next start.
                 self.facts.remove(&resource);
                 self.order_for(Purpose::Call(caller), resource, Order::Stop);
                 None
             }
-            // Whoever asks has not heard yet that it was stopped.
+            // The caller does not know yet that the resource was stopped.
             "promote" | "demote" if !seat.is_up => Some(Answer::of(code::NOT_RUNNING)),
             "demote" if seat.watched.is_some() => {
                 self.order_for(Purpose::Call(caller), resource, Order::StepDown);
@@ -135,7 +137,7 @@ impl Controller {
         }
     }
 
-    /// A resource runs: it is told what was said before.
+    /// Marks a resource as up, and sends it the state that was decided earlier.
     pub(super) fn on_begun(&mut self, resource: &str) {
         let seat = self.seats.entry(resource.to_owned()).or_default();
         (seat.is_up, seat.told_standing, seat.acquainted) = (true, None, None);
@@ -146,16 +148,17 @@ impl Controller {
         self.look_at_disks(resource);
     }
 
-    /// In which tenure this node serves the volume that a service is told of.
+    /// The tenure in which this node serves the volume named in the call's `volume` parameter.
     pub(super) fn tenure_for(&self, call: &Call) -> Option<u64> {
         let resource = call.parameters.get("volume")?.split('/').next()?;
         let seat = self.seats.get(resource).filter(|seat| seat.watched.is_none())?;
         Some(seat.permit.as_ref()?.tenure)
     }
 
-    /// The cluster has given a node up: nobody waits for its copies until their own time-outs say the same.
+    /// Disconnects the serving replicas from a node that the cluster declared lost, so that they do not wait for their
+    /// own timeouts.
     pub(super) fn part_from(&mut self, node: &str) {
-        // A daemon that is back at once may be connected again before the log tells of the one before it.
+        // A daemon that restarts quickly may reconnect before the log reports its previous incarnation as lost.
         let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
         let has_met =
             |seat: &Seat| seat.met.as_ref().is_some_and(|met| met.node == node && Some(met.incarnation) == lost);
@@ -179,12 +182,12 @@ impl Controller {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
             HolderAction::Silence => self.log(Level::Warn, "no lease was renewed for half of the lease period"),
             HolderAction::Propose { resource, entry: grants::Entry::Count { claim, replica } } => {
-                // A copy that was lost before the permit came to count it lacks what was answered meanwhile.
+                // A replica that was lost before the permit included it lacks the writes acknowledged in between.
                 let order = Order::Vouch { node: replica.node.clone() };
                 self.order_for(Purpose::Count(grants::Entry::Count { claim, replica }), resource, order);
             }
             HolderAction::Propose { resource, entry: entry @ grants::Entry::Drop { .. } } => {
-                // The holder asks again as long as it wants that.
+                // The holder repeats the proposal for as long as it needs it.
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })));
             }
             HolderAction::Propose { resource, entry } => {
@@ -232,7 +235,8 @@ impl Controller {
         self.order_for(Purpose::Step(ticket), resource, order);
     }
 
-    /// Whether the disks here carry what the record says. Then a peer need not hear of a new generation, which connecting tells it.
+    /// Whether the local disks have the record's current generations. If so, the peer need not reconnect to learn of a
+    /// new one.
     fn carries_the_record(&self, resource: &str) -> bool {
         let carried = self.facts.get(resource).and_then(Facts::carried);
         let plain = |generations: &BTreeMap<u16, u64>| generations.values().map(|id| id & !1).collect::<Vec<_>>();
@@ -257,17 +261,18 @@ impl Controller {
         let Some(seat) = self.seats.get_mut(resource) else { return };
         let Some((ticket, epoch, step)) = seat.retry.take_if(|at| *at <= self.now).and(seat.step) else { return };
         if step == Step::Serve {
-            // Somebody may still call itself Primary who is none any more.
+            // The peer may still claim to be Primary although its grant has ended.
             self.order(resource, Order::Part { keeps_secondary: true });
         }
         self.begin_step(ticket, resource.to_owned(), epoch, step);
     }
 
-    /// The disks say what they carry as soon as they are there.
+    /// Completes a waiting `Disk` step once the disks have reported their generations, or releases the grant if there
+    /// is no disk.
     fn look_at_disks(&mut self, resource: &str) {
         let Some(seat) = self.seats.get_mut(resource) else { return };
         if !seat.is_up {
-            // The grant has come after the stop, and would keep the other node from its own.
+            // The grant arrived after the stop, and would block a grant to the other node.
             if seat.looking.take_if(|(_, since)| self.now.since(*since) >= GRANT_LAG_MAX).is_some() {
                 self.release_for_want_of_disk(resource);
             }
@@ -277,7 +282,7 @@ impl Controller {
             *since = self.now;
             return;
         }
-        // A generation that is on its way to a disk is no reason to call the disk another one.
+        // Wait while a generation is being written, or the disk would be mistaken for a different one.
         let Some(facts) = self.facts.get(resource).filter(|facts| facts.is_settled()) else { return };
         let Some(record) = self.state.grants.record(resource) else { return };
         let carried = facts.carried_as(record);
@@ -285,7 +290,7 @@ impl Controller {
         let seat = self.seats.get_mut(resource);
         let looked = seat.and_then(|seat| seat.looking.take_if(|(_, since)| is_certain(*since)));
         if looked.is_some() && facts.lacks_disk() && record.before_force.is_none() {
-            // No disk is not another disk, for which this node would be passed over until it starts again.
+            // Do not report a missing disk as a wrong disk, which would mark this node unfit until it restarts.
             self.release_for_want_of_disk(resource);
         } else if let Some((ticket, _)) = looked {
             if carried.as_ref().is_none_or(|carried| !record.fits(carried)) {
@@ -307,7 +312,7 @@ impl Controller {
         self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
     }
 
-    /// Calls that wait for one resource to be served, or for any, wait in vain.
+    /// Fails the waiting `promote` calls of one resource, or of all if `resource` is `None`.
     pub(super) fn fail_promotions(&mut self, resource: Option<&str>, why: &str) {
         let meant = self.seats.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
         for Caller { number, .. } in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
@@ -315,7 +320,8 @@ impl Controller {
         }
     }
 
-    /// The leader has refused it, or has not heard of it. Such a Primary answers nothing, and keeps its peer away.
+    /// Demotes a forced Primary whose grant never came because the leader refused or missed the request. Such a Primary
+    /// answers no requests and blocks its peer.
     fn end_vain_force(&mut self, resource: &str) {
         let Some(seat) = self.seats.get_mut(resource) else { return };
         let is_primary = seat.watched.is_none() && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
@@ -353,7 +359,7 @@ impl Controller {
     fn on_facts(&mut self, resource: String, facts: Facts) {
         let had_data = self.facts.insert(resource.clone(), facts.clone()).is_some_and(|former| !former.lacks_data());
         if had_data && facts.lacks_data() && !facts.is_serving && self.holder.epoch(&resource).is_some() {
-            // What it was to write before serving may be lost with the disk.
+            // The generation that it had to write before serving may be lost with the disk.
             self.release_for_want_of_disk(&resource);
         }
         self.look_at_disks(&resource);
@@ -373,8 +379,8 @@ impl Controller {
         self.follow_peer(&resource);
     }
 
-    /// Tells the holder how far the other replica is. The grant may be younger than the connection, and the log may not know yet who is at
-    /// its other end; so this is looked at again and again, and what the holder hears twice changes nothing.
+    /// Reports the peer replica's state to the holder. It runs repeatedly, because the grant may be newer than the
+    /// connection and the log may not have the peer's incarnation yet. Duplicate reports have no effect.
     fn follow_peer(&mut self, resource: &str) {
         if let Some(generations) = self.facts.get(resource).filter(|facts| facts.is_serving).and_then(Facts::carried) {
             self.tell_holder(HolderEvent::Carries { resource: resource.to_owned(), generations });
@@ -389,13 +395,14 @@ impl Controller {
         self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });
     }
 
-    /// The other node that has a copy, and its latest start.
+    /// The peer node with its latest incarnation.
     fn other_replica(&self, facts: &Facts) -> Option<Grantee> {
         let node = facts.peer.clone()?;
         Some(Grantee { incarnation: self.state.start_of(&node)?, node })
     }
 
-    /// What the leader is told if an operator calls the data here good; `None` if there is no good disk.
+    /// Builds the request to the leader for a forced promotion of the local data. `None` if a local disk is not
+    /// consistent.
     #[must_use]
     pub fn force(&self, resource: &str) -> Option<Force> {
         let found = self.facts.get(resource)?.carried()?;
@@ -404,9 +411,10 @@ impl Controller {
         Some(Force { resource: resource.to_owned(), node: self.node.clone(), lost: others.cloned().collect(), found })
     }
 
-    /// Tells each resource that runs what the log says of it.
+    /// Sends each running replica its in-sync status and its cluster handshake data from the log.
     pub(super) fn tell_resources(&mut self) {
-        // What stands in the log from before this start may be old news. This start stands there when all of that was read.
+        // Entries from before this incarnation may be outdated. Once the log shows this incarnation, they have all been
+        // applied.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.incarnation);
         for resource in self.resources(|seat| seat.is_up && seat.watched.is_none()) {
@@ -418,7 +426,7 @@ impl Controller {
             let is_new = seat.acquainted.as_ref() != Some(&known);
             seat.told_standing = standing.or(seat.told_standing);
             seat.acquainted = Some(known.clone());
-            // First, since it counts only while nobody is connected.
+            // Send this first, because it takes effect only while no peer is connected.
             if let Some(counts) = standing {
                 self.order(&resource, Order::Standing(counts));
             }
@@ -438,14 +446,14 @@ impl Controller {
             node: self.node.clone(),
             incarnation: self.incarnation,
             epoch: self.holder.epoch(resource),
-            // What the log says is durable before it is followed, so no restart forgets this.
+            // Entries are durable before they are applied, so this survives a restart.
             floor: if mutant(108) { 0 } else { epoch },
         };
         let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
         Acquaintance { own, starts: starts.collect(), epoch, counted }
     }
 
-    /// What agents wait for may have come true.
+    /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
     pub(super) fn settle_seats(&mut self) {
         for resource in self.resources(|_| true) {
             self.answer_callers(&resource);
@@ -474,7 +482,7 @@ impl Controller {
         self.ended.extend(
             late.map(|call| (call.number, Answer::none("the volume is not granted to this node, or not served yet"))),
         );
-        // A replica that is not Primary may be about to be.
+        // A replica that is not Primary may still be in the middle of a promotion.
         if !is_held || !seat.is_serving && self.holder.epoch(resource).is_none() {
             self.ended.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
         }
@@ -484,7 +492,8 @@ impl Controller {
         }
     }
 
-    /// A tenure does not outlive the disk of the last copy; the next one begins when that is back.
+    /// Ends the tenure if the last in-sync copy has lost its disk, and publishes whether this node is barred from
+    /// promotion. The next tenure starts when the disk is back.
     fn tell_of_disk(&mut self, resource: &str) {
         let is_held = self.holds(resource);
         let Some(seat) = self.seats.get_mut(resource) else { return };
@@ -493,7 +502,7 @@ impl Controller {
         let lacks_data = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_data);
         let is_diskless =
             if is_held { is_last && seat.lost_disk.is_some() } else { lacks_data && seat.standing == Some(true) };
-        // The plan demotes it in order, if it knows of the promotion. It may not.
+        // A plan demotes the volume in the proper order, but only if it knows of the promotion.
         let is_overdue = |since: Instant| is_last && self.now.since(since) >= self.timing.lease() * 2;
         if seat.lost_disk.is_some_and(|since| !seat.is_serving || is_overdue(since)) {
             self.release_for_want_of_disk(resource);

@@ -1,4 +1,4 @@
-//! What the manager wants of replicated resources, and hears of them.
+//! The interface between the controller and the local replicas: orders, events and state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,92 +6,94 @@ use crate::grants::{Permit, Record};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::member::{Incarnation, Introduction};
 
-/// What can be done with a resource.
+/// A command from the controller to the local replica of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Run it, Secondary, with its disks, and look for its peer.
+    /// Bring the resource up as Secondary: attach its disks and connect to its peer.
     Start {
-        /// Whether grants say who writes. If not, people do, under DRBD's own rules.
+        /// Whether grants decide which node writes. Otherwise an operator does, under DRBD's own rules.
         has_grants: bool,
     },
-    /// Let its peer and its disks go.
+    /// Disconnect from the peer and detach the disks.
     Stop,
-    /// Whether the copy here counts: a node that is alone takes its disk for current, or for old.
+    /// Sets whether the local copy is in the in-sync set. A disconnected node then treats its disk as current or as
+    /// stale.
     Standing(bool),
-    /// What it says of itself to the other copies, and what is known of them. It looks for nobody before.
+    /// Sets the data for the cluster handshake. The replica does not connect before it has this.
     Acquaint(Acquaintance),
-    /// Under which conditions requests are answered from now on.
+    /// Sets the conditions under which the replica may reply to requests from now on.
     Permit(Permit),
-    /// Fails unless a copy has everything. Asked after the permit that counts it, that is so until its loss is told.
+    /// Fails unless a node's copy is complete. If sent after the permit that includes the copy, success holds until the
+    /// replica reports its loss.
     Vouch {
-        /// Whose copy.
+        /// The node whose copy is checked.
         node: String,
     },
-    /// Write these generations to the disks here.
+    /// Write these generations, by volume number, to the local disks.
     Advance(BTreeMap<u16, u64>),
-    /// End the connection to whoever served before, and let all that came over it reach the disk.
+    /// Close the connection to the previous holder, and finish the writes already received from it.
     Part {
-        /// Whether one may be kept to a node that has stepped down.
+        /// Whether the connection may stay if the peer is now Secondary.
         keeps_secondary: bool,
     },
-    /// Take requests.
+    /// Become Primary and accept client requests.
     Serve,
-    /// Let requests end, and take no more.
+    /// Finish the pending requests and accept no more.
     StepDown,
-    /// Take no more requests at once; those that are not answered fail.
+    /// Stop serving immediately, and fail the pending requests.
     Abdicate,
 }
 
-/// What two members of a cluster know when their copies meet.
+/// The data that a replica needs for the cluster handshake with its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acquaintance {
-    /// What this node says.
+    /// The handshake message that this node sends.
     pub own: Introduction,
-    /// The latest start of each node's daemon, as far as the log was followed.
+    /// The latest incarnation of each node, according to the applied log.
     pub starts: BTreeMap<String, Incarnation>,
-    /// The last grant, as far as the log was followed.
+    /// The epoch of the latest grant, according to the applied log.
     pub epoch: u64,
-    /// Whose copies count, as far as the log was followed.
+    /// The in-sync set, according to the applied log.
     pub counted: BTreeSet<String>,
 }
 
-/// What is heard of a resource.
+/// An event from a local replica to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// A copy lacks what is written from now on; replies wait until it does not count any more.
+    /// A copy misses all writes from now on. Replies wait until it has left the in-sync set.
     Lost {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// On which node.
+        /// The node whose copy was lost, which may be this node.
         node: String,
     },
-    /// The copy that was lost last is back, and has missed nothing after all.
+    /// The copy that was lost last has reconnected without missing any write.
     Back {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// On which node.
+        /// The node whose copy is back.
         node: String,
     },
-    /// Another copy takes nothing under our grant any more: somebody has followed us.
+    /// The peer refuses data under this node's grant, because a newer grant exists.
     Overtaken {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// The smallest grant whose data it takes.
+        /// The lowest grant epoch that the peer accepts.
         floor: u64,
     },
-    /// How it is now.
+    /// The current state of the replica.
     Facts {
-        /// Which resource.
+        /// The resource's name.
         resource: String,
-        /// What there is to know.
+        /// The replica's state.
         facts: Facts,
     },
 }
 
-/// How a resource is on this node.
+/// The state of a resource's replica on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Whether it takes requests here.
+    /// Whether the replica accepts client requests.
     pub is_serving: bool,
     /// The node with the other copy, if there is one.
     pub peer: Option<String>,
@@ -99,29 +101,29 @@ pub struct Facts {
     pub volumes: BTreeMap<u16, Volume>,
 }
 
-/// How a volume is on this node.
+/// The state of one volume on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
-    /// Whether there is a disk here, good or not.
+    /// Whether a disk is attached, in any state.
     pub has_disk: bool,
-    /// Whether our disk has all data of some moment: that of its generation.
+    /// Whether the disk has the complete data of its generation.
     pub is_consistent: bool,
-    /// Whether that moment is now, for all that is known here.
+    /// Whether the disk is up to date, as far as this node knows.
     pub is_current: bool,
-    /// Whether it is known to be of no moment: it is blank, or the target of a resync.
+    /// True if the disk is Inconsistent: never initialized, or a resync target.
     pub is_inconsistent: bool,
-    /// Whether the peer is connected, and its disk has everything that we have.
+    /// Whether the peer is connected and its disk has all local data.
     pub is_mirrored: bool,
     /// Whether the peer is connected, and has a disk.
     pub is_connected: bool,
-    /// The generation that a crash leaves here, on a consistent disk.
+    /// The durable generation of a consistent disk, which would survive a crash.
     pub generation: Option<u64>,
-    /// Where that comes from, the youngest first; 0 where there is none.
+    /// The ancestors of `generation`, newest first; 0 marks an unused slot.
     pub ancestors: [u64; 3],
 }
 
 impl Facts {
-    /// The generations of all volumes, if every disk here is good enough to go on with.
+    /// The durable generation of each volume, or `None` unless every local disk is consistent and has one.
     #[must_use]
     pub fn carried(&self) -> Option<BTreeMap<u16, u64>> {
         let carried = |(number, volume): (&u16, &Volume)| {
@@ -131,8 +133,8 @@ impl Facts {
         self.volumes.iter().map(carried).collect()
     }
 
-    /// The same, as the record calls it. While nobody but the holder counted, it may have begun generations that the record does not name: each
-    /// comes from one that it does.
+    /// Like `carried`, but maps each generation to its ancestor in `record`. While the holder was the only in-sync
+    /// replica, it may have started generations that the record does not name.
     #[must_use]
     pub fn carried_as(&self, record: &Record) -> Option<BTreeMap<u16, u64>> {
         let carried = self.carried()?;
@@ -151,15 +153,15 @@ impl Facts {
         Some(carried.into_iter().map(named).collect())
     }
 
-    /// Whether the disks are there, and every good one says which generation a crash would leave. While that is being written nobody
-    /// can say it; the next facts do.
+    /// Whether the volumes have reported, and every consistent disk has a durable generation. False while a generation
+    /// is being written; later facts then have it.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let is_known = |volume: &Volume| !volume.is_consistent || volume.generation.is_some();
         !self.volumes.is_empty() && self.volumes.values().all(is_known)
     }
 
-    /// Whether a disk has failed or was taken away. It may come back as the one that it was.
+    /// Whether a disk has failed or was detached. The same disk may be attached again.
     #[must_use]
     pub fn lacks_disk(&self) -> bool {
         self.volumes.values().any(|volume| !volume.has_disk)
@@ -171,13 +173,13 @@ impl Facts {
         self.volumes.values().any(|volume| !volume.has_disk || volume.is_inconsistent)
     }
 
-    /// Whether every disk here has everything.
+    /// Whether every local disk is up to date.
     #[must_use]
     pub fn is_current(&self) -> bool {
         !self.volumes.is_empty() && self.volumes.values().all(|volume| volume.is_current)
     }
 
-    /// Whether the peer has everything.
+    /// Whether the peer has all data of every volume.
     #[must_use]
     pub fn is_mirrored(&self) -> bool {
         !self.volumes.is_empty() && self.volumes.values().all(|volume| volume.is_mirrored)
@@ -189,7 +191,8 @@ mod tests {
     use super::*;
     use crate::grants::Fork;
 
-    /// The peer was lost right after its resync, before the record counted it: the holder went on under a generation of its own.
+    /// The peer was lost after its resync but before it joined the in-sync set, so the holder started its own
+    /// generation.
     #[test]
     fn a_disk_that_went_on_from_what_the_record_names_is_the_one_that_counts() {
         let record = |current, parents: &[u64]| {
@@ -205,7 +208,7 @@ mod tests {
         assert!(!record(90, &[70]).fits(&BTreeMap::from([(0, carried(&record(90, &[70])))])), "another disk");
     }
 
-    /// Resyncs that are begun again and again push everything out of a history of two.
+    /// Repeatedly restarted resyncs push all ancestors out of the two-entry history.
     #[test]
     fn an_interim_generation_needs_no_ancestors() {
         let record =

@@ -1,11 +1,11 @@
-//! The same configuration without rgmanager's words: scores, stickiness, thresholds and `on-fail` say what they said.
+//! Translates rgmanager-style domains and policies into scores, stickiness, thresholds and `on-fail`.
 //!
 //! ```text
-//! member of a domain        location, better members more          only members    the others are banned
-//! stays (nofailback)        stickiness above every such wish        exclusive       apart from every other service
-//! N restarts in a time      threshold N + 1, counts by `window`     relocate        threshold 1
-//! disable                   a failed monitor or start is the end    restart-disable only a failed start is
-//! a stop fails              nobody touches it                       frozen          unmanaged and not watched
+//! domain member          location score, higher for better members    restricted       other nodes are banned
+//! nofailback             stickiness above every such score            exclusive        apart from every other service
+//! N restarts in a time   threshold N + 1, counted by `window`         relocate         threshold 1
+//! disable                a failed monitor or start stops it           restart-disable  only a failed start stops it
+//! failed stop            on-fail=block                                frozen           unmanaged and unmonitored
 //! ```
 
 use std::time::Duration;
@@ -17,20 +17,21 @@ use crate::configuration::{
 use crate::score::Score;
 use crate::words::draft::{for_each_primitive, unused_name};
 
-/// What one place in the order of a domain is worth. A group likes to stay as much as its members together, and has fewer.
+/// The score of one priority step in an ordered domain. A group's stickiness is the sum over its members, and it has
+/// fewer members than this.
 const STEP: i64 = 100;
 
-/// What being a member is worth where there is no order.
+/// The score of a member of an unordered domain.
 const MEMBER: i64 = STEP * PRIORITY_MAX as i64;
 
-/// How much each member of a service that does not go back likes to stay: more than the best place is worth.
+/// The stickiness of each member of a `nofailback` service. It exceeds the highest domain score.
 const STAYS: i64 = 2 * MEMBER;
 
-/// After how long a node may be tried again on which a service did not start, if nothing else is said. Rgmanager remembers no
-/// failures, and would try at once.
+/// The default failure timeout, after which a node with a failed start may be tried again. rgmanager remembers no
+/// failures and would retry immediately.
 const FORGOTTEN: Duration = Duration::from_secs(60);
 
-/// Says the same without templates, domains and policies.
+/// Returns an equivalent configuration without templates, domains and policies.
 #[must_use]
 pub fn compile(configuration: &Configuration) -> Configuration {
     let mut result = configuration.written_out();
@@ -47,14 +48,14 @@ pub fn compile(configuration: &Configuration) -> Configuration {
             set_apart(&mut result, id);
         }
     }
-    // At last, since what is said about a service is said about all of its tree.
+    // Do this last, because the settings of a service apply to its whole tree.
     for (id, policy) in policies.iter().filter(|(_, policy)| !policy.branches.is_empty()) {
         tree::grow(&mut result, id, policy);
     }
     result
 }
 
-/// What an operator has switched.
+/// Applies the policy's stopped, autostart and frozen settings to the meta attributes.
 fn switches(policy: &Policy, meta: &mut Meta) {
     let is_off = policy.starts_itself == Some(false) && meta.target_role.is_none();
     if policy.is_paused || is_off {
@@ -71,13 +72,13 @@ fn recovery(policy: &Policy, service: &mut Service) {
         Recovery::Restart(Some(Restarts { count_max, per })) => (Score::new(i64::from(count_max) + 1), per),
         Recovery::Relocate => (Score::LEAST, FORGOTTEN),
         Recovery::Restart(None) => (Score::ALWAYS, FORGOTTEN),
-        // What is disabled by a failure stays so until an operator enables it.
+        // A service that a failure disabled stays disabled until an operator enables it.
         Recovery::RestartDisable | Recovery::Disable => (Score::ALWAYS, Duration::ZERO),
     };
     service.meta.migration_threshold = Some(threshold);
     service.meta.failure_timeout = Some(forgotten);
     for_each_primitive(std::slice::from_mut(service), &mut |primitive| {
-        // What does not stop may still use something: an operator looks, whatever else is said.
+        // A service that fails to stop may still use resources, so every policy blocks it for an operator.
         set_on_fail(primitive, "stop", OnFail::Block);
         if matches!(recovery, Recovery::Disable | Recovery::RestartDisable) {
             set_on_fail(primitive, "start", OnFail::Stop);
@@ -100,17 +101,17 @@ fn set_on_fail(primitive: &mut Primitive, name: &str, on_fail: OnFail) {
     }
 }
 
-/// Says by scores where a domain wants a service.
+/// Adds the location scores and stickiness that bind a service to a failover domain.
 fn bind(configuration: &mut Configuration, id: &str, domain: &Domain) {
     let service = configuration.services.iter_mut().find(|service| service.id == id).expect("it was just there");
-    // Among equals nobody moves, but into the domain.
+    // The service does not move between equal nodes, but does move into the domain.
     service.meta.stickiness = Some(if domain.fails_back { Score::LEAST } else { Score::new(STAYS) });
     for node in configuration.nodes.clone() {
         let score = match domain.members.get(&node.name) {
             Some(priority) if domain.is_ordered => Score::new(STEP * i64::from(PRIORITY_MAX + 1 - priority)),
             Some(_) => Score::new(MEMBER),
             None if domain.is_restricted => Score::NEVER,
-            // Where nothing is said, it depends on the cluster whether it may run there.
+            // Without an explicit score, `symmetric-cluster` would decide whether it may run there.
             None => Score::ZERO,
         };
         let name = unused_name(configuration, &format!("domain-{id}-{}", node.name));
@@ -118,8 +119,8 @@ fn bind(configuration: &mut Configuration, id: &str, domain: &Domain) {
     }
 }
 
-/// No other service runs where it runs. It goes where nobody is, so it is the one that is placed by the others; that it likes to stay
-/// keeps these away where they can go elsewhere.
+/// Keeps an exclusive service apart from all others. It must go to an empty node, so it is the dependent in the
+/// colocations. Its stickiness keeps the others away if they can run elsewhere.
 fn set_apart(configuration: &mut Configuration, id: &str) {
     if let Some(service) = configuration.services.iter_mut().find(|service| service.id == id) {
         let said = service.meta.stickiness.or(configuration.defaults.stickiness);

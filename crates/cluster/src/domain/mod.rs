@@ -1,10 +1,10 @@
-//! Rgmanager's words: failover domains, and how services recover.
+//! rgmanager compatibility: failover domains and recovery policies.
 //!
-//! Who knows clusters from RHEL 6 says where a service may run as a domain (`ordered`, `restricted`, `nofailback`) and what follows
-//! from a failure as a policy, and does not think in scores. Both are kept as they were said; [`compile`] says the same in the
-//! words that the scheduler knows, and [`state()`] and [`operate`] speak of services as `clustat` and `clusvcadm` do.
+//! Users of RHEL 6 clusters describe placement with a domain (`ordered`, `restricted`, `nofailback`) and failure
+//! handling with a policy, instead of scores. Both are stored as written, and [`compile`] translates them for the
+//! scheduler. [`state()`] and [`operate`] correspond to `clustat` and `clusvcadm`.
 //!
-//! Not here: the text of commands (`words`).
+//! The command syntax is in `words`.
 
 mod compile;
 mod operation;
@@ -29,84 +29,85 @@ pub use restart::Restart;
 pub use state::{State, state};
 pub(super) use window::slide;
 
-/// What to do now: [`schedule`] for a configuration with all that is said in rgmanager's words.
+/// Compiles the domains and policies of a configuration, then runs [`schedule`] on the result.
 #[must_use]
 pub fn plan(configuration: &Configuration, status: &Status, now: Moment) -> Plan {
     schedule(&crate::volume_users::with_implied(compile(configuration)), status, now)
 }
 
-/// Some nodes, and how services are bound to them.
+/// An rgmanager-style failover domain: a set of nodes, and how services are bound to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
-    /// Its name.
+    /// The domain's name.
     pub id: String,
-    /// Its nodes, each with its place in the order: 1 is the best, 100 the last.
+    /// The member nodes with their priorities, from 1 (most preferred) to 100.
     pub members: BTreeMap<String, u8>,
-    /// Whether the order counts.
+    /// Whether the priorities apply.
     pub is_ordered: bool,
-    /// Whether a service may run nowhere else.
+    /// Whether services may run only on the member nodes.
     pub is_restricted: bool,
     /// Whether a service goes back when a better node has returned.
     pub fails_back: bool,
 }
 
-/// The place in the order of a node that has none.
+/// The priority of a member for which none is given.
 pub const PRIORITY_DEFAULT: u8 = 1;
 
-/// The last place in an order.
+/// The priority of the least preferred members.
 pub const PRIORITY_MAX: u8 = 100;
 
-/// What is said about a service.
+/// The rgmanager-style settings of one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// The name of its domain.
+    /// The name of the service's failover domain.
     pub domain: Option<String>,
-    /// What follows when it fails.
+    /// The recovery policy for failures.
     pub recovery: Option<Recovery>,
-    /// Whether it shares its node with no other service.
+    /// Whether the service shares its node with no other service.
     pub is_exclusive: bool,
-    /// Whether it starts with the cluster. If that was not said, it is as it was.
+    /// Whether the service starts with the cluster (`autostart`). If unset, it keeps its previous state.
     pub starts_itself: Option<bool>,
-    /// Whether an operator has stopped it until the next change of nodes.
+    /// Whether an operator has stopped the service until the next membership change.
     pub is_paused: bool,
-    /// Where it ran when it was frozen: nobody touches it.
+    /// If the service is frozen (unmanaged), the nodes where it ran at that time.
     pub frozen_on: Option<Vec<String>>,
-    /// What in it depends on what: by the names of members of the group.
+    /// The dependency tree of a group, by member name.
     pub branches: BTreeMap<String, Branch>,
 }
 
-/// What follows when a service fails. If it does not stop, that is the end in any case: an operator has to look.
+/// How a failed service is recovered. Under every policy, a failed stop blocks the service until an operator
+/// intervenes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recovery {
-    /// It is started anew where it was, and elsewhere if that fails, or if it has failed too often.
+    /// Restart the service in place. Relocate it if the restart fails or the restart limit is exceeded.
     Restart(Option<Restarts>),
-    /// It is started elsewhere.
+    /// Start the service on another node.
     Relocate,
-    /// It is started anew where it was, and disabled if that fails.
+    /// Restart the service in place, and disable it if that fails.
     RestartDisable,
-    /// It is disabled.
+    /// Disable the service.
     Disable,
 }
 
-/// How often a service may be started anew on a node.
+/// The limit on restarts of a service on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarts {
-    /// So often.
+    /// The maximum number of restarts within `per`.
     pub count_max: u32,
-    /// In this time.
+    /// The length of the sliding window.
     pub per: Duration,
 }
 
-/// A member of a service that is a tree.
+/// The position of a group member in a service tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Branch {
-    /// On whom it stands; `None`: on the service itself.
+    /// The member that this one depends on; `None` for a top-level member.
     pub parent: Option<String>,
-    /// What its failure means to the rest.
+    /// How a failure of this member affects the rest of the service.
     pub bond: Bond,
 }
 
-/// What the failure of a branch means to the rest of its service.
+/// The failure policy of a branch: how its failure affects the rest of the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Bond {
     /// The whole service recovers.

@@ -1,8 +1,8 @@
-//! What `clusvcadm` does, and what it leaves to be done later: each is a change of the configuration.
+//! The `clusvcadm` operations and their later cleanup. Each is a change of the configuration.
 //!
-//! Wishes for a node are temporary locations. They have done their work when a plan made with them changes nothing about the
-//! service: it is there, or it cannot go there. Then [`settle`] takes them away, and a service that nobody else could start goes
-//! home. So a relocation ends as rgmanager's does, and leaves nothing behind.
+//! A move is expressed as temporary location constraints. They are finished when a plan made with them leaves the
+//! service alone, because it has arrived or cannot move. [`settle`] then removes them, and a service that no other node
+//! could start returns to its old node. So a relocation ends as in rgmanager, and leaves no constraints behind.
 
 use std::fmt;
 
@@ -18,25 +18,25 @@ use crate::status::{Join, Moment, Status};
 use crate::words::draft::{find, unused_name};
 use crate::words::{self, Change, WordError};
 
-/// What can be done with a service.
+/// A `clusvcadm`-style operation on a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// It may run.
+    /// Allow the service to run.
     Enable,
-    /// It stops, and stays so.
+    /// Stop the service until it is enabled again.
     Disable,
-    /// It stops until something changes.
+    /// Stop the service until the next membership change.
     Stop,
-    /// It runs elsewhere.
+    /// Move the service to another node.
     Relocate,
-    /// Nobody touches it.
+    /// Stop managing and monitoring the service.
     Freeze,
-    /// That ends.
+    /// Resume managing a frozen service.
     Unfreeze,
 }
 
 impl Operation {
-    /// Whether it can name a node.
+    /// Whether the operation accepts a target node.
     #[must_use]
     pub const fn has_target(self) -> bool {
         matches!(self, Self::Enable | Self::Relocate)
@@ -56,53 +56,53 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Why nothing is done.
+/// Why an operation on a service is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refusal {
-    /// There is no such service, or it is in another one.
+    /// There is no such service, or it is inside a group or clone.
     #[error("there is no service {0:?}")]
     Unknown(String),
-    /// The state does not allow it.
+    /// The service's state does not allow the operation.
     #[error("cannot {operation} {service} while it is {state}")]
     State {
-        /// Which service.
+        /// The service's name.
         service: String,
-        /// Its state.
+        /// The service's current state.
         state: State,
-        /// What was wanted.
+        /// The refused operation.
         operation: Operation,
     },
-    /// Whoever has a frozen service may still run it.
+    /// The node on which the service was frozen is offline and may still run it.
     #[error(
         "{service} was frozen on {node}, which is offline and may still run it; use --force if you are sure that \
          it does not"
     )]
     OwnerIsAway {
-        /// Which service.
+        /// The service's name.
         service: String,
-        /// Its owner.
+        /// The offline node.
         node: String,
     },
-    /// It runs elsewhere, or nowhere.
+    /// The service is not running on the given node.
     #[error("{service} is not running on {node}")]
     NotThere {
-        /// Which service.
+        /// The service's name.
         service: String,
-        /// Where it was thought to be.
+        /// The node that the command named.
         node: String,
     },
-    /// It cannot leave what it is not on.
+    /// The service is not running on any node.
     #[error("{0} is not running on any node")]
     RunsNowhere(String),
-    /// The configuration does not allow it.
+    /// The configuration change is invalid.
     #[error(transparent)]
     Word(#[from] WordError),
 }
 
-/// Does something with a service, if its state allows it.
+/// Returns the configuration change that performs `operation` on the service `id`, optionally towards `node`.
 ///
 /// # Errors
-/// If it does not, or there is no such service.
+/// If there is no such service, or its state does not allow the operation.
 pub fn operate(
     configuration: &Configuration,
     status: &Status,
@@ -175,7 +175,8 @@ fn with_policy(change: &mut Change, id: &str, say: impl FnOnce(&mut Policy)) {
     }
 }
 
-/// Failures that would keep a service from what is wanted now. Whoever types it has looked.
+/// Cleanup reports for the service's recorded failures, which would block the operation. The operator is assumed to
+/// have checked them.
 fn forgotten(status: &Status, service: &Service) -> Vec<Report> {
     let mut reports = Vec::new();
     for name in primitives(service) {
@@ -191,7 +192,7 @@ fn wish(configuration: &mut Configuration, service: &str, node: &str, score: Sco
     configuration.locations.push(Location { is_temporary: true, ..Location::new(id, service, node, score) });
 }
 
-/// Where it runs now.
+/// The nodes where the service runs now or, with `is_promoted`, is promoted.
 fn owners(
     configuration: &Configuration,
     status: &Status,
@@ -211,10 +212,10 @@ fn owners(
     nodes
 }
 
-/// Sends a service away from where it runs: `resource move` and `resource ban` without a node.
+/// Bans a service from its current nodes: `resource move` and `resource ban` without a node.
 ///
 /// # Errors
-/// If it runs nowhere.
+/// If the service is not running.
 pub fn leave(
     configuration: &Configuration,
     status: &Status,
@@ -246,10 +247,10 @@ pub fn leave(
     Ok(change)
 }
 
-/// Takes away wishes that have done their work. To be asked after each plan; `plan` is the latest one.
+/// Removes the temporary locations of moves that have ended. Call it after each plan, passing that plan as `latest`.
 #[must_use]
 pub fn settle(configuration: &Configuration, status: &Status, now: Moment, latest: &Plan) -> Option<Change> {
-    // Without quorum nothing moves, which says nothing about where it could go.
+    // Without quorum nothing moves, so an empty plan does not mean that the move has ended.
     if !status.has_quorum || configuration.locations.iter().all(|location| !location.is_temporary) {
         return None;
     }
@@ -303,14 +304,14 @@ fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location
     }
 }
 
-/// Whether a plan leaves it as it is.
+/// Whether the plan has no start, stop, promote, demote or probe for the service.
 fn is_at_rest(plan: &Plan, service: &Service) -> bool {
     let names = primitives(service);
     let is_change = |task: Task| matches!(task, Task::Start | Task::Stop | Task::Promote | Task::Demote | Task::Probe);
     !plan.actions.iter().any(|action| is_change(action.task) && names.contains(action.service.as_str()))
 }
 
-/// A node has come or gone: what was stopped until then may start.
+/// The change after a node joins or leaves: services stopped with `service stop` may start again.
 #[must_use]
 pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
     let mut change = Change { configuration: configuration.clone(), ..Change::default() };
@@ -321,7 +322,8 @@ pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
     (change.configuration != *configuration).then_some(change)
 }
 
-/// There is quorum anew: services start or do not start as `autostart` says, whatever was enabled or disabled before.
+/// The change when quorum forms again: `autostart` decides which services start, overriding earlier enables and
+/// disables.
 #[must_use]
 pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
     let mut change = Change { configuration: configuration.clone(), ..Change::default() };
@@ -330,7 +332,7 @@ pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
             continue;
         };
         let own = service.meta.target_role.take().filter(|role| *role == Role::Unpromoted);
-        // What its template says would count instead of `autostart`.
+        // Otherwise the template's target role would override `autostart`.
         let inherited = configuration.meta_of(service).target_role.filter(|role| *role != Role::Unpromoted);
         service.meta.target_role = own.or(inherited.map(|_| if starts { Role::Started } else { Role::Stopped }));
     }

@@ -1,7 +1,8 @@
-//! What the configuration says while a service is restarted, so that it comes back where it was.
+//! The configuration changes that restart a service on the nodes where it runs.
 //!
-//! What is stopped has no stickiness. So it starts under temporary locations, which `settle` takes away as after a move. A clone is
-//! kept from the other nodes rather than drawn to its own, which says nothing about whom to promote.
+//! A stopped service has no stickiness, so it starts under temporary locations, which `settle` removes as after a move.
+//! A clone is banned from the other nodes instead of being drawn to its own, so that the choice of the promoted
+//! instance is not affected.
 
 use std::collections::BTreeSet;
 
@@ -12,29 +13,29 @@ use crate::plan::Plan;
 use crate::score::Score;
 use crate::words::draft::{find, find_mut, root, unused_name};
 
-/// The two changes of a restart.
+/// A restart of a service, as two configuration changes: one stops it, and one starts it.
 #[derive(Clone, Debug)]
 pub struct Restart {
     service: String,
     means: Means,
-    /// What keeps it where it is.
+    /// The locations that keep the service on its current nodes.
     ties: Vec<Location>,
 }
 
-/// How it is brought to stop.
+/// How the service is stopped for the restart.
 #[derive(Clone, Debug)]
 enum Means {
-    /// All of it is disabled; what its target role was.
+    /// Disable the whole service. Holds its previous target role.
     Disable(Option<Role>),
-    /// One instance of a clone.
+    /// Ban one instance of a clone from its node.
     Ban(Location),
 }
 
 impl Restart {
-    /// Of a service, everywhere or on one node; `plan` says where it runs.
+    /// Prepares the restart of a service, everywhere or only on `node`. `plan` shows where it runs.
     ///
     /// # Errors
-    /// There is no such service, or not on that node.
+    /// If there is no such service, or it is not running there.
     pub fn new(configuration: &Configuration, plan: &Plan, id: &str, node: Option<&str>) -> Result<Self, Refusal> {
         let found = find(&configuration.services, id).zip(root(&configuration.services, id));
         let (service, root) = found.ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
@@ -68,7 +69,7 @@ impl Restart {
         })
     }
 
-    /// It stops, and starts nowhere else instead.
+    /// Changes the configuration so that the service stops and does not start elsewhere.
     pub fn stop(&self, configuration: &mut Configuration) {
         let Some(service) = find_mut(&mut configuration.services, &self.service) else { return };
         match &self.means {
@@ -77,7 +78,7 @@ impl Restart {
         }
     }
 
-    /// It starts where it was.
+    /// Changes the configuration so that the service starts where it ran before.
     pub fn start(&self, configuration: &mut Configuration) {
         let Some(service) = find_mut(&mut configuration.services, &self.service) else { return };
         match &self.means {

@@ -1,10 +1,10 @@
-//! What state a service is in, and what may be done with it then: `clustat` and the rules of `clusvcadm`.
+//! Service states as `clustat` shows them, and the `clusvcadm` operations that each allows.
 //!
 //! ```text
 //!            enable  disable  stop  relocate  freeze        unfreeze
 //! disabled     x                               x
 //! stopped      x       x                       x
-//! started              x       x      x        x            (starting and stopping are part of it)
+//! started              x       x      x        x            (also starting and stopping)
 //! recovering           x
 //! failed               x
 //! frozen                                                      x
@@ -19,24 +19,24 @@ use crate::plan::{Fate, Plan, Task};
 use crate::status::{Moment, Record, Status};
 use crate::words::draft::all;
 
-/// What a service is doing.
+/// The state of a service, in rgmanager's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
-    /// Nobody starts it until an operator enables it.
+    /// The service stays stopped until an operator enables it.
     Disabled,
-    /// It does not run, and may start when something changes.
+    /// The service is not running, but may start when the cluster changes.
     Stopped,
-    /// It is on its way up.
+    /// The service is starting.
     Starting,
-    /// It runs.
+    /// The service is running.
     Started,
-    /// It is on its way down.
+    /// The service is stopping.
     Stopping,
-    /// It has failed, and is started anew, there or elsewhere.
+    /// The service has failed and is being restarted, on the same node or another.
     Recovering,
-    /// It could not be stopped: an operator has to look what is still in use.
+    /// The service failed to stop. An operator must check what it still uses.
     Failed,
-    /// Nobody touches it, whatever it does.
+    /// The service is unmanaged, whether it runs or not.
     Frozen,
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for State {
 }
 
 impl State {
-    /// Whether this may be done with a service in this state.
+    /// Whether `operation` is allowed in this state.
     #[must_use]
     pub const fn allows(self, operation: Operation) -> bool {
         use Operation::{Disable, Enable, Freeze, Relocate, Stop, Unfreeze};
@@ -72,7 +72,7 @@ impl State {
     }
 }
 
-/// The state of a service, which stands in nothing else.
+/// Computes the rgmanager-style state of a top-level service.
 #[must_use]
 pub fn state(configuration: &Configuration, status: &Status, now: Moment, service: &Service) -> State {
     let policy = configuration.policies.get(&service.id).cloned().unwrap_or_default();
@@ -106,7 +106,7 @@ pub fn state(configuration: &Configuration, status: &Status, now: Moment, servic
     }
 }
 
-/// Names of all primitives in it.
+/// The names of all primitives in the service.
 pub(super) fn primitives(service: &Service) -> BTreeSet<&str> {
     let all = all(std::slice::from_ref(service)).into_iter();
     all.filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.as_str()).collect()
@@ -119,7 +119,7 @@ fn records<'a>(status: &'a Status, names: &'a BTreeSet<&str>) -> impl Iterator<I
     })
 }
 
-/// What a first look finds is no failure.
+/// Whether the record is a failure. A probe result never is.
 fn has_failed(record: &Record) -> bool {
     let is_probe = record.operation == "monitor" && record.interval.is_zero();
     !is_probe && (!record.is_answered || record.code != record.expected)
@@ -129,7 +129,7 @@ fn is_planned(plan: &Plan, names: &BTreeSet<&str>, task: Task) -> bool {
     plan.actions.iter().any(|action| action.task == task && names.contains(action.service.as_str()))
 }
 
-/// Whether a failure ends everything.
+/// Whether the recovery policy can disable the service after a failure.
 const fn is_given_up(policy: &Policy) -> bool {
     matches!(policy.recovery, Some(Recovery::Disable | Recovery::RestartDisable))
 }

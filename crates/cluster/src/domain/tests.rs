@@ -1,4 +1,4 @@
-//! Chapter 3 of Red Hat's overview of clusters, as tables: where services run, how they recover, what may be done with them.
+//! Tests based on chapter 3 of Red Hat's cluster overview: service placement, recovery and operations.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crate::state::{ClusterState, Entry, LeaderId, Revision};
 use crate::status::Record;
 use crate::words;
 
-/// A cluster in which agents do what they are told, but where a test says otherwise.
+/// A simulated cluster whose agents succeed unless a test makes them fail.
 struct World {
     configuration: Configuration,
-    /// Keeps the results, as a real one does.
+    /// The real cluster state, which records the results.
     state: ClusterState,
     now: Moment,
     calls: i64,
-    /// What really runs, and where.
+    /// The (service, node) pairs that are actually running.
     running: BTreeSet<(String, String)>,
     /// Service, operation and node that fail.
     broken: Vec<(&'static str, &'static str, &'static str)>,
@@ -28,7 +28,7 @@ struct World {
 }
 
 impl World {
-    /// Nodes `a` to `g`, of which these are there, and services as the lines say.
+    /// Creates nodes `a` to `g`, with those in `up` online, and loads the commands in `lines`.
     fn new(up: &str, lines: &str) -> Self {
         let nodes: String = ('a'..='g').map(|node| format!("node add {node}\n")).collect();
         let text = format!("{nodes}property set stonith-enabled=false\n{lines}");
@@ -67,7 +67,7 @@ impl World {
         plan(&self.configuration, &self.state.status, self.now)
     }
 
-    /// Follows plans until nothing is left to do.
+    /// Runs plans until no action is left.
     fn settle(&mut self) {
         for _ in 0..50 {
             let plan = self.plan();
@@ -147,14 +147,14 @@ impl World {
         });
     }
 
-    /// Its monitor finds that it does not run any more.
+    /// Records a failed monitor for the service, and runs the recovery.
     fn fail(&mut self, service: &str) {
         let node = self.home(service);
         self.result(service, "monitor", Duration::from_secs(10), &node, 1, 0);
         self.settle();
     }
 
-    /// Where it runs; `-` is nowhere.
+    /// The node where the service runs, or `-` if it is stopped.
     fn home(&self, service: &str) -> String {
         let plan = self.plan();
         let fate = plan.fates.iter().find(|fate| fate.service == service).expect("every service has a fate");
@@ -182,7 +182,7 @@ impl World {
 
 const SERVICE: &str = "resource create s Dummy op monitor interval=10s\n";
 
-/// Where a service runs when nodes come (`+a`) and go (`-a`), one after the other.
+/// Checks where a service runs after each node joins (`+a`) or is lost (`-a`).
 fn domain(flags: &str, up: &str, expected: &str, events: &[(&str, &str)]) {
     let lines = format!("{SERVICE}domain create d {flags}\nservice update s domain=d\n");
     let mut world = World::new(up, &lines);
@@ -247,7 +247,7 @@ fn unordered_and_unrestricted_the_domain_is_a_set_of_preferred_nodes() {
     domain("failback a b c", "de", "d", &[("+b", "b"), ("+a", "b"), ("-b", "a"), ("-a", "d"), ("+c", "c")]);
 }
 
-/// What happens when a service fails, time after time.
+/// Fails the service once under `policy`, and checks the resulting actions and state.
 fn recovery(policy: &str, broken: &[(&'static str, &'static str, &'static str)], expected: &[&str], state: State) {
     let mut world = World::new("abc", &format!("{SERVICE}service recovery s {policy}\n"));
     world.broken = broken.to_vec();
@@ -291,7 +291,7 @@ fn after_three_restarts_in_five_minutes_the_fourth_failure_relocates() {
         homes.push_str(&world.home("s"));
     }
     assert_eq!(homes, "aaab");
-    // Who fails rarely is started anew where it is, however often.
+    // A service that fails rarely is always restarted in place.
     let mut world = World::new("ab", &lines);
     for _ in 0..10 {
         world.now.0 += 301;
@@ -341,7 +341,7 @@ fn states_allow_what_clusvcadm_allows() {
         assert_eq!(world.state("s"), state);
         world
     };
-    // What is possible, and the state that it leads to.
+    // For each state, the allowed operations and the states that they lead to.
     let cases: [(State, &[(Operation, State)]); 6] = [
         (State::Disabled, &[(Enable, State::Started), (Freeze, State::Frozen)]),
         (State::Stopped, &[(Enable, State::Started), (Disable, State::Disabled), (Freeze, State::Frozen)]),

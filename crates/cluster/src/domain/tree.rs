@@ -1,15 +1,15 @@
-//! Services that are trees: parents start before their children, and children stop before their parents.
+//! Service trees: parents start before their children, and children stop before their parents.
 //!
-//! A group starts its members one after the other, so a tree becomes a group in the order in which one walks it. Siblings at the
-//! top start by their type, as rgmanager has it: storage, files, exports, addresses, programs. A branch that recovers by itself
-//! becomes a group of its own, after its parent and where that is.
+//! A group starts its members in order, so a tree becomes a group in depth-first order. Top-level siblings are sorted
+//! by type, as in rgmanager: storage, file systems, exports, addresses, programs. A branch that recovers independently
+//! becomes its own group, ordered after and colocated with its parent.
 
 use super::{Bond, Policy};
 use crate::configuration::{Colocation, Configuration, Meta, Order, Service, ServiceKind};
 use crate::score::Score;
 use crate::words::draft::unused_name;
 
-/// Types by the time when they start, with the names that OCF agents have for them. What stands in no row starts last.
+/// Agent types in start order. Types that are not listed start last.
 const LEVELS: [&[&str]; 9] = [
     &["LVM", "LVM-activate", "lvm", "disk"],
     &["Filesystem", "fs", "ZFS", "mount"],
@@ -24,7 +24,7 @@ const LEVELS: [&[&str]; 9] = [
 
 fn level(member: &Service) -> usize {
     let ServiceKind::Primitive(primitive) = &member.kind else { return LEVELS.len() };
-    // What an init system starts is what scripts were.
+    // Init system services start at the level of rgmanager's scripts.
     if ["systemd:", "lsb:", "service:"].iter().any(|class| primitive.agent.starts_with(class)) {
         return LEVELS.len() - 1;
     }
@@ -32,10 +32,10 @@ fn level(member: &Service) -> usize {
     LEVELS.iter().position(|names| names.contains(&kind)).unwrap_or(LEVELS.len())
 }
 
-/// A member in the order of the walk.
+/// A group member visited in the depth-first walk.
 struct Stop {
     id: String,
-    /// The member at which the branch begins that recovers by itself; `None`: it belongs to the trunk.
+    /// The root and failure policy of the member's independent branch; `None` if it belongs to the main group.
     branch: Option<(String, Bond)>,
 }
 
@@ -46,7 +46,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// What stands on `parent`, each followed by what stands on it.
+    /// Visits the children of `parent` depth-first.
     fn visit(&mut self, parent: Option<&str>, branch: Option<&(String, Bond)>) {
         let policy = self.policy;
         let parent_of = |id: &str| policy.branches.get(id).and_then(|branch| branch.parent.as_deref());
@@ -64,7 +64,7 @@ impl Walk<'_> {
     }
 }
 
-/// Puts the members of a group into the order of its tree, and gives branches that recover by themselves groups of their own.
+/// Sorts the members of a group into tree order, and moves each independently recovering branch into its own group.
 pub(super) fn grow(configuration: &mut Configuration, id: &str, policy: &Policy) {
     let Some(place) = configuration.services.iter().position(|service| service.id == id) else { return };
     let ServiceKind::Group(members) = &configuration.services[place].kind else { return };
@@ -82,7 +82,7 @@ pub(super) fn grow(configuration: &mut Configuration, id: &str, policy: &Policy)
         }
     }
     let meta = configuration.services[place].meta.clone();
-    // A tree of nothing but such branches has no trunk: then they are services that are placed alone.
+    // If all members are in such branches, no main group remains, and the branches are placed separately.
     let trunk_id = (!trunk.is_empty()).then(|| id.to_owned());
     match trunk.is_empty() {
         true => drop(configuration.services.remove(place)),
@@ -101,19 +101,21 @@ pub(super) fn grow(configuration: &mut Configuration, id: &str, policy: &Policy)
     }
 }
 
-/// What holds for the service holds for its branches, but for where it likes to stay: they go where the trunk goes.
+/// The meta attributes of a branch: those of the service, without stickiness, because the branch follows the main
+/// group.
 fn own_meta(meta: &Meta, bond: Bond) -> Meta {
-    // Nobody goes elsewhere for what is not critical.
+    // A non-critical branch never causes the rest to move.
     let is_critical = if bond == Bond::NonCritical { Some(false) } else { meta.is_critical };
     Meta { stickiness: None, is_critical, ..meta.clone() }
 }
 
-/// A branch starts after what it stands on, and where that is. That it fails is no reason for the rest to move.
+/// Colocates a branch with its parent `under`, and orders it after the parent. A failure of the branch is no reason to
+/// move the rest.
 fn tie(configuration: &mut Configuration, branch: &str, under: &str, bond: Bond) {
     let name = unused_name(configuration, &format!("branch-{branch}"));
     configuration.colocations.push(Colocation::new(name, branch, under, Score::ALWAYS));
     let name = unused_name(configuration, &format!("branch-{branch}-order"));
-    // What is not critical may be missing without anybody waiting for it.
+    // Nothing waits for a non-critical branch that is missing.
     let is_mandatory = bond == Bond::Independent;
     configuration.orders.push(Order { is_mandatory, ..Order::new(name, under, branch) });
 }

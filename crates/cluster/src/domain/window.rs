@@ -1,8 +1,8 @@
-//! `max-restarts=3 per=5min`: each failure counts for that time, and no longer.
+//! The sliding window for `max-restarts=3 per=5min`: each failure counts for exactly that time.
 //!
-//! The scheduler knows only a count and a threshold, and forgets all failures together. So when a service with such a limit fails,
-//! its count is set to what lies in the window that ends then. Members of a group have one window; a branch that recovers by itself
-//! has its own.
+//! The scheduler has only a fail count and a threshold, and expires all failures together. So when such a service
+//! fails, its count is set to the number of failures in the window that ends then. The members of a group share one
+//! window, and an independently recovering branch has its own.
 
 use super::state::primitives;
 use super::{Bond, Policy, Recovery, Restarts};
@@ -12,7 +12,8 @@ use crate::score::Score;
 use crate::status::{NodeStatus, Record};
 use crate::words::draft::root;
 
-/// Follows a result that has been counted, and is not in the node's history yet.
+/// Sets the fail count from the restart window after a failed monitor. `record` must already be counted, but not yet be
+/// in the node's history.
 pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, service: &str, record: &Record) {
     let Some(now) = record.at.filter(|_| is_failure(record) && !record.interval.is_zero()) else { return };
     let Some(root) = root(&configuration.services, service) else { return };
@@ -20,7 +21,7 @@ pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, servic
     let Some(Recovery::Restart(Some(Restarts { per, .. }))) = policy.recovery else { return };
     let mut members = primitives(root);
     members.retain(|member| branch(policy, member) == branch(policy, service));
-    // What several monitors see at once is cured by one restart.
+    // Simultaneous failures of several monitors need only one restart, so they count once.
     if !members.iter().filter_map(|member| node.history.get(*member)).any(|records| awaits_recovery(records)) {
         node.restarts.entry(service.to_owned()).or_default().push(now);
     }
@@ -39,7 +40,7 @@ fn awaits_recovery(records: &[Record]) -> bool {
     records.iter().rev().take_while(|record| !record.interval.is_zero()).any(is_failure)
 }
 
-/// Where the branch begins that recovers by itself and has this member; `None` is the trunk.
+/// The root of the independently recovering branch that contains `member`; `None` for the main group.
 fn branch<'a>(policy: &'a Policy, member: &'a str) -> Option<&'a str> {
     let mut upwards = std::iter::successors(Some(member), |member| policy.branches.get(*member)?.parent.as_deref());
     upwards.find(|member| policy.branches.get(*member).is_some_and(|branch| branch.bond != Bond::Whole))

@@ -1,4 +1,4 @@
-//! A member that holds a grant of which no plan knows, beside a replica that does as it is told.
+//! Tests of a member that holds a grant unknown to any plan, with a scripted replica.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,13 +18,13 @@ struct Table {
     state: Arc<ClusterState>,
     now: Instant,
     facts: Facts,
-    /// The replica begins this order, and comes no further.
+    /// An order that the replica starts but never completes.
     sticks_at: Option<Order>,
     orders: VecDeque<(Option<Ticket>, Order)>,
 }
 
 impl Table {
-    /// We are `a`, with the only copy of `data` that counts, and go up as far as the replica follows.
+    /// Node `a` holds the grant and the only in-sync copy of `data`, and is promoted as far as the replica allows.
     fn granted(sticks_at: Option<Order>) -> Self {
         let mut state = ClusterState::default();
         let (addresses, fingerprint) = (Vec::new(), String::new());
@@ -142,7 +142,7 @@ impl Table {
                 Action::Renew(renewal) => {
                     self.handle(Event::Renewed(grants::Answer { nonce: renewal.nonce, grants: renewal.grants }));
                 }
-                // The log refuses what it must, such as to drop the last copy.
+                // The state rejects invalid entries, such as dropping the last copy.
                 Action::Propose(entry) | Action::Insist(entry) => {
                     _ = Arc::make_mut(&mut self.state).apply(LEADER, &entry)
                 }
