@@ -1,4 +1,4 @@
-//! From an action of a plan to what somebody is told to do.
+//! Turns the actions of a plan into concrete requests, such as agent calls, fencing and log entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,41 +15,41 @@ use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
 use crate::status::{Moment, Told, code};
 
-/// How long an operation may take where nobody says it.
+/// The timeout of an operation that has none configured.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
-/// Who does a step, and what exactly.
+/// How a step is performed, and by which component.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Errand {
-    /// The node's executor.
+    /// The node's executor runs this operation.
     Node(Wish),
-    /// Whoever decides who may write to a volume, and then the node's executor.
+    /// The volume's grant changes first, and then the node's executor runs this operation.
     Volume(Wish),
-    /// The fencing.
+    /// The node is fenced.
     Fence,
-    /// The log: this is written there.
+    /// This report is written to the cluster log.
     Log(Report),
-    /// The node's daemon, which may end now.
+    /// The node's daemon is allowed to exit.
     Release,
-    /// Nobody: it comes about when the node is fenced.
+    /// Nothing is run: fencing the node implies the action.
     ByFencing,
 }
 
-/// All that errands are made from.
+/// The context needed to turn a plan's actions into requests.
 pub(super) struct Errands<'a> {
     state: &'a ClusterState,
     plan: &'a Plan,
     date: Moment,
     fenced: BTreeSet<&'a str>,
-    /// The services of each clone whose instances are told about each other, with what they are told.
+    /// The notification lists of each clone with `notify=true`.
     lists: BTreeMap<&'a str, Lists>,
 }
 
-/// Where something about a service was found.
+/// The definition of a service, and the configuration revision in which it was found.
 struct Source<'a> {
     configuration: &'a Configuration,
     found: Found<'a>,
-    /// With what it inherits: only the latest revision is compiled.
+    /// The primitive with its template expanded, because only the latest revision is compiled.
     primitive: Primitive,
 }
 
@@ -69,7 +69,7 @@ impl<'a> Errands<'a> {
         Self { state, plan, date, fenced, lists }
     }
 
-    /// Clones whose instances are told about each other.
+    /// The clones with notifications enabled, and their notification lists.
     pub(super) fn talkative(&self) -> impl Iterator<Item = (&'a str, &Lists)> {
         self.lists.iter().map(|(clone, lists)| (*clone, lists))
     }
@@ -78,7 +78,8 @@ impl<'a> Errands<'a> {
         self.fenced.contains(node)
     }
 
-    /// What has left the configuration is stopped as it was last known.
+    /// Finds a service in the newest revision that has it, so that a deleted service is stopped with its last
+    /// definition.
     fn source(&self, service: &str) -> Option<Source<'a>> {
         let revisions = self.state.revisions.iter().rev().map(|revision| &revision.configuration);
         revisions
@@ -153,7 +154,7 @@ impl<'a> Errands<'a> {
         }
     }
 
-    /// An instance hears of what is done to the others of its clone.
+    /// Builds the `notify` call that informs one instance of an action on its clone.
     pub(super) fn of_notice(&self, clone: &str, service: &str, node: &str, phase: Phase, task: Task) -> Errand {
         let source = self.source(service);
         let mut call = self.call(source.as_ref(), service, node, "notify", Duration::ZERO);
@@ -179,7 +180,7 @@ impl<'a> Errands<'a> {
             meta: BTreeMap::new(),
             check_level: None,
         };
-        // Nobody remembers how it is called: the node may, if it has started it.
+        // No revision has the service. The node may still know the agent and parameters, if it started the service.
         let Some(Source { configuration, found, primitive }) = source else { return call };
         let said = said(primitive, Some(operation), interval);
         call.agent.clone_from(&primitive.agent);
@@ -193,7 +194,7 @@ impl<'a> Errands<'a> {
         call
     }
 
-    /// What is said about a node for good, and over that what is said until it leaves.
+    /// The permanent attributes of a node, overridden by its transient ones.
     fn attributes(&self, configuration: &Configuration, node: &str) -> BTreeMap<String, String> {
         let known = configuration.nodes.iter().find(|known| known.name == node);
         let mut all = known.map(|node| node.attributes.clone()).unwrap_or_default();
@@ -206,7 +207,8 @@ impl<'a> Errands<'a> {
         let Some(clone) = found.clone_of() else { return all };
         let meta = found.meta(configuration);
         let instances = meta.clone_max.unwrap_or(configuration.nodes.len()).max(1);
-        // Instances have no identity of their own; a node's has always the same number, as long as there are enough.
+        // Instances are anonymous. Each node's instance gets a stable number, which is unique if there are enough
+        // instances.
         let place = configuration.nodes.iter().position(|known| known.name == node).unwrap_or_default();
         let mut say = |name: &str, value: String| all.insert(name.to_owned(), value);
         say("clone", (place % instances).to_string());
@@ -228,8 +230,8 @@ impl<'a> Errands<'a> {
     }
 }
 
-/// What the scheduler compares with what it would tell the agent now: the same digest of the same words. Which parameters an agent
-/// takes while its service runs stands in its meta-data, which only nodes can ask for; the node adds that to its result.
+/// The digest of a call's parameters, which the scheduler compares with the current configuration. The node adds the
+/// digest of the non-reloadable parameters, because only nodes can read the agent's metadata.
 fn told(call: &Call, said: Option<&Operation>) -> Told {
     let mut all = call.parameters.clone();
     all.extend(said.iter().flat_map(|said| said.attributes.clone()));
@@ -243,13 +245,13 @@ fn about_node(configuration: &Configuration, node: &str) -> [(String, String); 2
     [("on_node".into(), node.into()), ("on_node_uuid".into(), id.into())]
 }
 
-/// What the configuration says about an operation; without a name, about anything that is repeated at that interval.
+/// Finds the configured operation with this interval and, if one is given, this name.
 fn said<'a>(primitive: &'a Primitive, name: Option<&str>, interval: Duration) -> Option<&'a Operation> {
     let is_meant = |said: &&Operation| said.interval == interval && name.is_none_or(|name| said.name == name);
     primitive.operations.iter().find(is_meant)
 }
 
-/// A first look takes as long as the most frequent monitor, if nothing is said about it.
+/// The timeout of an operation. An unconfigured probe uses that of the most frequent monitor.
 fn timeout(configuration: &Configuration, primitive: &Primitive, operation: &str, interval: Duration) -> Duration {
     let same = primitive.operations.iter().filter(|said| said.name == operation);
     let exact = same.clone().find(|said| said.interval == interval);
@@ -258,7 +260,7 @@ fn timeout(configuration: &Configuration, primitive: &Primitive, operation: &str
     exact.or_else(most_frequent).map_or_else(default, |said| said.timeout)
 }
 
-/// What is said about an operation, as agents are told it.
+/// The settings of an operation, as meta attributes for the agent.
 fn about_operation(said: &Operation) -> BTreeMap<String, String> {
     let passed = said.attributes.iter().filter(|(name, _)| *name != "OCF_CHECK_LEVEL");
     let mut all: BTreeMap<String, String> = passed.map(|(name, value)| (name.clone(), value.clone())).collect();

@@ -1,10 +1,10 @@
-//! What a new leader asks before its first plan: is anything under way that the one before it has begun?
+//! Before its first plan, a new leader waits for the operations that its predecessor started.
 //!
-//! Every node is asked until it has nothing in flight, so that no operation is begun a second time while the first one runs, and
-//! no plan is made before its result is known. A node that is lost does nothing that a plan would have to wait for.
+//! It asks every node until that node has nothing in flight. So no operation starts a second time while the first still
+//! runs, and no plan is made before its result is known. Lost nodes are not waited for.
 //!
-//! An answer counts once this leader has applied what the node had applied when it answered: results that are in the log are not
-//! in flight any more.
+//! A reply is valid only once this leader has applied all entries that the node had applied when it replied, because
+//! the reply omits results that are already in the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,47 +14,47 @@ use serde::{Deserialize, Serialize};
 use super::Key;
 use shimai_model::time::Instant;
 
-/// How long to wait before a node is asked again. What it waits for ends at any time, and a question is cheap.
+/// The delay before a node is asked again. It is short because operations can end at any time and the query is cheap.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Something that a node has been told to do, and whose result the log does not have.
+/// An operation that a node was asked to run and whose result is not in the cluster log yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InFlight {
-    /// What.
+    /// The service, operation and interval.
     pub key: Key,
-    /// For how long.
+    /// How long the operation has been running or queued.
     pub age: Duration,
 }
 
-/// What is known about a node.
+/// The query state of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Asked {
-    /// When it is asked again.
+    /// When to ask the node again.
     due: Instant,
-    /// What it does; `None` before its first answer.
+    /// The node's operations in flight; `None` before its first reply.
     in_flight: Option<Vec<InFlight>>,
 }
 
-/// The questions of a new leader.
+/// Tracks a new leader's queries for the operations that nodes still have in flight.
 #[derive(Clone, Debug, Default)]
 pub struct Inquiry {
-    /// By name; who has nothing in flight is left out.
+    /// The nodes still waited for, by name.
     open: BTreeMap<String, Asked>,
 }
 
 impl Inquiry {
-    /// Asks all nodes that take part.
+    /// Starts an inquiry of `nodes`, the online nodes.
     pub fn new(now: Instant, nodes: impl IntoIterator<Item = String>) -> Self {
         Self { open: nodes.into_iter().map(|node| (node, Asked { due: now, in_flight: None })).collect() }
     }
 
-    /// Whether nothing is under way any more.
+    /// Whether no node has an operation in flight any more.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Whom to ask now.
+    /// Returns the nodes to ask now, and schedules their next query.
     pub fn ask(&mut self, now: Instant) -> Vec<String> {
         let due = self.open.iter_mut().filter(|(_, asked)| asked.due <= now);
         due.map(|(node, asked)| {
@@ -70,7 +70,7 @@ impl Inquiry {
         self.open.values().map(|asked| asked.due).min()
     }
 
-    /// A node has answered.
+    /// Records a node's reply. An empty one ends the wait for that node.
     pub fn on_answer(&mut self, node: &str, in_flight: Vec<InFlight>) {
         if in_flight.is_empty() {
             self.open.remove(node);
@@ -79,12 +79,12 @@ impl Inquiry {
         }
     }
 
-    /// A node does not take part any more.
+    /// Stops waiting for a node that is no longer a member.
     pub fn on_lost(&mut self, node: &str) {
         self.open.remove(node);
     }
 
-    /// Who is waited for, and what it does, as far as it has answered.
+    /// The nodes still waited for, each with the operations from its last reply.
     pub fn status(&self) -> impl Iterator<Item = (&str, &[InFlight])> {
         self.open.iter().map(|(node, asked)| (node.as_str(), asked.in_flight.as_deref().unwrap_or_default()))
     }

@@ -1,15 +1,15 @@
-//! Carrying out a plan: one machine on the leader, and one on every node.
+//! Runs a plan, with one state machine on the leader (`Round`, a transition) and one on every node (`Executor`).
 //!
 //! ```text
-//! leader   Inquiry ─ nothing is under way any more ─▶ schedule ─▶ Round ─▶ Demand ─────┐        Round ends ─▶ schedule …
+//! leader   Inquiry ─ nothing is in flight any more ─▶ schedule ─▶ Round ─▶ Demand ─────┐        Round ends ─▶ schedule …
 //!                                                                   ▲                  ▼
 //! log                                                          Report ◀── Report ── Executor ─▶ Call, one for each service at a time
 //! ```
 //!
-//! Results reach the leader through the log and no other way, so it never knows more than its successor will. A demand may be sent
-//! twice, and a result reported twice: the ticket of a demand and the number of a call tell the second one apart.
+//! Results reach the leader only through the cluster log, so it never knows more than its successor will. Requests and
+//! results may be sent twice; the request's ticket and the call's number identify duplicates.
 //!
-//! Not here: what should be done (`schedule`), running agents and carrying messages (`manager`).
+//! `schedule` computes the plan. `manager` runs agents and carries messages.
 
 mod errand;
 pub mod inquiry;
@@ -30,90 +30,90 @@ pub use inquiry::Inquiry;
 pub use node::Executor;
 pub use round::Round;
 
-/// Tells a demand from all others: those of later leaders and rounds are greater.
+/// The unique id of a request to a node. Ids of later leaders and transitions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket {
-    /// Who wants it.
+    /// The leader that sent the request.
     pub leader: LeaderId,
-    /// In which of its rounds.
+    /// The number of that leader's transition.
     pub round: u64,
-    /// As which step of that round.
+    /// The index of the step in that transition.
     pub step: usize,
 }
 
-/// What a leader wants of a node.
+/// A request from the leader to a node, for one step of a transition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Demand {
-    /// Which demand it is.
+    /// The id of the request.
     pub ticket: Ticket,
-    /// The configuration that it was made from.
+    /// The configuration revision that the plan was computed from.
     pub revision: u64,
-    /// What is wanted.
+    /// The requested operation.
     pub wish: Wish,
 }
 
-/// What can be wanted of a node.
+/// An operation that the leader can request of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
-    /// Call an agent: once, or from now on at an interval.
+    /// Call an agent, once or at a recurring interval.
     Call {
-        /// How.
+        /// The agent call.
         call: Call,
-        /// What its result is kept with.
+        /// The data to record with the result.
         terms: Terms,
-        /// How long to wait before the first time.
+        /// The delay before the first run.
         delay: Duration,
     },
-    /// Call it no more at that interval.
+    /// Cancel a recurring operation.
     Cancel(Key),
 }
 
-/// What the scheduler wants to read beside a result.
+/// The data that is recorded with an operation's result, for the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// What the agent should answer.
+    /// The expected exit code.
     pub expected: u8,
-    /// What it was told, so that a change can be noticed.
+    /// The digest of the call's parameters, used to detect configuration changes.
     pub told: Option<Told>,
-    /// Of a service that moves while it runs, the other node.
+    /// For a live migration, the other node.
     pub peer: Option<String>,
-    /// How often the node had joined when this was planned; a result from before its last time says nothing.
+    /// The node's join count when this was planned. A result from before its latest join is ignored.
     #[serde(default)]
     pub joins: Option<u64>,
 }
 
 impl Terms {
-    /// An answer is expected, and nothing else is to be known.
+    /// Creates terms with only an expected exit code.
     #[must_use]
     pub const fn of(expected: u8) -> Self {
         Self { expected, told: None, peer: None, joins: None }
     }
 }
 
-/// An operation of a service.
+/// Identifies an operation by service, name and interval.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Key {
-    /// Which service.
+    /// The service's name.
     pub service: String,
     /// `start`, `stop`, `monitor` and so on.
     pub operation: String,
-    /// Zero for what is done once.
+    /// The interval of a recurring operation, or zero for a one-off operation.
     pub interval: Duration,
 }
 
-/// Whether a service may be touched.
+/// The extent to which the manager may act on a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Care {
-    /// Yes.
+    /// The service is managed.
     #[default]
     Full,
-    /// It is looked at, and neither started nor stopped.
+    /// The service is unmanaged: it is monitored, but not started or stopped.
     Watched,
-    /// It is left alone.
+    /// The service is in maintenance: only probes are allowed.
     None,
 }
 
-/// How far each primitive may be touched on a node, for its [`Executor`]. What is missing may be.
+/// The primitives that are unmanaged or in maintenance on `node`, for its [`Executor`]. All others are managed.
 #[must_use]
 pub fn cares(configuration: &Configuration, status: &Status, node: &str) -> BTreeMap<String, Care> {
     let is_true = |value: &String| matches!(value.to_ascii_lowercase().as_str(), "true" | "on" | "yes" | "y" | "1");
@@ -135,7 +135,7 @@ pub fn cares(configuration: &Configuration, status: &Status, node: &str) -> BTre
     cares
 }
 
-/// A primitive, and what it is in, the outermost first.
+/// A primitive with its enclosing groups and clones, outermost first.
 #[derive(Clone, Debug)]
 struct Found<'a> {
     service: &'a Service,
@@ -143,19 +143,19 @@ struct Found<'a> {
 }
 
 impl<'a> Found<'a> {
-    /// How it is to be treated, from all that says something about it.
+    /// The effective meta attributes, including inherited ones and defaults.
     fn meta(&self, configuration: &Configuration) -> Meta {
         let outer = self.outer.iter().fold(configuration.defaults.clone(), |meta, outer| outer.meta.or(&meta));
         configuration.meta_of(self.service).or(&outer)
     }
 
-    /// The clone that it is in.
+    /// The clone that contains the primitive, if any.
     fn clone_of(&self) -> Option<&'a Service> {
         self.outer.iter().find(|outer| matches!(outer.kind, ServiceKind::Clone(_))).copied()
     }
 }
 
-/// All primitives, however deep.
+/// All primitives of a configuration, including nested ones.
 fn primitives(configuration: &Configuration) -> Vec<Found<'_>> {
     let mut found = Vec::new();
     configuration.services.iter().for_each(|service| collect(service, &[], &mut found));

@@ -1,16 +1,17 @@
-//! The operations of one node: for each service one at a time, monitors again and again, and results kept until the log has them.
+//! The executor of one node. It runs one operation at a time per service, repeats monitors, and keeps results until
+//! they are in the log.
 //!
 //! ```text
-//! Demand ─▶ queue ─▶ running ─▶ unrecorded ─▶ (the log has it)         what is done once
-//!        └▶ watch ─▶ running ─▶ unrecorded, if the answer is a new one  what is repeated, `interval` after it has ended
+//! Demand ─▶ queue ─▶ running ─▶ unrecorded ─▶ (committed)              one-off operations
+//!        └▶ watch ─▶ running ─▶ unrecorded, if the result has changed  recurring, `interval` after the last run ended
 //!             ▲─────────┘
 //! ```
 //!
-//! A service whose agent cannot even be killed (it waits for a disk that does not answer) is *stuck*: its operation has failed, and
-//! so has at once all that is wanted of the service until the agent is gone.
+//! A service is *stuck* if its agent cannot be killed, for example while it waits for a hung disk. That operation
+//! fails, and every further one fails immediately until the agent has exited.
 //!
-//! Invariants: a service runs one call at a time, calls have growing numbers, results of a service are reported one after the other
-//! in that order, and a demand is followed once, however often it comes.
+//! Invariants: a service runs one call at a time. Call numbers increase, and a service's results are reported one by
+//! one in that order. A request runs once, however often it arrives.
 
 mod activity;
 mod service;
@@ -28,70 +29,70 @@ use crate::status::Moment;
 use service::{Once, Service, Watch};
 use shimai_model::time::Instant;
 
-/// What happens on a node.
+/// An input to a node's executor.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
     /// Time has passed.
     Tick,
-    /// A leader wants something.
+    /// A leader requests an operation.
     Demand(Demand),
     /// The call with this number has ended.
     Ended {
-        /// Which.
+        /// The number of the call.
         number: i64,
-        /// What the agent said.
+        /// The agent's result.
         answer: Answer,
     },
-    /// The log has this report, whether it was news or not.
+    /// This report is in the cluster log, whether or not it changed the state.
     Recorded(&'a Report),
-    /// How far services may be touched, by a revision of the configuration.
+    /// A configuration revision sets which services are unmanaged or in maintenance.
     Cares {
-        /// Which revision.
+        /// The number of the revision.
         revision: u64,
-        /// What is missing may be touched.
+        /// The restrictions by service. Services that are not listed are managed.
         cares: BTreeMap<String, Care>,
     },
-    /// There is another leader: what the log does not have is reported to it.
+    /// There is a new leader. Results that are not in the log are reported again.
     Leader(LeaderId),
 }
 
-/// What is to be done on a node.
+/// An action that a node's executor asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Call an agent, and kill it when its time is up. The end is [`Event::Ended`] with the same number.
+    /// Call an agent, and kill it at its timeout. Reply with [`Event::Ended`] and the same number.
     Run {
-        /// Which call this is.
+        /// The number of the call.
         number: i64,
-        /// How.
+        /// The agent call.
         call: Call,
     },
-    /// Propose this to the log.
+    /// Propose this report to the cluster log.
     Report(Report),
-    /// Tell the leader that this will not be done, and that the log will say nothing about it.
+    /// Notify the leader that a request is declined and will have no result in the log.
     Decline {
-        /// What.
+        /// The id of the declined request.
         ticket: Ticket,
-        /// Why not.
+        /// Why it is declined.
         reason: String,
     },
 }
 
-/// All operations of this node.
+/// The state machine that runs the agent operations of one node and reports their results.
 #[derive(Clone, Debug)]
 pub struct Executor {
     node: String,
     incarnation: Incarnation,
     last_call: i64,
-    /// Who may demand something: the latest leader that was heard of, and its latest round.
+    /// The newest known leader and its newest transition. Older requests are ignored.
     latest: (LeaderId, u64),
-    /// The steps of that round that were demanded already.
+    /// The steps of that transition that were already requested.
     demanded: BTreeSet<usize>,
     revision: u64,
     cares: BTreeMap<String, Care>,
     services: BTreeMap<String, Service>,
 }
 
-/// What a service needs to know about its node.
+/// The node-level context that the executor passes to each service.
 struct Host<'a> {
     node: &'a str,
     incarnation: Incarnation,
@@ -108,7 +109,7 @@ impl Host<'_> {
 }
 
 impl Executor {
-    /// Of a daemon that has just started.
+    /// Creates the executor of a daemon that has just started.
     #[must_use]
     pub fn new(node: String, incarnation: Incarnation) -> Self {
         Self {
@@ -143,7 +144,8 @@ impl Executor {
         }
     }
 
-    /// Follows an event. `date` is what the calendar says: it goes into results, and decides nothing.
+    /// Processes an event and appends the resulting actions. `date` is the wall-clock time; it is recorded in results
+    /// and affects no decision.
     pub fn handle(&mut self, now: Instant, date: Moment, event: Event<'_>, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
@@ -161,14 +163,14 @@ impl Executor {
         self.services.retain(|_, service| !service.is_forgotten());
     }
 
-    /// When something is to be done although nothing happens.
+    /// When the next timer is due, if any.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.services.values().filter_map(Service::next_deadline).min()
     }
 
-    /// What a new leader has to wait for: everything that was demanded, and whose result is not in the log. The leader must have
-    /// been told of by [`Event::Leader`], so that nobody before it is listened to any more.
+    /// The requested operations whose results are not in the log, which a new leader must wait for. First pass that
+    /// leader in [`Event::Leader`], so that requests from earlier leaders are ignored.
     #[must_use]
     pub fn in_flight(&self, now: Instant) -> Vec<InFlight> {
         self.services.values().flat_map(|service| service.in_flight(now)).collect()
@@ -200,7 +202,7 @@ impl Executor {
             Wish::Call { call, .. } => &call.service,
             Wish::Cancel(key) => &key.service,
         };
-        // Who has planned with a later revision knows better.
+        // Local restrictions apply only to a plan from an older revision.
         let care = if revision < self.revision { self.care(name) } else { Care::Full };
         let service = self.services.entry(name.clone()).or_default();
         match wish {
@@ -235,7 +237,8 @@ impl Executor {
 
     fn on_recorded(&mut self, report: &Report) {
         if matches!(report, Report::Joined { node, .. } if *node == self.node) {
-            // What was known of this node is forgotten. Its monitors expect what was before: somebody else may have been promoted.
+            // A join clears this node's status. Its monitors expect the old roles, but another node may have been
+            // promoted since.
             self.services.values_mut().for_each(|service| service.cancel_all(&self.node));
         }
         let (Report::Operation { node, service, .. } | Report::Cancelled { node, service, .. }) = report else {
@@ -246,7 +249,7 @@ impl Executor {
         }
     }
 
-    /// What was demanded by an older plan and has not begun is not begun any more.
+    /// Applies new restrictions, and declines the queued operations that they forbid.
     fn on_cares(&mut self, revision: u64, cares: BTreeMap<String, Care>, actions: &mut Vec<Action>) {
         (self.revision, self.cares) = (revision, cares);
         for (name, service) in &mut self.services {
@@ -257,10 +260,10 @@ impl Executor {
         }
     }
 
-    /// Asserts what always holds.
+    /// Asserts the executor's invariants.
     ///
     /// # Panics
-    /// If it does not.
+    /// If one is violated.
     pub fn check(&self) {
         let mut numbers = BTreeSet::new();
         for (name, service) in &self.services {
@@ -273,7 +276,7 @@ impl Executor {
     }
 }
 
-/// Whether a service may be touched like this.
+/// Whether the restriction `care` allows `call`.
 fn may(care: Care, call: &Call) -> bool {
     let is_look = call.operation == "monitor";
     match care {
@@ -291,7 +294,7 @@ const fn declined(care: Care) -> &'static str {
     }
 }
 
-/// Which operation a call is.
+/// The service, operation and interval of a call.
 fn key(call: &Call) -> Key {
     Key { service: call.service.clone(), operation: call.operation.clone(), interval: call.interval }
 }

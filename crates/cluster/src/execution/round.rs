@@ -1,15 +1,15 @@
-//! Carrying out one plan, on the leader.
+//! A transition: the execution of one plan on the leader.
 //!
 //! ```text
-//! a step:   Waits ──▶ Runs ──▶ Over        begins when all it needs is over and no limit is reached
-//! a round:  goes on ──▶ halted ──▶ ended   halted: something was not as expected. What runs is waited for, nothing begins any more.
+//! step:        Waits ──▶ Runs ──▶ Over        starts when its prerequisites are over and no limit is reached
+//! transition:  running ──▶ halted ──▶ ended   halted (aborted) by an unexpected event: running steps finish, no new ones start
 //! ```
 //!
-//! A round that is halted is no failure: the next plan is made from what is known then. What was handed out and not answered is
-//! handed out again after a while, since a message may be lost; whoever gets it twice knows it by its ticket.
+//! An aborted transition is not a failure: the next plan uses the new state. A request without a result is resent after
+//! a while, because messages can be lost. The receiver recognizes duplicates by their ticket.
 //!
-//! Invariants: nothing begins before all it needs is over, nothing begins in a halted round, and the limits hold. Every round ends
-//! when what runs has an end.
+//! Invariants: no step starts before its prerequisites are over, or after an abort, and the limits hold. Every
+//! transition ends if its running steps do.
 
 mod status;
 mod steps;
@@ -31,106 +31,107 @@ use shimai_model::time::Instant;
 pub use status::RoundStatus;
 pub use steps::Doing;
 
-/// How long to wait for a result before a demand is sent again. Most operations are done by then.
+/// How long to wait for a result before a request is resent. Most operations have finished by then.
 const RESEND: Duration = Duration::from_secs(10);
 
-/// How much may run at the same time. Fencing is never held up by it.
+/// Limits on concurrent actions. They never delay fencing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// In the whole cluster; `None`: as much as the nodes may do.
+    /// The limit for the whole cluster; `None` leaves only the per-node limit.
     pub cluster: Option<usize>,
-    /// On each node; `None`: everything.
+    /// The limit for each node; `None` is unlimited.
     pub node: Option<usize>,
 }
 
-/// What happens to a round.
+/// An input to a transition.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// Time has passed. Also the first event of all.
+    /// Time has passed. This is also the first event, which starts the transition.
     Tick,
-    /// The log has this report, and it was news.
+    /// This report was applied and changed the cluster state.
     Report(&'a Report),
-    /// What the plan was made from has changed in another way: a configuration, the quorum.
+    /// Another input of the plan has changed, such as the configuration or quorum. Aborts the transition.
     Changed(&'a str),
-    /// Whoever got this will not do it, and the log will say nothing about it.
+    /// A request was declined and will have no result in the log.
     Declined {
-        /// What.
+        /// The id of the declined request.
         ticket: Ticket,
-        /// Why not.
+        /// Why it was declined.
         reason: String,
     },
 }
 
-/// What a round asks for.
+/// An action that a transition asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Give this to a node.
+    /// Send a request to a node.
     Demand {
-        /// Which.
+        /// The node to send it to.
         node: String,
-        /// What.
+        /// The request.
         demand: Demand,
     },
-    /// Change who may write to a volume, and then give this to its node.
+    /// Change the volume's grant, then send this promote or demote request to the node.
     Turn {
-        /// Which.
+        /// The node to send it to.
         node: String,
-        /// What.
+        /// The request.
         demand: Demand,
     },
-    /// Make sure that a node does nothing any more. The end is [`Report::Fenced`], or [`Event::Declined`].
+    /// Fence a node. The result is [`Report::Fenced`] or [`Event::Declined`].
     Fence {
-        /// Which.
+        /// The node to fence.
         node: String,
         /// `reboot` or `off`.
         how: String,
-        /// How long to wait before that: another node should win.
+        /// The delay before fencing, so that the target can win a fence race.
         delay: Duration,
-        /// For the answer.
+        /// The id of the step, for the reply.
         ticket: Ticket,
     },
-    /// Propose this to the log.
+    /// Propose this report to the cluster log.
     Propose(Report),
-    /// Tell the daemon of a node, which is going down, that it may end: nothing runs there any more. The end is [`Report::Left`].
+    /// Allow the daemon of a node that is shutting down to exit, because its services have stopped. The result is
+    /// [`Report::Left`].
     Release {
-        /// Which.
+        /// The node that is shutting down.
         node: String,
     },
 }
 
-/// Why a round has been halted.
+/// Why a transition was aborted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halt {
-    /// An operation has another result than was expected.
+    /// An operation had an unexpected result.
     Unexpected {
-        /// Which operation, and where.
+        /// A description of the operation, its service and its node.
         operation: String,
-        /// What became of it.
+        /// The operation's result.
         record: Record,
     },
-    /// Somebody will not do a step.
+    /// A step was declined.
     Declined {
-        /// Which.
+        /// The declined step.
         doing: Doing,
-        /// Why not.
+        /// Why it was declined.
         reason: String,
     },
-    /// A node came, went, or says something else about itself.
+    /// The named node joined, left, or changed an attribute.
     Node(String),
-    /// Something else has changed.
+    /// Another input of the plan has changed.
     Changed(String),
 }
 
-/// How a round has ended.
+/// How a transition has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// All is done as planned: there is nothing to do until something changes.
+    /// Every step completed as planned. No new plan is needed until something changes.
     Done,
     /// Make a new plan now.
     Again,
 }
 
-/// How far a step is.
+/// The progress of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Waits,
@@ -143,12 +144,12 @@ struct Step {
     doing: Doing,
     errand: Errand,
     needs: Vec<usize>,
-    /// How long a fencing waits.
+    /// For a fencing step, the delay before fencing.
     delay: Duration,
     state: State,
 }
 
-/// A plan that is carried out.
+/// A transition: the leader's state machine that runs the actions of one plan in order.
 #[derive(Clone, Debug)]
 pub struct Round {
     leader: LeaderId,
@@ -157,12 +158,13 @@ pub struct Round {
     limits: Limits,
     steps: Vec<Step>,
     halt: Option<Halt>,
-    /// Something was done besides that the plan did not know of: it is looked at again in the end.
+    /// Whether a monitor was cancelled outside the plan, which requires a new plan at the end.
     has_side_effects: bool,
 }
 
 impl Round {
-    /// Begins nothing yet. `number` must be greater than that of the leader's last round, `state` and `date` are what the plan was made from.
+    /// Prepares a transition without starting a step. `number` must exceed that of the leader's last transition.
+    /// `state` and `date` are the plan's inputs.
     #[must_use]
     pub fn new(leader: LeaderId, number: u64, plan: &Plan, state: &ClusterState, date: Moment, limits: Limits) -> Self {
         let drafts = steps::draft(plan, state, &Errands::new(state, plan, date));
@@ -177,7 +179,7 @@ impl Round {
         Self { leader, number, revision, limits, steps, halt: None, has_side_effects: false }
     }
 
-    /// Follows an event, and says what is to be begun.
+    /// Processes an event, and appends the actions for the steps to start or resend.
     pub fn handle(&mut self, now: Instant, event: Event<'_>, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
@@ -189,7 +191,7 @@ impl Round {
         self.begin(now, actions);
     }
 
-    /// Whether it has ended, and how.
+    /// How the transition has ended, or `None` while it is running.
     #[must_use]
     pub fn end(&self) -> Option<End> {
         let is_awaited = |step: &Step| match step.state {
@@ -202,13 +204,13 @@ impl Round {
         (!goes_on).then_some(end)
     }
 
-    /// When something is to be sent again.
+    /// When the next request must be resent.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.steps.iter().filter_map(Step::resend_at).min()
     }
 
-    /// Why nothing begins any more.
+    /// Why the transition was aborted, if it was.
     #[must_use]
     pub fn halted(&self) -> Option<&Halt> {
         self.halt.as_ref()
@@ -237,7 +239,7 @@ impl Round {
                 if let Some(step) = step {
                     self.steps[step].state = State::Over;
                 }
-                // Who is told something has no say in it.
+                // The result of a notification never aborts the transition.
                 if record.operation == "notify" {
                     return;
                 }
@@ -265,14 +267,14 @@ impl Round {
         }
     }
 
-    /// The step that was handed out with this ticket, if it still runs.
+    /// The index of the step with this ticket, if it is still running.
     fn running(&self, ticket: Ticket) -> Option<usize> {
         let is_ours = (ticket.leader, ticket.round) == (self.leader, self.number);
         let step = self.steps.get(ticket.step).filter(|_| is_ours)?;
         step.is_running().then_some(ticket.step)
     }
 
-    /// A monitor has ended because we wanted it, or because something else was done with its service.
+    /// Handles a cancelled monitor, which was either planned or a side effect of another operation on its service.
     fn on_cancelled(&mut self, node: &str, key: &Key) {
         let is_it = |step: &&mut Step| step.is_running() && step.doing.action.node == node && step.repeats(key);
         match self.steps.iter_mut().find(is_it) {
@@ -284,7 +286,7 @@ impl Round {
         }
     }
 
-    /// What was under way there has failed, whatever it was.
+    /// Ends the running steps of a node whose membership changed, and aborts the transition.
     fn on_gone(&mut self, node: &str) {
         let there = self.steps.iter_mut().filter(|step| step.errand != Errand::Fence && step.doing.action.node == node);
         there.filter(|step| step.is_running()).for_each(|step| step.state = State::Over);
@@ -316,9 +318,9 @@ impl Round {
         }
     }
 
-    /// Begins what can begin.
+    /// Starts every step that is ready and within the limits.
     fn begin(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        // What is done by a fencing is over at once, and others may have waited for it.
+        // Steps implied by fencing complete immediately, which may make others ready.
         let (mut has_changed, mut load) = (self.halt.is_none(), self.load());
         while has_changed {
             has_changed = false;
@@ -378,10 +380,10 @@ impl Round {
         }
     }
 
-    /// Asserts what always holds.
+    /// Asserts the transition's invariants.
     ///
     /// # Panics
-    /// If it does not.
+    /// If one is violated.
     pub fn check(&self) {
         let mut nodes: BTreeMap<&str, usize> = BTreeMap::new();
         for (index, step) in self.steps.iter().enumerate() {
@@ -396,7 +398,7 @@ impl Round {
         assert!(self.limits.cluster.is_none_or(|limit| all <= limit.max(1)), "{all} actions");
     }
 
-    /// What goes on, for people.
+    /// The transition's progress, for the status display.
     #[must_use]
     pub fn status(&self, now: Instant) -> RoundStatus<'_> {
         let mut status = RoundStatus { number: self.number, halt: self.halt.as_ref(), ..RoundStatus::default() };
@@ -417,17 +419,17 @@ impl Step {
         matches!(self.state, State::Runs { .. })
     }
 
-    /// Whether limits are about it.
+    /// Whether the step counts towards the concurrency limits.
     fn counts(&self) -> bool {
         self.errand != Errand::Fence && !self.is_patient()
     }
 
-    /// Whether it only begins after a while, and nobody waits for it.
+    /// Whether the step has a start delay. An aborted transition does not wait for such a step.
     fn is_patient(&self) -> bool {
         matches!(&self.errand, Errand::Node(Wish::Call { delay, .. }) if !delay.is_zero())
     }
 
-    /// Fencing has its own ways to try again.
+    /// When to resend the step's request. Never for fencing, which has its own retries.
     fn resend_at(&self) -> Option<Instant> {
         match self.state {
             State::Runs { asked, .. } if self.errand != Errand::Fence => Some(asked + RESEND),
@@ -435,7 +437,7 @@ impl Step {
         }
     }
 
-    /// Whether it is about this repeated operation.
+    /// Whether the step starts or cancels the recurring operation `key`.
     fn repeats(&self, key: &Key) -> bool {
         match &self.errand {
             Errand::Node(Wish::Cancel(cancelled)) => cancelled == key,

@@ -1,5 +1,5 @@
-//! A whole cluster without a network: scheduler, rounds, executors and log together, while leaders change, messages are lost,
-//! services die and agents fail.
+//! Simulates the scheduler, transitions, executors and log together, with leader changes, lost messages, and failing
+//! services and agents.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,15 +61,15 @@ struct World {
     dice: u64,
     state: ClusterState,
     executors: BTreeMap<&'static str, Executor>,
-    /// What agents are doing: where, which call, and until when.
+    /// The running agent calls: node, number, call and end time.
     calls: Vec<(&'static str, i64, Call, Instant)>,
-    /// How far up each service really is.
+    /// The actual role of each service on each node.
     truth: BTreeMap<(String, &'static str), Role>,
     leader: LeaderId,
     inquiry: Option<Inquiry>,
     round: Option<Round>,
     rounds: u64,
-    /// Whether things go wrong.
+    /// Whether faults are injected.
     is_rough: bool,
 }
 
@@ -113,7 +113,7 @@ impl World {
         self.is_rough && self.below(one_in) == 0
     }
 
-    /// Another leader takes over, and nobody tells it what the last one was doing.
+    /// Elects a new leader, which knows nothing of the previous transition.
     fn elect(&mut self) {
         self.leader.term += 1;
         self.round = None;
@@ -134,7 +134,7 @@ impl World {
                     let ends = self.now + Duration::from_millis(self.below(3000));
                     self.calls.push((node, number, call, ends));
                 }
-                // A lost proposal is made again.
+                // Drop the proposal; the executor must repeat it.
                 NodeAction::Report(_) if self.happens(5) => {}
                 NodeAction::Report(report) => {
                     let is_news = self.state.apply(self.leader, &Entry::Report(report.clone())).is_ok();
@@ -175,7 +175,7 @@ impl World {
             "start" if fails => (role, code::FAILED),
             "start" => (role.max(Role::Started), code::OK),
             "stop" => (Role::Stopped, code::OK),
-            // It has died, and nobody has noticed yet.
+            // The service has died, and no monitor has noticed yet.
             "promote" if role == Role::Stopped => (role, code::FAILED),
             "demote" if role == Role::Stopped => (role, code::NOT_RUNNING),
             "promote" => (Role::Promoted, code::OK),
@@ -195,7 +195,7 @@ impl World {
             self.elect();
         }
         if self.happens(60) {
-            // Something dies.
+            // A random service dies.
             let at = self.below(1 + self.truth.len() as u64) as usize;
             if let Some(role) = self.truth.values_mut().nth(at) {
                 *role = Role::Stopped;
@@ -229,7 +229,7 @@ impl World {
         let is_idle = match self.round.as_ref().map(Round::end) {
             Some(None) => false,
             Some(Some(End::Done)) => {
-                // Anything that happens later is seen by the round that is over.
+                // The finished transition still receives later events, and halts on them.
                 self.round.as_ref().is_some_and(|round| round.halted().is_some())
             }
             Some(Some(End::Again)) | None => true,

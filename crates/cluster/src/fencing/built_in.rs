@@ -1,6 +1,6 @@
-//! Devices that need no program: the poison pill on a shared disk, and the wait for a watchdog.
+//! Fence devices that need no external agent: the poison pill on a shared disk, and the watchdog wait.
 //!
-//! They speak like agents do, so that levels, tries and messages are the same for all.
+//! They have the same interface as agents, so levels, retries and messages work the same for all devices.
 
 use std::time::Duration;
 
@@ -9,19 +9,20 @@ use super::metadata::{Metadata, Offer, Parameter};
 use super::parameters::Parameters;
 use crate::cib::values::{boolean, duration};
 
-/// A node reads its slot on a shared disk, and ends itself if that says so.
+/// The name of the poison pill agent. Each node polls its slot on a shared disk, and resets itself if the slot orders
+/// that.
 pub const POISON_PILL: &str = "poison-pill";
 
-/// A node that has lost its lease does not feed its watchdog any more, which resets it.
+/// The name of the watchdog agent. A node that has lost its lease stops feeding its watchdog, which resets it.
 pub const WATCHDOG: &str = "watchdog";
 
 /// A parameter of [`WATCHDOG`].
 const WHOLE_NODE: &str = "whole-node";
 
-/// How long a lost node may still believe in its lease, and feed.
+/// How long a lost node may still consider its lease valid and feed its watchdog.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// How much longer than it should a call may take.
+/// The margin added to the watchdog wait for a call's timeout.
 const SLACK: Duration = Duration::from_secs(10);
 
 /// Whether the agent is built in.
@@ -30,7 +31,7 @@ pub fn is_one(agent: &str) -> bool {
     agent == POISON_PILL || agent == WATCHDOG
 }
 
-/// What a built-in agent says about itself.
+/// The metadata of a built-in fence agent; `None` for other agents.
 pub(super) fn metadata(agent: &str) -> Option<Metadata> {
     let parameter = |name: &str, words: &str| Parameter {
         name: name.into(),
@@ -64,31 +65,32 @@ pub(super) fn metadata(agent: &str) -> Option<Metadata> {
     Some(Metadata { name: agent.into(), words: words.into(), parameters, actions })
 }
 
-/// How long after its last word a node with such a watchdog has certainly been reset, on clocks that differ by a quarter.
+/// The time after the last contact by which a watchdog with `timeout` has certainly reset its node. Allows for clock
+/// rates that differ by 25 %.
 #[must_use]
 pub fn watchdog_wait(timeout: Duration) -> Duration {
     (timeout + LEASE) * 5 / 4
 }
 
-/// The time-out of the watchdogs; `None`: the parameters do not say it.
+/// The watchdog `timeout` parameter; `None` if it is missing or invalid.
 #[must_use]
 pub fn timeout_of(parameters: &Parameters) -> Option<Duration> {
     parameters.0.get("timeout").and_then(|timeout| duration(timeout))
 }
 
-/// Whether the watchdog answers for what others run on a node, too.
+/// Whether `whole-node` is set: the watchdog must also stop software that shimai does not manage.
 #[must_use]
 pub fn guards_whole_node(parameters: &Parameters) -> bool {
     parameters.0.get(WHOLE_NODE).and_then(|said| boolean(said)) == Some(true)
 }
 
-/// How long the wait is with these parameters; `None`: they do not say it.
+/// The watchdog wait for these parameters; `None` if they have no valid `timeout`.
 #[must_use]
 pub fn wait_of(parameters: &Parameters) -> Option<Duration> {
     timeout_of(parameters).map(watchdog_wait)
 }
 
-/// The time that a device's actions need by their nature.
+/// The minimum timeout of a device's actions. It is zero except for the watchdog device.
 pub(super) fn least_timeout(device: &Device) -> Duration {
     let wait = wait_of(&device.parameters).filter(|_| device.agent == WATCHDOG);
     wait.map_or(Duration::ZERO, |wait| wait + SLACK)

@@ -1,4 +1,4 @@
-//! Calls of agents: what is asked, what an answer means, and how many a device can take at the same time.
+//! Fence agent calls: their input, the meaning of their results, and the per-device concurrency limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -11,66 +11,66 @@ use super::hosts::Listing;
 use super::parameters::Parameters;
 use shimai_model::time::Instant;
 
-/// How much later than promised an answer may come. An agent that hangs in the kernel cannot even be killed.
+/// How long to wait for a result beyond the call's timeout. An agent that hangs in the kernel cannot be killed.
 const LATE: Duration = Duration::from_secs(5);
 
-/// How much of what an agent says is kept.
+/// The maximum number of characters kept from an agent's error message.
 const WORDS_MAX: usize = 200;
 
-/// An agent is to be run.
+/// A request to run a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// Goes back with the answer.
+    /// The id of the call, which is returned with the result.
     pub ticket: u64,
-    /// The device.
+    /// The device's name.
     pub device: String,
-    /// Its agent.
+    /// The device's agent.
     pub agent: String,
-    /// What for.
+    /// The action to perform.
     pub verb: Verb,
-    /// About which node.
+    /// The target node, if the action has one.
     pub target: Option<String>,
-    /// What the agent reads. Values may name files that have the secret.
+    /// The agent's standard input. A value may name a file that contains a secret.
     pub input: Parameters,
-    /// How long it may take.
+    /// The call's timeout.
     pub timeout: Duration,
 }
 
-/// What became of a call.
+/// The result of a fence agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The agent has ended by itself.
+    /// The agent exited by itself.
     Ended {
         /// Its exit code.
         code: i32,
-        /// What it printed.
+        /// The agent's standard output.
         output: String,
-        /// What it complained of.
+        /// The agent's standard error.
         errors: String,
     },
-    /// Its time was up.
+    /// The agent timed out.
     TimedOut,
-    /// It did not run, or not to its end.
+    /// The agent could not be started or did not finish, for this reason.
     Failed(String),
 }
 
-/// Whether a node is on, as an agent's `status` says.
+/// A node's power state, as reported by a fence agent's `status` action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Power {
-    /// It is.
+    /// The node is on.
     On,
-    /// It is not.
+    /// The node is off.
     Off,
 }
 
 impl Answer {
-    /// Whether the agent has done what it was told.
+    /// Whether the agent exited with 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Ended { code: 0, .. })
     }
 
-    /// What an answer to `status` says.
+    /// Interprets the result of a `status` action; `None` if it failed.
     #[must_use]
     pub fn power(&self) -> Option<Power> {
         match self {
@@ -87,7 +87,7 @@ impl fmt::Display for Answer {
             Self::Ended { code: 0, .. } => f.write_str("done"),
             Self::Ended { code, output, errors } => {
                 write!(f, "exit code {code}")?;
-                // The last thing that it says is what it ends with.
+                // The last line of output usually has the final error.
                 let last = |text: &str| text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned);
                 match last(errors).or_else(|| last(output)) {
                     Some(words) => write!(f, ": {}", words.chars().take(WORDS_MAX).collect::<String>()),
@@ -103,25 +103,25 @@ impl fmt::Display for Answer {
 /// Why a call was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// To know whom the device can fence.
+    /// To list the nodes that the device can fence.
     List,
-    /// To know whether it can fence this node.
+    /// To check whether the device can fence this node.
     Ask(String),
-    /// It is a step in fencing this node.
+    /// As a step in fencing this node.
     Step(String),
 }
 
-/// A call that has no answer yet.
+/// A queued or running call.
 #[derive(Clone, Debug)]
 pub(super) struct Open {
     pub(super) call: Call,
     pub(super) purpose: Purpose,
     calls_max: Option<usize>,
-    /// When the agent was run, if it was.
+    /// When the agent was started; `None` while the call is queued.
     begun: Option<Instant>,
 }
 
-/// All calls that have no answer yet.
+/// All queued and running fence agent calls.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Calls {
     last_ticket: u64,
@@ -130,7 +130,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    /// Asks a device, as soon as it has a hand free.
+    /// Queues a call until the device is below its concurrency limit, and returns its ticket.
     pub(super) fn add(
         &mut self,
         device: &Device,
@@ -152,14 +152,14 @@ impl Calls {
         };
         let open = Open { call, purpose, calls_max: device.calls_max, begun: None };
         match open.purpose {
-            // A node that is to be fenced comes before what is good to know.
+            // Fencing steps take priority over queries.
             Purpose::Step(_) => self.waiting.push_front(open),
             _ => self.waiting.push_back(open),
         }
         self.last_ticket
     }
 
-    /// Calls that can be made now.
+    /// Marks the queued calls that fit within their device's limit as running, and returns them.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Call> {
         let mut due = Vec::new();
         for mut open in std::mem::take(&mut self.waiting) {
@@ -175,20 +175,20 @@ impl Calls {
         due
     }
 
-    /// An answer has come; also says how long that took. `None`: nobody waits for it.
+    /// Removes a finished call, and returns it with its duration. `None` if the ticket is not running.
     pub(super) fn end(&mut self, now: Instant, ticket: u64) -> Option<(Open, Duration)> {
         let open = self.running.remove(&ticket)?;
         let took = now.since(open.begun.unwrap_or(now));
         Some((open, took))
     }
 
-    /// What has not begun for this node does not begin.
+    /// Drops the queued calls for `target`.
     pub(super) fn forget(&mut self, target: &str) {
         self.waiting
             .retain(|open| !matches!(&open.purpose, Purpose::Step(node) | Purpose::Ask(node) if node == target));
     }
 
-    /// Calls whose answers will not come any more.
+    /// The tickets of the running calls that are past their deadline.
     pub(super) fn overdue(&self, now: Instant) -> Vec<u64> {
         let is_overdue = |open: &&Open| open.deadline().is_some_and(|deadline| deadline <= now);
         self.running.values().filter(is_overdue).map(|open| open.call.ticket).collect()
@@ -198,12 +198,12 @@ impl Calls {
         self.running.values().filter_map(Open::deadline).min()
     }
 
-    /// Whether there will be an answer.
+    /// Whether the call is still queued or running.
     pub(super) fn is_open(&self, ticket: u64) -> bool {
         self.running.contains_key(&ticket) || self.waiting.iter().any(|open| open.call.ticket == ticket)
     }
 
-    /// No device does more than it can.
+    /// Asserts that no device exceeds its concurrency limit.
     pub(super) fn check(&self) {
         for open in self.running.values() {
             let count = self.running.values().filter(|other| other.call.device == open.call.device).count();

@@ -1,4 +1,4 @@
-//! One node that is being fenced: who wants it, what was tried, and where it stands.
+//! The state of one fencing operation: its requesters, its attempts and its progress.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -8,66 +8,67 @@ use super::report::{End, Record, Try};
 use super::steps::{Step, Wish};
 use shimai_model::time::Instant;
 
-/// Tries that are remembered of a node that cannot be fenced.
+/// The maximum number of attempts that are remembered for one operation.
 const TRIES_MAX: usize = 50;
 
-/// A node that is being fenced, or let in.
+/// The fencing or unfencing of one node, while it is in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Case {
     pub(super) request: Request,
-    /// Who has asked.
+    /// The names of the requesters.
     by: Vec<String>,
-    /// When the first one did.
+    /// When the first request arrived.
     pub(super) begun: Instant,
     pub(super) round: u32,
     tries: Vec<Try>,
-    /// Where the tries of this round begin.
+    /// The index in `tries` at which the current pass through the levels starts.
     round_start: usize,
-    /// Whether a device was told to shoot: from then on nobody knows how the node is.
+    /// Whether a fence action was issued. From then on the node's state is unknown.
     pub(super) has_shot: bool,
-    /// Nobody wants it any more: the round that has begun is the last.
+    /// Whether the request was withdrawn, which makes the current pass the last.
     pub(super) is_withdrawn: bool,
-    /// Devices that are to switch on what they may have switched off.
+    /// The devices that may have switched the node off and must switch it on again.
     pub(super) cut: Vec<String>,
-    /// How it has ended, if only the way back is left.
+    /// The outcome, once it is decided and only the power-on remains.
     pub(super) end: Option<End>,
     pub(super) stage: Stage,
 }
 
-/// Where it stands.
+/// The current stage of a fencing operation.
 #[derive(Clone, Debug)]
 pub(super) enum Stage {
-    /// Devices are asked whether they can fence the node. `known`: those that have said so.
+    /// Devices are being asked whether they can fence the node. `open` has the pending calls, and `known` the devices
+    /// that can.
     Asking { open: BTreeSet<u64>, known: BTreeSet<String> },
-    /// A level does its work.
+    /// A fencing level is being tried.
     Level(Progress),
-    /// The node is known to be off, or nobody minds any more; devices switch it on again.
+    /// The node is confirmed off, or fencing is no longer needed, and devices are switching it on again.
     Returning { rest: VecDeque<String>, ticket: Option<u64> },
-    /// Nothing has helped; everything is tried again then.
+    /// All levels have failed, and are retried at `until`.
     Resting { until: Instant },
 }
 
-/// How far a level has come.
+/// The progress within a fencing level.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) levels: Vec<Vec<String>>,
-    /// The level that does its work.
+    /// The index of the current level.
     pub(super) index: usize,
-    /// What is left to do; the first one is being done.
+    /// The remaining steps. The first is the current one.
     pub(super) steps: VecDeque<Step>,
     pub(super) doing: Doing,
     pub(super) tries_left: u32,
     pub(super) time_left: Duration,
-    /// Whether a device that ends runs has been asked, and says that the node is off.
+    /// Whether a power fence device has verified that the node is off.
     pub(super) ends_the_run: bool,
 }
 
-/// How the first step is being done.
+/// The state of the current step.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Doing {
-    /// Not yet.
+    /// The step is delayed until this time.
     Waiting { until: Instant },
-    /// An agent has been told.
+    /// The agent call is queued or running.
     Running { ticket: u64 },
 }
 
@@ -88,7 +89,7 @@ impl Case {
         }
     }
 
-    /// Somebody else wants the same.
+    /// Merges another request for the same node into this operation.
     pub(super) fn join(&mut self, request: Request) {
         if !self.by.contains(&request.by) {
             self.by.push(request.by);
@@ -96,12 +97,12 @@ impl Case {
         self.request.is_persistent |= request.is_persistent;
         self.is_withdrawn = false;
         if request.wish == Wish::Off {
-            // It stays off for who wants that, and who wanted a reboot has no more to fear either.
+            // `Off` wins: it also gives a requester of a reboot all the safety that it needs.
             self.request.wish = Wish::Off;
         }
     }
 
-    /// Whether only the way back is left.
+    /// Whether the outcome is decided and only the power-on remains.
     pub(super) const fn is_confirmed(&self) -> bool {
         self.end.is_some()
     }
@@ -113,7 +114,7 @@ impl Case {
         }
     }
 
-    /// The answers that it waits for.
+    /// The tickets of the calls that the operation is waiting for.
     pub(super) fn tickets(&self) -> impl Iterator<Item = u64> {
         let (one, many) = match &self.stage {
             Stage::Asking { open, .. } => (None, Some(open)),
@@ -124,7 +125,7 @@ impl Case {
         one.into_iter().chain(many.into_iter().flatten().copied())
     }
 
-    /// What is left of it; nothing if it was replaced before it had ended.
+    /// Converts the operation into a history record; `None` if it was replaced before it had an outcome.
     pub(super) fn into_record(self, now: Instant, end: Option<End>) -> Option<Record> {
         let Request { node, incarnation, wish, .. } = self.request;
         let end = self.end.or(end)?;
@@ -141,7 +142,7 @@ impl Case {
         })
     }
 
-    /// In words, for those who wait.
+    /// Describes the operation's progress for the status display.
     pub(super) fn words(&self, now: Instant) -> String {
         let place = match &self.stage {
             Stage::Asking { .. } => "checking which devices can fence it".to_owned(),
@@ -160,18 +161,18 @@ impl Case {
         format!("{verb} for {} s, requested by {by}; attempt {}, {place}", now.since(self.begun).as_secs(), self.round)
     }
 
-    /// All tries that are remembered.
+    /// All remembered attempts.
     pub(super) fn tries(&self) -> &[Try] {
         &self.tries
     }
 
-    /// All levels are tried from now on.
+    /// Starts a new pass through all levels.
     pub(super) fn begin_round(&mut self) {
         self.round += 1;
         self.round_start = self.tries.len();
     }
 
-    /// What was tried since then.
+    /// The attempts of the current pass.
     pub(super) fn tries_of_round(&self) -> Vec<Try> {
         self.tries[self.round_start..].to_vec()
     }

@@ -1,7 +1,7 @@
-//! Who shoots first when two nodes have lost each other: never both.
+//! Fencing delays, which prevent two separated nodes from fencing each other.
 //!
-//! Each side can compute what the other one does, from what both knew before. So one of them shoots at once, and the other waits
-//! for so long that it is dead by then. What is left to chance is only a help where the two do not know the same.
+//! Both sides compute the same ranking from the state that they shared before. One fences immediately, and the other
+//! waits long enough to be fenced first. The random delay only helps when their information differs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,28 +11,29 @@ use crate::configuration::{Configuration, Meta, Role, Service, ServiceKind};
 use crate::plan::Plan;
 use crate::score::Score;
 
-/// What makes a side worth keeping.
+/// One side of a partition, with the properties that rank it in a fence race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Side<'a> {
-    /// Whether it may write to a resource: its data is the latest, and its clients are waiting.
+    /// Whether the side holds a grant, so that it has the newest data and waiting clients.
     pub is_holder: bool,
-    /// What runs there, by [`priority`].
+    /// The [`priority`] of the services that run there.
     pub priority: Score,
-    /// The name of the node, of several the first one.
+    /// The node's name; the first one if the side has several nodes.
     pub name: &'a str,
 }
 
 impl Side<'_> {
-    /// Whether it acts at once, and the other side waits. Of two sides that know the same, that holds for exactly one.
+    /// Whether this side fences immediately while `other` waits. With the same information, this is true for exactly
+    /// one side.
     #[must_use]
     pub fn goes_before(self, other: Side<'_>) -> bool {
         let rank = |side: Side<'_>| (side.is_holder, side.priority);
-        // Names differ, so nobody is left equal.
+        // Node names are unique, so there is no tie.
         (rank(self), other.name) > (rank(other), self.name)
     }
 }
 
-/// The priorities of all that runs on a node, as far as they are above zero; what is promoted counts one more.
+/// The sum of the positive priorities of the services on a node. A promoted instance counts one more.
 #[must_use]
 pub fn priority(configuration: &Configuration, plan: &Plan, node: &str) -> Score {
     let mut priorities = BTreeMap::new();
@@ -57,10 +58,10 @@ pub fn priority(configuration: &Configuration, plan: &Plan, node: &str) -> Score
 }
 
 impl Delays {
-    /// How long a device waits before it shoots this node. `chance` is a random number.
+    /// How long the device waits before it fences `node`. `chance` is a random number.
     #[must_use]
     pub fn before(&self, node: &str, chance: u64) -> Duration {
-        // Who is not named in a list of times does not wait.
+        // With per-node delays, `base` is zero, so an unlisted node has no base delay.
         let base = self.base_for.get(node).copied().unwrap_or(self.base);
         let room = self.max.saturating_sub(base);
         let room = u64::try_from(room.as_millis()).unwrap_or(u64::MAX);
@@ -70,7 +71,7 @@ impl Delays {
     }
 }
 
-/// Spreads a number over all bits (splitmix64), so that seeds which follow each other do not give times that do.
+/// Mixes the bits of a seed (splitmix64), so that consecutive seeds do not give similar delays.
 pub(super) fn mix(seed: u64) -> u64 {
     let mut value = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

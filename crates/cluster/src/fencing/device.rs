@@ -1,9 +1,10 @@
-//! A fence device: an agent, what it is told, whom it can fence, and how it wants to be treated.
+//! The definition of a fence device: its agent, parameters, target nodes and action options.
 //!
-//! Parameters that begin with `pcmk_` are for the manager, as in Pacemaker; all others are for the agent, whose old names (`ipaddr`,
-//! `login`, `passwd`, `port`) and new ones (`ip`, `username`, `password`, `plug`) are turned into those that it knows.
+//! As in Pacemaker, parameters that start with `pcmk_` are for the manager, and the others are for the agent. Old names
+//! (`ipaddr`, `login`, `passwd`, `port`) and new ones (`ip`, `username`, `password`, `plug`) are translated to those
+//! that the agent supports.
 //!
-//! Not here: which device is asked when (`machine`), running an agent (`manager::fencing`).
+//! `machine` decides when to use a device, and `manager::fencing` runs its agent.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,16 +22,16 @@ use crate::cib::values::{boolean, duration};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
 use crate::score::Score;
 
-/// The option that says [`UNFENCING`].
+/// The name of the device option whose only value is [`UNFENCING`].
 pub const PROVIDES: &str = "provides";
 
-/// That each node has to be let in by a device first.
+/// The `provides` value for a device that must unfence each node before the node can be used.
 pub const UNFENCING: &str = "unfencing";
 
-/// How often an action is tried within its time.
+/// The default number of attempts of an action within its timeout.
 const TRIES: u32 = 2;
 
-/// Names that agents had before, and those that they have now.
+/// Pairs of old and current names of fence agent parameters.
 const RENAMED: &[(&str, &str)] = &[
     ("ipaddr", "ip"),
     ("login", "username"),
@@ -41,27 +42,27 @@ const RENAMED: &[(&str, &str)] = &[
     ("cmd_prompt", "command_prompt"),
 ];
 
-/// What a device is asked for.
+/// An action of a fence agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Verb {
-    /// Off and on again.
+    /// Switch the node off and on again.
     Reboot,
-    /// Off.
+    /// Switch the node off.
     Off,
     /// On.
     On,
-    /// Whom it can fence.
+    /// List the nodes that the device can fence.
     List,
-    /// Whether a node is on.
+    /// Query whether a node is on.
     Status,
-    /// Whether it answers.
+    /// Check that the device responds.
     Monitor,
 }
 
 impl Verb {
     const ALL: [Self; 6] = [Self::Reboot, Self::Off, Self::On, Self::List, Self::Status, Self::Monitor];
 
-    /// As agents call it.
+    /// The action's name in the fence agent API.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -81,94 +82,94 @@ impl fmt::Display for Verb {
     }
 }
 
-/// Why a device is not taken.
+/// Why the definition of a fence device is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DeviceError {
-    /// The manager has no such option.
+    /// A `pcmk_` option is unknown.
     #[error("device {device}: there is no option {name}")]
     Unknown {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// What was said.
+        /// The unknown option.
         name: String,
     },
-    /// An option has a value that it cannot have.
+    /// An option has an invalid value.
     #[error("device {device}: {name}={value:?} must be {allowed}")]
     Value {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// Of which option.
+        /// The option's name.
         name: String,
-        /// What was said.
+        /// The invalid value.
         value: String,
-        /// What could be said.
+        /// A description of the allowed values.
         allowed: &'static str,
     },
-    /// The manager says what is to be done, and to whom.
+    /// The parameter is one that the manager sets for each call.
     #[error("device {device}: {name} is set for each action and cannot be configured; set {instead} instead")]
     Reserved {
-        /// Which device.
+        /// The device's name.
         device: String,
-        /// Which parameter.
+        /// The reserved parameter.
         name: String,
-        /// What does what was probably meant.
+        /// The options to use instead.
         instead: &'static str,
     },
 }
 
-/// How an action is done.
+/// The options for one action of a device (`pcmk_ACTION_action`, `_timeout` and `_retries`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manner {
-    /// What the agent is told instead.
+    /// The action name to send to the agent instead of the usual one.
     pub word: Option<String>,
-    /// How long it may take.
+    /// The action's timeout.
     pub timeout: Option<Duration>,
-    /// How often it is tried within that time.
+    /// The number of attempts within the timeout.
     pub tries: Option<u32>,
 }
 
-/// How long a device waits before it shoots.
+/// The delay before a device fences a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delays {
-    /// At least.
+    /// The fixed delay (`pcmk_delay_base`).
     pub base: Duration,
-    /// At least, for some nodes.
+    /// Fixed delays for individual target nodes.
     pub base_for: BTreeMap<String, Duration>,
-    /// At most; what is between is left to chance.
+    /// The maximum delay (`pcmk_delay_max`). The actual delay is random between the fixed one and this.
     pub max: Duration,
 }
 
 /// A fence device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// Its name.
+    /// The device's name.
     pub name: String,
-    /// The program `fence_…`, or what is built in.
+    /// The agent: a `fence_*` program, or a built-in one.
     pub agent: String,
-    /// What the agent is told.
+    /// The parameters for the agent.
     pub parameters: Parameters,
-    /// Whom it can fence.
+    /// The nodes that the device can fence.
     pub hosts: Hosts,
-    /// How single actions are done.
+    /// The options for individual actions.
     pub manners: BTreeMap<Verb, Manner>,
-    /// How many actions it can do at the same time; any number.
+    /// The maximum number of concurrent actions; `None` is unlimited.
     pub calls_max: Option<usize>,
-    /// How long it waits before it shoots.
+    /// The delay before fencing.
     pub delays: Delays,
-    /// Whether it cuts the power, as the operator says.
+    /// Whether the device cuts the power, if the operator has set `switches-power`.
     pub switches_power: Option<bool>,
-    /// Whether each node has to be let in by it first (`unfencing`).
+    /// Whether the device must unfence each node first (`provides=unfencing`).
     #[serde(default)]
     pub provides_unfencing: bool,
-    /// What its agent says about itself; `None`: it could not be asked.
+    /// The agent's metadata; `None` if it could not be queried.
     pub metadata: Option<Metadata>,
 }
 
 impl Device {
-    /// Reads what is said about a device.
+    /// Parses the parameters of a device.
     ///
     /// # Errors
-    /// If an option for the manager does not exist or makes no sense. What is for the agent is for the agent to judge.
+    /// If an option for the manager is unknown or invalid. The agent's own parameters are not validated here.
     pub fn read(name: &str, agent: &str, parameters: &BTreeMap<String, String>) -> Result<Self, DeviceError> {
         let mut device = Self { name: name.into(), agent: agent.into(), calls_max: Some(1), ..Self::default() };
         device.metadata = built_in::metadata(agent);
@@ -178,7 +179,7 @@ impl Device {
         Ok(device)
     }
 
-    /// The devices that a node can use, and why others are none.
+    /// The enabled devices that are not banned from `node`, and the errors of the invalid ones.
     #[must_use]
     pub fn all_of(configuration: &Configuration, node: &str) -> (Vec<Self>, Vec<DeviceError>) {
         let is_banned = |service: &Service| {
@@ -189,7 +190,7 @@ impl Device {
         Self::all_but(configuration, is_banned)
     }
 
-    /// The devices that are not disabled, without those.
+    /// The enabled devices for which `is_banned` is false, and the errors of the invalid ones.
     pub(super) fn all_but(
         configuration: &Configuration,
         is_banned: impl Fn(&Service) -> bool,
@@ -287,32 +288,32 @@ impl Device {
         Ok(())
     }
 
-    /// What the agent is told to do.
+    /// The action name that the agent receives for `verb`, after any override.
     #[must_use]
     pub fn word(&self, verb: Verb) -> &str {
         self.manners.get(&verb).and_then(|manner| manner.word.as_deref()).unwrap_or(verb.word())
     }
 
-    /// Whether its agent can do that.
+    /// Whether the agent's metadata lists the action.
     #[must_use]
     pub fn offers(&self, verb: Verb) -> bool {
         self.metadata.as_ref().is_some_and(|metadata| metadata.offers(self.word(verb)))
     }
 
-    /// How long the action may take.
+    /// The timeout of an action: the configured one, or else `default`, raised to the device's minimum.
     #[must_use]
     pub fn timeout(&self, verb: Verb, default: Duration) -> Duration {
         let said = self.manners.get(&verb).and_then(|manner| manner.timeout);
         said.unwrap_or_else(|| default.max(built_in::least_timeout(self)))
     }
 
-    /// How often the action is tried within that time.
+    /// The number of attempts of an action within its timeout.
     #[must_use]
     pub fn tries(&self, verb: Verb) -> u32 {
         self.manners.get(&verb).and_then(|manner| manner.tries).unwrap_or(TRIES)
     }
 
-    /// How it finds out whom it can fence.
+    /// How to determine which nodes the device can fence: as configured, or else the best method available.
     #[must_use]
     pub fn host_check(&self) -> HostCheck {
         let has_names = !self.hosts.list.is_empty() || !self.hosts.plugs.is_empty();
@@ -324,8 +325,9 @@ impl Device {
         })
     }
 
-    /// Whether a node that it has switched off has ended its run: it holds no data, sends nothing and comes back as another start.
-    /// Without power that is so. A node that was only cut off from a disk or a network would go on, and shoot in its turn.
+    /// Whether this is a power fence device whose result can be verified. A node that it switches off keeps nothing in
+    /// memory, sends nothing, and returns as a new incarnation. A node that is only cut off from storage or the network
+    /// would keep running, and could fence back.
     #[must_use]
     pub fn ends_the_run(&self) -> bool {
         let cuts_network = self
@@ -341,7 +343,7 @@ impl Device {
             && self.offers(Verb::Status)
     }
 
-    /// What the agent reads from its standard input.
+    /// Builds the agent's standard input for an action.
     #[must_use]
     pub fn input(&self, verb: Verb, node: Option<&str>, listing: Option<&Listing>) -> Parameters {
         let mut input = BTreeMap::new();
@@ -352,7 +354,7 @@ impl Device {
         if let Some(node) = node {
             input.insert("nodename".into(), node.into());
             if let Some(argument) = self.plug_argument() {
-                // Who has named a plug has a device for one node.
+                // A configured plug is kept: such a device serves one node.
                 let is_open = input.get(&argument).is_none_or(|said| said == "dynamic");
                 if is_open {
                     input.insert(argument, self.hosts.plug(node, listing));
@@ -362,7 +364,7 @@ impl Device {
         Parameters(input)
     }
 
-    /// The name of the parameter that says which plug.
+    /// The name of the agent parameter that selects the plug.
     fn plug_argument(&self) -> Option<String> {
         match self.hosts.argument.as_deref() {
             Some("none") => None,
@@ -375,7 +377,7 @@ impl Device {
         }
     }
 
-    /// The name under which the agent knows a parameter; one that it does not know is left as it is.
+    /// Translates a parameter name to the one that the agent uses. An unknown name is returned unchanged.
     fn spelled(&self, name: &str) -> String {
         let Some(metadata) = &self.metadata else { return name.to_owned() };
         let plain = normal(name);
@@ -390,13 +392,14 @@ impl Device {
         known.map_or_else(|| name.to_owned(), |known| known.name.clone())
     }
 
-    /// Whether it keeps a node out only if all others were let in by it before, and nobody lets them in: its word would be empty.
+    /// Whether the agent requires unfencing but `provides=unfencing` is not set. No node is then ever unfenced, so a
+    /// reported success would mean nothing.
     #[must_use]
     pub fn lacks_unfencing(&self) -> bool {
         !self.provides_unfencing && self.metadata.as_ref().is_some_and(Metadata::lets_in)
     }
 
-    /// What works, and should be otherwise.
+    /// Warnings about secrets that are stored in the configuration.
     #[must_use]
     pub fn advice(&self) -> Vec<String> {
         let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
@@ -407,7 +410,7 @@ impl Device {
             .collect()
     }
 
-    /// What is missing or strange, judged by what the agent says about itself.
+    /// Validates the device against its agent's metadata, and returns all faults.
     #[must_use]
     pub fn faults(&self) -> Vec<String> {
         let Some(metadata) = &self.metadata else { return vec![format!("cannot run the agent {}", self.agent)] };

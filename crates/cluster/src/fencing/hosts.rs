@@ -1,32 +1,32 @@
-//! Whom a device can fence, and by which name it knows each node.
+//! Which nodes a device can fence, and the plug name of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// What is said about the nodes of a device.
+/// The `pcmk_host_*` options of a fence device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts {
-    /// Nodes that it can fence.
+    /// The nodes that the device can fence (`pcmk_host_list`).
     pub list: BTreeSet<String>,
-    /// Nodes that it can fence, each with its plug; several plugs with commas.
+    /// Nodes that the device can fence, each with its comma-separated plugs (`pcmk_host_map`).
     pub plugs: BTreeMap<String, String>,
-    /// How to find out whom it can fence.
+    /// How to determine which nodes the device can fence (`pcmk_host_check`).
     pub check: Option<HostCheck>,
-    /// The parameter that says which plug; `none`: there is none.
+    /// The agent parameter that selects the plug, or `none` to pass no plug (`pcmk_host_argument`).
     pub argument: Option<String>,
 }
 
-/// How to find out whom a device can fence.
+/// How to determine which nodes a device can fence (`pcmk_host_check`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostCheck {
-    /// The configuration says it.
+    /// Use the configured host list and host map.
     StaticList,
-    /// The agent lists them.
+    /// Use the output of the agent's `list` action.
     DynamicList,
-    /// The agent is asked for the node's status: who gets an answer is known.
+    /// Run the agent's `status` action. The device can fence the node if it reports a power state.
     Status,
-    /// Everybody.
+    /// Assume that the device can fence every node.
     None,
 }
 
@@ -43,17 +43,17 @@ impl HostCheck {
     }
 }
 
-/// What an agent has listed: plugs, and what else they are called.
+/// The output of a fence agent's `list` action: each plug with its aliases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing(pub BTreeMap<String, Vec<String>>);
 
 impl Listing {
-    /// Reads the answer to `list`: a plug on each line, then its other names.
+    /// Parses the output of `list`. Each line has a plug, followed by its aliases.
     #[must_use]
     pub fn read(output: &str) -> Self {
         let mut plugs = BTreeMap::new();
         for line in output.lines() {
-            // Agents of virtual machines use blanks where others have commas.
+            // Agents for virtual machines separate with spaces instead of commas.
             let separator = |c: char| if line.contains(',') { c == ',' } else { c.is_whitespace() };
             let mut names = line.split(separator).map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
             if let Some(plug) = names.next() {
@@ -63,7 +63,7 @@ impl Listing {
         Self(plugs)
     }
 
-    /// The plug that has this name, or goes by it.
+    /// Finds a plug by its name or an alias, ignoring case.
     fn plug(&self, name: &str) -> Option<&str> {
         let is_same = |other: &str| other.eq_ignore_ascii_case(name);
         let by_alias = || self.0.iter().find(|(_, others)| others.iter().any(|other| is_same(other)));
@@ -79,14 +79,14 @@ impl Hosts {
         self.list.iter().any(is_same) || self.plugs.keys().any(is_same)
     }
 
-    /// Whether the agent lists the node, or the plug that is said to be its.
+    /// Whether `listing` contains all plugs mapped to the node or, without a mapping, the node's name.
     #[must_use]
     pub fn is_listed(&self, node: &str, listing: &Listing) -> bool {
         let said = self.said(node).unwrap_or(node);
         said.split(',').all(|plug| listing.plug(plug.trim()).is_some())
     }
 
-    /// What the agent is to call the node.
+    /// The plug to pass to the agent: from the host map, else from `listing`, else the node's name.
     #[must_use]
     pub fn plug(&self, node: &str, listing: Option<&Listing>) -> String {
         self.said(node).or_else(|| listing?.plug(node)).unwrap_or(node).to_owned()
@@ -97,13 +97,13 @@ impl Hosts {
     }
 }
 
-/// Names with commas, semicolons or blanks between them.
+/// Parses names separated by commas, semicolons or whitespace.
 pub(super) fn names(text: &str) -> BTreeSet<String> {
     let is_between = |c: char| c == ',' || c == ';' || c.is_whitespace();
     text.split(is_between).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
-/// `name:value;name:value`; blanks separate as well, and `=` does what `:` does.
+/// Parses `name:value;name:value`. Whitespace may replace `;`, and `=` may replace `:`.
 pub(super) fn pairs(text: &str) -> Option<BTreeMap<String, String>> {
     let words = text.split(|c: char| c == ';' || c.is_whitespace()).filter(|word| !word.is_empty());
     let pair = |word: &str| {

@@ -1,4 +1,4 @@
-//! How a node goes through its levels: devices are chosen, told, asked whether it is true, and given up.
+//! Runs the fencing levels for a node: selects devices, fences, verifies the result, and falls back to the next level.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use super::steps::{Task, Wish, plan, returns};
 use super::topology::levels_of;
 use shimai_model::time::Instant;
 
-/// How long a device may need until it notices what it has done.
+/// The delay before the power state is checked again, because a device may be slow to report a change.
 const SECOND_LOOK: Duration = Duration::from_secs(1);
 
-/// The longest pause before everything is tried again.
+/// The longest pause before all levels are retried.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 impl Fencing {
-    /// Everything is tried, from the first level on.
+    /// Starts a pass through all levels, from the first.
     pub(super) fn begin_round(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         case.begin_round();
@@ -34,7 +34,7 @@ impl Fencing {
         }
     }
 
-    /// A device has said whether it can fence the node.
+    /// Handles a device's reply about whether it can fence the node.
     pub(super) fn on_known(
         &mut self,
         now: Instant,
@@ -54,7 +54,8 @@ impl Fencing {
         }
     }
 
-    /// The devices that fence a node, level by level. `known`: devices that were asked for its status, and answered.
+    /// The devices that fence a node, level by level. Without a topology, each capable device is one level. `known` has
+    /// the devices that reported the node's status.
     pub(super) fn ways(
         &self,
         node: &str,
@@ -125,7 +126,7 @@ impl Fencing {
         self.begin_step(now, node, actions);
     }
 
-    /// Begins the first of the steps that are left.
+    /// Starts the next remaining step after its delay, or completes the level.
     fn begin_step(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         let Stage::Level(progress) = &mut case.stage else { return };
@@ -147,12 +148,12 @@ impl Fencing {
         }
     }
 
-    /// Tells the device what its step is.
+    /// Queues the agent call for the current step.
     pub(super) fn go_on(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         let Stage::Level(progress) = &mut case.stage else { return };
         let step = progress.steps.front().expect("who waits has something to do");
-        // The configuration may have changed while it waited.
+        // The configuration may have changed during the delay.
         let Some(device) = self.setup.devices.iter().find(|device| device.name == step.device) else {
             let outcome = Outcome::Unusable("the device was deleted");
             return self.fail_level(now, node, outcome, Duration::ZERO, actions);
@@ -164,14 +165,14 @@ impl Fencing {
         progress.doing = Doing::Running { ticket };
         if let Task::Shoot(_) = step.task {
             case.has_shot = true;
-            // Also if it fails: it may have done half of it, and `on` harms nobody.
+            // Do this even if the call fails: it may have partly succeeded, and `on` is harmless.
             if returns(device, case.request.wish, verb) && !case.cut.contains(&device.name) {
                 case.cut.push(device.name.clone());
             }
         }
     }
 
-    /// A device has answered to a step.
+    /// Handles the result of a step's agent call.
     pub(super) fn on_step_ended(
         &mut self,
         now: Instant,
@@ -207,7 +208,7 @@ impl Fencing {
         }
     }
 
-    /// The step that is being done has failed, and with it the level: the next one has its turn.
+    /// Fails the current step and its level, and starts the next level.
     fn fail_level(&mut self, now: Instant, node: &str, outcome: Outcome, took: Duration, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         let Stage::Level(progress) = &mut case.stage else { return };
@@ -221,7 +222,7 @@ impl Fencing {
         self.begin_level(now, node, levels, index + 1, actions);
     }
 
-    /// All devices of a level have done what they were told.
+    /// Confirms the fencing after all devices of a level have succeeded.
     fn end_level(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         let Stage::Level(progress) = &mut case.stage else { return };
@@ -232,7 +233,7 @@ impl Fencing {
         self.begin_return(now, node);
     }
 
-    /// Nothing has helped.
+    /// Reports that all levels have failed, then schedules a retry or gives up.
     fn end_round(&mut self, now: Instant, node: &str, has_no_device: bool, actions: &mut Vec<Action>) {
         let Some(case) = self.cases.get_mut(node) else { return };
         if has_no_device {
@@ -250,10 +251,10 @@ impl Fencing {
         self.enter(node, Stage::Resting { until: now + pause });
     }
 
-    /// What was switched off for a reboot is switched on again; whether that works is no matter any more.
+    /// Switches the node on again after an `off` that was part of a reboot. A failure here does not change the outcome.
     pub(super) fn begin_return(&mut self, now: Instant, node: &str) {
         let Some(case) = self.cases.get_mut(node) else { return };
-        // A device that is still at it is waited for: `on` comes last.
+        // Wait for a running call, so that `on` comes last.
         let ticket = match &case.stage {
             Stage::Level(Progress { doing: Doing::Running { ticket }, .. }) if self.calls.is_open(*ticket) => {
                 Some(*ticket)
@@ -262,10 +263,10 @@ impl Fencing {
         };
         let mut cut = std::mem::take(&mut case.cut);
         if let Some(End::Confirmed(Proof::Devices(names))) = &case.end {
-            // Those that have worked come first: the node waits for them.
+            // The devices that succeeded go first, because they are keeping the node off.
             cut.sort_by_key(|name| !names.contains(name));
         }
-        // Each stands there as often as it may try.
+        // Each device is listed once per allowed attempt.
         let mut rest = VecDeque::new();
         for name in cut.into_iter().filter(|_| case.request.wish == Wish::Reboot) {
             let device = self.setup.devices.iter().find(|device| device.name == name);
@@ -319,7 +320,7 @@ impl Fencing {
     }
 }
 
-/// What an answer means for a step.
+/// Interprets an agent's result for a step.
 fn judge(task: Task, answer: Answer) -> Outcome {
     let is_done = match task {
         Task::Shoot(_) => answer.is_success(),

@@ -1,4 +1,4 @@
-//! What is done with one service on this node.
+//! The queued, running and recurring operations of one service on this node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,35 +14,35 @@ use crate::history::Report;
 use crate::status::{Record, Told, code};
 use shimai_model::time::Instant;
 
-/// How much longer than its time a call is waited for. Whoever runs it kills it when its time is up, and that takes a moment.
+/// How long to wait for a call beyond its timeout. The agent runner kills it at the timeout, which takes a moment.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// How long to wait for the log before a result is proposed again.
 const REPORT_AGAIN: Duration = Duration::from_secs(5);
 
-/// Something that is done once.
+/// A queued one-off operation.
 #[derive(Clone, Debug)]
 pub(super) struct Once {
     pub(super) number: i64,
     pub(super) ticket: Ticket,
     pub(super) call: Call,
     pub(super) terms: Terms,
-    /// When it was demanded.
+    /// When the operation was requested.
     pub(super) since: Instant,
 }
 
-/// Something that is done again and again.
+/// A recurring operation, usually a monitor.
 #[derive(Clone, Debug)]
 pub(super) struct Watch {
-    /// Who waits for its first result.
+    /// The request that waits for the first result.
     ticket: Option<Ticket>,
     call: Call,
     terms: Terms,
-    /// When it is done next.
+    /// When the next run is due.
     due: Instant,
-    /// What was reported last; only another answer is news.
+    /// The last reported result. Only a different exit code is reported again.
     said: Option<Answer>,
-    /// The call that is under way for it.
+    /// The number of the running call, if any.
     run: Option<i64>,
 }
 
@@ -60,28 +60,28 @@ struct Running {
     call: Call,
     terms: Terms,
     since: Instant,
-    /// When it should have ended at the latest.
+    /// The deadline: the call's timeout plus `GRACE`.
     until: Instant,
-    /// It should have ended, and has not: its failure is reported, and the service is stuck.
+    /// Whether the deadline has passed. The failure is then reported, and the service is stuck.
     is_given_up: bool,
 }
 
-/// All that is known here about a service.
+/// The executor's state for one service.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Service {
     running: Option<Running>,
     queue: VecDeque<Once>,
     watches: BTreeMap<Key, Watch>,
-    /// Reports that the log does not have yet. The first one is on its way.
+    /// Reports that are not in the log yet. Only the first is being proposed.
     unrecorded: VecDeque<Report>,
     /// When the first one was proposed.
     proposed: Option<Instant>,
-    /// How it was started: it is stopped in the same way, whatever the configuration says meanwhile.
+    /// The agent and parameters of the start. The stop uses them too, even if the configuration has changed.
     started: Option<(String, BTreeMap<String, String>)>,
     activity: Activity,
 }
 
-/// What an operation is kept as. Who has taken in new parameters is as good as started with them.
+/// The operation name under which a result is recorded. A successful reload counts as a start with the new parameters.
 fn recorded_as<'a>(call: &'a Call, answer: &Answer) -> &'a str {
     match (call.operation.as_str(), answer.code) {
         ("reload-agent", Some(code::OK)) => "start",
@@ -106,7 +106,7 @@ impl Service {
         (self.started, self.activity) = (None, Activity::Unknown);
     }
 
-    /// Begins what can begin, gives up what has taken too long, and reports what is not in the log.
+    /// Starts the next due call, fails an overdue one, and proposes the next unrecorded result.
     pub(super) fn go_on(&mut self, host: &mut Host<'_>, actions: &mut Vec<Action>) {
         self.give_up(host);
         if self.running.is_none() {
@@ -162,7 +162,7 @@ impl Service {
         self.running = Some(Running { number, cause, call, terms, since: host.now, until, is_given_up: false });
     }
 
-    /// What does not end although it was killed holds up everything else: all that waits has failed, too.
+    /// Fails a call that is past its deadline and cannot be killed, and all operations queued behind it.
     fn give_up(&mut self, host: &Host<'_>) {
         let Some(running) = self.running.as_mut().filter(|running| running.until <= host.now) else { return };
         if !running.is_given_up {
@@ -192,7 +192,7 @@ impl Service {
         }
     }
 
-    /// What an answer says about how the service was started.
+    /// Updates the remembered start parameters from a call's result.
     fn learn(&mut self, call: &Call, found: Option<u8>) {
         let is_up = |found: u8| is_expected(found, code::OK) || is_expected(found, code::PROMOTED);
         match (call.operation.as_str(), found) {
@@ -207,12 +207,12 @@ impl Service {
         }
     }
 
-    /// Reports an answer, if it is news.
+    /// Reports a call's result, unless it is an unchanged result of a recurring operation.
     fn note(&mut self, host: &Host<'_>, running: &Running, answer: Answer) {
         let ticket = match running.cause {
             Cause::Once(ticket) => Some(ticket),
             Cause::Watch => {
-                // If it was cancelled meanwhile, nobody wants to know.
+                // Drop the result of a monitor that was cancelled meanwhile.
                 let watch = self.watches.get_mut(&key(&running.call)).filter(|watch| watch.run == Some(running.number));
                 let Some(watch) = watch else { return };
                 let is_news = watch.said.as_ref().is_none_or(|said| said.code != answer.code);
@@ -277,7 +277,8 @@ impl Service {
         self.proposed = None;
     }
 
-    /// What changes the service ends its monitors: they expect what was, and the plan knows which ones come next.
+    /// Queues a one-off operation. A role change cancels the monitors, which expect the old role; the plan starts new
+    /// ones.
     pub(super) fn queue(&mut self, node: &str, once: Once) {
         if matches!(once.call.operation.as_str(), "start" | "stop" | "promote" | "demote") {
             self.cancel_all(node);
@@ -285,10 +286,11 @@ impl Service {
         self.queue.push_back(once);
     }
 
-    /// A monitor that is wanted again although it is there has been forgotten by the log, and answers at once.
+    /// Starts a recurring operation. If it already exists, the log has lost its result, so it reports again
+    /// immediately.
     pub(super) fn watch(&mut self, watch: Watch) {
         match self.watches.get_mut(&key(&watch.call)) {
-            // One that has not said anything yet keeps its time, or it would never come if plans change often.
+            // One that has not reported yet keeps its due time, or frequent plans would postpone it forever.
             Some(known) if known.call == watch.call && known.said.is_none() => known.ticket = watch.ticket,
             _ => {
                 self.watches.insert(key(&watch.call), watch);
@@ -308,7 +310,7 @@ impl Service {
         }
     }
 
-    /// Drops what may not be done any more, and says whose wish it was.
+    /// Drops the operations that `care` forbids, and returns the ids of the dropped requests.
     pub(super) fn care(&mut self, node: &str, care: Care) -> Vec<Ticket> {
         if care == Care::None {
             self.cancel_all(node);

@@ -1,4 +1,4 @@
-//! A node's operations as stories, and random demands against an oracle.
+//! Tests of the executor: scripted scenarios, and random requests checked against an oracle.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn call(service: &str, operation: &str, interval: u64) -> Call {
     }
 }
 
-/// An executor, what it has asked for last, the time, and the number of the next step.
+/// A scenario fixture: an executor, its latest actions, the time, and the next step number.
 struct Story {
     executor: Executor,
     asked: Vec<Action>,
@@ -62,7 +62,7 @@ impl Story {
         self.follow(Event::Ended { number, answer: Answer::of(found) });
     }
 
-    /// The log takes what was reported last, and what that makes room for.
+    /// Commits the latest report, and each further report that this releases.
     fn records(&mut self) {
         while let Some(report) = self.reported() {
             self.follow(Event::Recorded(&report));
@@ -131,7 +131,7 @@ fn a_monitor_is_repeated_after_its_end_and_only_changes_are_told() {
     story.passes(10);
     story.ends(4, 7);
     assert_eq!(story.asked(), [""; 0]);
-    // The log has forgotten it, and wants to know.
+    // A repeated request means that the log has lost the result.
     story.wants_call("web", "monitor", 10);
     assert_eq!(story.asked(), ["5: monitor web"]);
     story.ends(5, 7);
@@ -213,7 +213,7 @@ fn results_are_kept_until_the_log_has_them_and_told_to_the_next_leader() {
     assert_eq!(story.asked(), ["1: start web -> 0"]);
     story.records();
     assert_eq!(keys(&story), []);
-    // The old leader does not know yet that it is none.
+    // The old leader does not know yet that it was replaced.
     story.wants_call("web", "stop", 0);
     assert_eq!(story.asked(), [""; 0]);
 }
@@ -267,7 +267,7 @@ fn a_service_is_stopped_as_it_was_started() {
     story.ends(2, 0);
     story.wants(with("stop", "new"));
     assert_eq!(device(&story), "new");
-    // One that was there before this daemon is known from the first look.
+    // For a service that was started before this daemon, the probe supplies the parameters.
     story.ends(3, 0);
     story.wants(with("monitor", "found"));
     story.ends(4, 0);
@@ -336,7 +336,7 @@ fn every_demand_is_answered_once_in_the_log() {
     }
 }
 
-/// A node that was cut off has stepped down, and would say that it is not promoted any more.
+/// A node that was cut off has demoted itself, so its old monitors would report a failure.
 #[test]
 fn who_joins_again_watches_nothing_from_before() {
     let mut story = Story::new();

@@ -1,4 +1,4 @@
-//! A round in words.
+//! The status text of a transition.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,18 +6,19 @@ use std::time::Duration;
 use super::{Doing, Halt};
 use crate::agent::answer;
 
-/// A round, for people.
+/// The progress of a transition, for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoundStatus<'a> {
-    /// Its number.
+    /// The transition's number.
     pub number: u64,
-    /// How many steps are over.
+    /// The number of completed steps.
     pub over: usize,
-    /// What runs, and for how long.
+    /// The running steps, each with its elapsed time.
     pub running: Vec<(&'a Doing, Duration)>,
-    /// What waits, and for what; for nothing: there is no room for it yet, or the round is halted.
+    /// The waiting steps with their unfinished prerequisites. A step without any is held back by a limit or by an
+    /// abort.
     pub waiting: Vec<(&'a Doing, Vec<&'a Doing>)>,
-    /// Why nothing begins any more.
+    /// Why the transition was aborted, if it was.
     pub halt: Option<&'a Halt>,
 }
 

@@ -1,11 +1,11 @@
-//! The steps of a round: the actions of its plan, and what instances of clones are told about them.
+//! Builds the steps of a transition: the plan's actions, and the clone notifications around them.
 //!
 //! ```text
 //! pre-demote ▶ demote ▶ post-demote ▶ pre-stop ▶ stop ▶ post-stop ▶ pre-start ▶ start ▶ post-start ▶ pre-promote ▶ promote ▶ …
 //! ```
 //!
-//! What a step needs always has an end: a plan lists its actions in an order that works, so a pair of its order that points back
-//! belongs to a circle of contradicting rules, and is left out; notices are tied in only where they close no circle.
+//! The dependencies have no cycles. A plan lists its actions in a valid order, so a backward edge belongs to a cycle of
+//! contradictory constraints and is omitted. Notification edges are added only where they create no cycle.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,12 +16,12 @@ use crate::agent::notification::{Phase, verb};
 use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
 
-/// What a step does.
+/// Describes a step: a plan action, or a clone notification about one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Doing {
-    /// The action; of a notice, the one that it is about, and the service and node that are told.
+    /// The action. For a notification, the task that it is about, with the service and node that receive it.
     pub action: Action,
-    /// Whether an instance is only told that the others of its clone do this, and when.
+    /// For a notification, whether it comes before or after the action; otherwise `None`.
     pub notice: Option<Phase>,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Doing {
     }
 }
 
-/// A step that has not begun.
+/// A step while the transition is being built.
 #[derive(Clone, Debug)]
 pub(super) struct Draft {
     pub(super) doing: Doing,
@@ -46,10 +46,10 @@ pub(super) struct Draft {
     pub(super) needs: BTreeSet<usize>,
 }
 
-/// In which order the instances of a clone change.
+/// The order of the actions on a clone's instances.
 const PHASES: [Task; 4] = [Task::Demote, Task::Stop, Task::Start, Task::Promote];
 
-/// Everything that a plan asks for.
+/// Builds all steps of a plan, with their dependencies.
 pub(super) fn draft(plan: &Plan, state: &ClusterState, errands: &Errands<'_>) -> Vec<Draft> {
     let mut steps: Vec<Draft> = Vec::new();
     for action in &plan.actions {
@@ -58,7 +58,7 @@ pub(super) fn draft(plan: &Plan, state: &ClusterState, errands: &Errands<'_>) ->
     }
     let is_fence = |index: usize| plan.actions[index].task == Task::Fence;
     for (first, then) in &plan.order {
-        // Nothing but another fencing is worth waiting for before a node is fenced.
+        // A fencing step waits only for other fencing steps.
         let counts = is_fence(*first) || !is_fence(*then);
         if first < then && counts {
             steps[*then].needs.insert(*first);
@@ -117,14 +117,14 @@ fn add_notices(plan: &Plan, errands: &Errands<'_>, steps: &mut Vec<Draft>) {
             tie(steps, &changes, &after);
             last = if after.is_empty() { changes } else { after };
         }
-        // What is asked again and again is asked when all have been told.
+        // Recurring monitors start after the last notification.
         let is_monitor = |action: &Action| matches!(action.task, Task::Monitor(_)) && lists.has(&action.service);
         let monitors: Vec<usize> = (0..plan.actions.len()).filter(|index| is_monitor(&plan.actions[*index])).collect();
         tie(steps, &last, &monitors);
     }
 }
 
-/// Each of `firsts` comes before each of `thens`, where that closes no circle.
+/// Orders each of `firsts` before each of `thens`, except where that would create a cycle.
 fn tie(steps: &mut [Draft], firsts: &[usize], thens: &[usize]) {
     for first in firsts {
         let needed = all_needs(steps, *first);
@@ -134,7 +134,7 @@ fn tie(steps: &mut [Draft], firsts: &[usize], thens: &[usize]) {
     }
 }
 
-/// What a step needs, and what that needs.
+/// The direct and indirect prerequisites of a step.
 fn all_needs(steps: &[Draft], step: usize) -> BTreeSet<usize> {
     let mut found = BTreeSet::new();
     let mut left = vec![step];

@@ -1,4 +1,4 @@
-//! Rounds as stories, and random plans against an oracle.
+//! Tests of transitions: scripted scenarios, and random plans checked against an oracle.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn action(service: &str, task: Task, node: &str) -> plan::Action {
     plan::Action { service: service.into(), task, node: node.into() }
 }
 
-/// A round, what it has asked for last, and the time.
+/// A scenario fixture: a transition, its latest actions, and the time.
 struct Story {
     round: Round,
     asked: Vec<Action>,
@@ -68,7 +68,7 @@ impl Story {
         self.round.check();
     }
 
-    /// What has been asked for in answer to the last event.
+    /// The actions that the last event caused, as text.
     fn asked(&self) -> Vec<String> {
         let name = |action: &Action| match action {
             Action::Fence { node, how, .. } => format!("{how} {node}"),
@@ -99,7 +99,7 @@ fn expected(round: &Round, step: usize) -> u8 {
     }
 }
 
-/// The report of a step that a node does.
+/// Builds the result report of a step that a node runs.
 fn ended(round: &Round, ticket: Ticket, found: Option<u8>) -> Option<Report> {
     let step = &round.steps[ticket.step];
     let node = step.doing.action.node.clone();
@@ -258,7 +258,7 @@ fn instances_hear_of_each_other_before_and_after() {
             (0..story.round.steps.len()).filter(|at| story.round.steps[*at].is_running()).collect();
         let mut asked = Vec::new();
         for step in tickets {
-            // What they answer does not matter.
+            // The result of a notification is ignored.
             let code = u8::from(story.round.steps[step].doing.notice.is_some());
             story.ends(step, code);
             asked.append(&mut story.asked);
@@ -279,7 +279,7 @@ fn instances_hear_of_each_other_before_and_after() {
     assert_eq!(story.asked(), ["start db on c", "promote db on a"]);
 }
 
-/// Numbers that are the same in every run.
+/// A seeded, deterministic random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -305,7 +305,7 @@ fn random_plan(dice: &mut Dice) -> Plan {
         actions.swap(index, dice.below(index + 1));
     }
     let pairs = if actions.is_empty() { 0 } else { dice.below(20) };
-    // Some point back: rules may contradict each other.
+    // Some edges point backwards, as with contradictory constraints.
     let order = (0..pairs).map(|_| (dice.below(actions.len()), dice.below(actions.len()))).collect();
     Plan { actions, order, ..Plan::default() }
 }
@@ -362,7 +362,7 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
     }
 }
 
-/// Whether nobody has to do it, because its node was fenced.
+/// Whether the step is implied because its node was fenced.
 fn is_moot(plan: &Plan, step: usize, over: &BTreeSet<usize>) -> bool {
     let node = &plan.actions[step].node;
     over.iter().any(|other| plan.actions[*other].task == Task::Fence && plan.actions[*other].node == *node)
