@@ -1,8 +1,8 @@
-//! What would follow if something went wrong now: for the votes, the replicated volumes and the services together.
+//! Predicts the effect of a failure on quorum, replicated volumes and services.
 //!
-//! The same scheduler decides as in earnest, from the live state with the trouble written into it. Nothing is changed.
+//! The real scheduler runs on a copy of the live state with the failure applied. Nothing is changed.
 //!
-//! Not here: finding out who is heard now (`manager`).
+//! `manager` determines which members are currently reachable.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -17,25 +17,25 @@ use super::state::{ClusterState, MemberKind};
 use super::status::{Join, Moment};
 use shimai_model::names::nearest;
 
-/// Actions that are listed.
+/// The maximum number of actions that a forecast lists.
 const ACTIONS_MAX: usize = 30;
 
-/// What goes wrong.
+/// The failures to simulate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
     /// Members that are lost.
     lost: BTreeSet<String>,
-    /// Members that do not hear each other, the smaller name first.
+    /// Pairs of members that cannot reach each other, the smaller name first.
     cuts: BTreeSet<(String, String)>,
     /// Nodes whose disks of replicated volumes fail.
     bad_disks: BTreeSet<String>,
 }
 
 impl Trouble {
-    /// From names of members, and pairs of them with `-` between.
+    /// Parses the failures from member names. Each cut has the form `NODE-NODE`.
     ///
     /// # Errors
-    /// In words: a name that no member has, or nothing at all.
+    /// A message if a name is unknown or no failure is given.
     pub fn parse(state: &ClusterState, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<Self, String> {
         let members: Vec<&str> = state.members.keys().map(String::as_str).collect();
         let known = |name: &String| match members.contains(&name.as_str()) {
@@ -82,14 +82,14 @@ impl Trouble {
     }
 }
 
-/// Who can still talk to whom.
+/// The partitions that result from the simulated failures.
 struct Sides<'a> {
     trouble: &'a Trouble,
-    /// Members that live.
+    /// The members that are still running.
     alive: Vec<&'a str>,
-    /// Those who hear the leader, if they are enough to decide.
+    /// The members of the partition that continues; empty if there is none.
     deciding: Vec<&'a str>,
-    /// By what one half decides alone, if it comes to that.
+    /// How one node of a pair continues alone, if that is needed.
     means: Option<Means>,
 }
 
@@ -100,7 +100,7 @@ impl<'a> Sides<'a> {
         let around = |leader: &&str| -> Vec<&str> {
             alive.iter().copied().filter(|other| other == leader || trouble.hear(leader, other)).collect()
         };
-        // Elections go on until somebody leads whom enough others hear.
+        // Elections repeat until a leader can reach enough voters, so take the best-connected member.
         let votes = |side: &Vec<&str>| electorate.votes(|voter| side.contains(&voter.name.as_str()));
         let most = alive.iter().map(around).max_by_key(votes).unwrap_or_default();
         let (deciding, means) = match (&alive[..], electorate.readiness.means) {
@@ -121,7 +121,7 @@ impl<'a> Sides<'a> {
     }
 }
 
-/// What would follow, in words.
+/// Describes in text what would happen to the members, volumes and services after the failures in `trouble`.
 #[must_use]
 pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble, now: Moment) -> String {
     let sides = Sides::new(state, electorate, trouble);
@@ -158,7 +158,7 @@ pub fn forecast(state: &ClusterState, electorate: &Electorate, trouble: &Trouble
     text
 }
 
-/// What the scheduler would do on the side that decides.
+/// The plan that the scheduler would compute in the partition that continues.
 fn plan(state: &ClusterState, sides: &Sides<'_>, now: Moment) -> Plan {
     let configuration = effective::configuration(state);
     let mut status = effective::status(state, !sides.deciding.is_empty());
@@ -179,7 +179,7 @@ fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
     fate.after.nodes.first().map(String::as_str)
 }
 
-/// Who serves a volume then, and where its data is.
+/// Describes which node would serve a volume, and where its second copy would be.
 fn volume(record: &Record, sides: &Sides<'_>, next: Option<&str>) -> String {
     if record.counted.is_empty() {
         return "no copy has been declared UpToDate yet, so no node serves it".into();
@@ -221,7 +221,8 @@ fn places(plan: &Plan, service: &str, is_after: bool) -> String {
     if places.is_empty() { "Stopped".into() } else { places.join(" and ") }
 }
 
-/// `current`: what is planned without the trouble, which knows where everything runs now.
+/// Appends the service moves and planned actions to `text`. `current` is the plan without the failures, which has the
+/// present placement.
 fn tell_services(current: &Plan, plan: &Plan, volumes: &[(String, String)], text: &mut String) {
     text.push_str("\n\nServices:");
     let services: BTreeSet<&str> = plan.fates.iter().map(|fate| fate.service.as_str()).collect();
@@ -269,7 +270,7 @@ constraint colocation add vip with Promoted data-clone
 constraint order promote data-clone then start vip
 ";
 
-    /// Two nodes and an arbiter; `a` serves the volume and has the address, `b` has a copy that counts.
+    /// Two nodes and an arbiter. `a` serves the volume and has the address, and `b` is in sync.
     fn cluster() -> (ClusterState, Electorate) {
         let mut state = ClusterState::default();
         let leader = LeaderId::default();
@@ -327,7 +328,7 @@ constraint order promote data-clone then start vip
         (state, electorate)
     }
 
-    /// What is told about all this, and must be among it.
+    /// Asserts that the forecast for these failures contains each `expected` text.
     fn check(lost: &str, cuts: &str, bad_disks: &str, expected: &[&str]) {
         let (state, electorate) = cluster();
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();

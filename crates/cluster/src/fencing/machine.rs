@@ -1,17 +1,17 @@
-//! Fencing: a node that nobody can ask any more is made to do nothing, and that is known before anybody builds on it.
+//! The fencing state machine: stops an unreachable node, and confirms that before anything relies on it.
 //!
 //! ```text
-//! Requested ─▶ devices are asked whom they know ─▶ level 1 ─▶ level 2 … ─▶ (pause, all again)
-//!                                                    │ every device: wait, off, "are you off?"
-//!                                                    ▼
-//!                                                Confirmed ─▶ on again, whatever comes of that
+//! Requested ─▶ find capable devices ─▶ level 1 ─▶ level 2 … ─▶ (pause, retry all)
+//!                                         │ every device: delay, off, verify with status
+//!                                         ▼
+//!                                     Confirmed ─▶ on again (the result does not matter)
 //! ```
 //!
-//! Invariants: a node is confirmed only by devices that have done what they were told and, where they can be asked, say so
-//! afterwards, or by an operator who has typed its name; a confirmation is about one start of a node and is gone when a later one
-//! is heard; an answer that comes for a request that has ended changes nothing.
+//! Invariants: a node is confirmed as fenced only by devices that succeeded and, if they support `status`, verified it,
+//! or by an operator who typed its name. A confirmation applies to one incarnation, and is removed when a later one is
+//! seen. A result that arrives after its operation has ended has no effect.
 //!
-//! Not here: whether a node must be fenced (`schedule`), running agents (`manager::fencing`), what a pair makes of it (`grants`).
+//! `schedule` decides whether to fence, `manager::fencing` runs the agents, and `grants` handles two-node failover.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,22 +26,22 @@ use super::topology::Level;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
-/// Records that are kept. A node that cannot be fenced makes one, however often it is tried.
+/// The maximum number of history records. One fencing operation makes one record, however often it is retried.
 const HISTORY_MAX: usize = 100;
 
-/// How long a device may think about whom it can fence: another one may be ready.
+/// The default timeout for asking a device which nodes it can fence. It is short because another device may be ready.
 const QUESTION: Duration = Duration::from_secs(20);
 
-/// What is there to fence with.
+/// The fencing configuration: devices, levels and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The devices in the order of the configuration.
     pub devices: Vec<Device>,
-    /// In which order they are used.
+    /// The fencing topology.
     pub levels: Vec<Level>,
-    /// How long an action may take if its device says nothing else.
+    /// The timeout of an action if its device sets none.
     pub timeout: Duration,
-    /// How often everything is tried before who has asked is told that it cannot be done.
+    /// The number of passes through all levels before a request fails.
     pub rounds_max: u32,
 }
 
@@ -51,93 +51,93 @@ impl Default for Setup {
     }
 }
 
-/// A node is to be fenced.
+/// A request to fence a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Which.
+    /// The node to fence.
     pub node: String,
-    /// Which start of it; `None`: it was never seen.
+    /// The incarnation to fence; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
-    /// What is wanted.
+    /// The fence action: reboot or off.
     pub wish: Wish,
-    /// Who wants it.
+    /// The requester's name.
     pub by: String,
-    /// What is said about the node, for levels that look at that.
+    /// The node's attributes, for levels that target an attribute.
     pub attributes: BTreeMap<String, String>,
-    /// How long to wait before the first shot, so that two nodes do not kill each other.
+    /// The delay before the first fence action, so that two nodes do not fence each other.
     pub wait: Duration,
-    /// Whether it is tried until it works or an operator ends it: who waits for it can do nothing else.
+    /// Whether to retry until it succeeds or an operator intervenes, because the requester cannot continue without it.
     pub is_persistent: bool,
-    /// A random number, for the part of the delays that is left to chance.
+    /// The seed for the random part of the delays.
     pub chance: u64,
 }
 
-/// What can happen.
+/// An input to the fencing state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// There are other devices or levels.
+    /// The devices or levels have changed.
     Configured(Setup),
     /// A node is to be fenced.
     Requested(Request),
-    /// An agent has answered.
+    /// A fence agent call has finished.
     Ended {
         /// The call's ticket.
         ticket: u64,
-        /// What came of it.
+        /// The call's result.
         answer: Answer,
     },
-    /// A node speaks, in this start of it.
+    /// A message from a node was received.
     Heard {
-        /// Which.
+        /// The node that sent it.
         node: String,
-        /// Which start.
+        /// The sender's incarnation.
         incarnation: Incarnation,
     },
-    /// An operator says that a node is off. (The caller has made sure that nobody hears it.)
+    /// An operator confirms that a node is off. The caller must have checked that no member is in contact with it.
     Acknowledged {
-        /// Which.
+        /// The node that is confirmed as off.
         node: String,
-        /// Its latest start that is known.
+        /// The node's latest known incarnation.
         incarnation: Option<Incarnation>,
-        /// What the operator has typed: its name.
+        /// The name that the operator typed, which must match `node`.
         typed: String,
-        /// Who.
+        /// The operator's name.
         by: String,
     },
-    /// The node need not be fenced after all.
+    /// The request to fence a node is withdrawn.
     Withdrawn {
-        /// Which.
+        /// The node that no longer needs fencing.
         node: String,
     },
     /// The time of [`Fencing::next_deadline`] has come.
     Timer,
 }
 
-/// What is to be done.
+/// An action that the fencing state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Run an agent, and bring its answer back.
+    /// Run a fence agent, and return its result as an `Ended` event.
     Run(Call),
-    /// Tell it.
+    /// Publish a result of fencing.
     Report(Report),
 }
 
-/// All that is known and done about fencing.
+/// The fencing state machine: devices, operations in progress, confirmations and history.
 #[derive(Clone, Debug, Default)]
 pub struct Fencing {
     pub(super) setup: Setup,
-    /// What agents have listed, by the name of the device.
+    /// The output of each device's `list` action, by device name.
     pub(super) listings: BTreeMap<String, Listing>,
     pub(super) calls: Calls,
-    /// By the name of the node.
+    /// The operations in progress, by target node.
     pub(super) cases: BTreeMap<String, Case>,
-    /// By the name of the node.
+    /// The valid confirmations, by fenced node.
     pub(super) confirmations: BTreeMap<String, Confirmation>,
     pub(super) history: VecDeque<Record>,
 }
 
 impl Fencing {
-    /// Follows an event.
+    /// Processes an event and appends the resulting actions.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Configured(setup) => self.on_configured(setup),
@@ -159,7 +159,8 @@ impl Fencing {
         self.cases.values().filter_map(Case::deadline).chain(self.calls.next_deadline()).min()
     }
 
-    /// What is known to be done for; a pair's survivor looks at `ends_the_run` before it goes on alone.
+    /// The confirmation that `node` is fenced, if any. In a two-node failover, the survivor must check `ends_the_run`
+    /// before it continues.
     #[must_use]
     pub fn confirmation(&self, node: &str) -> Option<&Confirmation> {
         self.confirmations.get(node)
@@ -171,32 +172,34 @@ impl Fencing {
         &self.setup.devices
     }
 
-    /// The devices that fence a node, level by level, as far as that is known without asking.
+    /// The devices that fence a node, level by level, without querying them. Devices that check by `status` are assumed
+    /// to be capable.
     #[must_use]
     pub fn levels_of(&self, node: &str, attributes: &BTreeMap<String, String>) -> Vec<Vec<String>> {
         let asked = self.setup.devices.iter().filter(|device| device.host_check() == HostCheck::Status);
         self.ways(node, attributes, &asked.map(|device| device.name.clone()).collect())
     }
 
-    /// Whether a node is being fenced, or let in.
+    /// Whether a fencing operation on `node` is in progress.
     #[must_use]
     pub fn is_busy_with(&self, node: &str) -> bool {
         self.cases.contains_key(node)
     }
 
-    /// Whether there is a way to fence the node that ends its run for certain: without one, a pair fails over by hand only.
+    /// Whether some level for `node` has a verifiable power fence device. Without one, two-node failover needs an
+    /// operator.
     #[must_use]
     pub fn can_end_run(&self, node: &str, attributes: &BTreeMap<String, String>) -> bool {
         self.levels_of(node, attributes).iter().any(|devices| self.ends_the_run(devices))
     }
 
-    /// Whether devices that succeed together end a node's run for certain.
+    /// Whether any of the named devices cuts the power and can verify that.
     #[must_use]
     pub fn ends_the_run(&self, devices: &[String]) -> bool {
         devices.iter().filter_map(|name| self.device(name)).any(Device::ends_the_run)
     }
 
-    /// Asserts what always holds.
+    /// Asserts the invariants.
     pub fn check(&self) {
         self.calls.check();
         for (node, case) in &self.cases {
@@ -217,7 +220,7 @@ impl Fencing {
         self.setup = setup;
         let devices = &self.setup.devices;
         self.listings.retain(|name, _| devices.iter().any(|device| device.name == *name));
-        // Asked while all is well: in need there may be no time for it.
+        // Query in advance, because there may be no time when a node must be fenced.
         for device in devices.iter().filter(|device| device.host_check() == HostCheck::DynamicList) {
             let timeout = device.timeout(Verb::List, QUESTION);
             self.calls.add(device, Verb::List, None, None, timeout, Purpose::List);
@@ -257,7 +260,7 @@ impl Fencing {
             actions.push(Action::Report(Report::Void { node: node.to_owned(), reason }));
             case.end = Some(End::Void(reason));
             self.calls.forget(node);
-            // What was switched off goes on again: the node needs both its power supplies.
+            // Switch on what was already switched off, because the node needs both of its power supplies.
             self.begin_return(now, node);
         }
     }
@@ -315,7 +318,7 @@ impl Fencing {
     }
 
     fn on_listed(&mut self, device: &str, answer: &Answer) {
-        // An old list is better than none.
+        // If the query failed, keep the old list.
         if let Answer::Ended { code: 0, output, .. } = answer {
             self.listings.insert(device.to_owned(), Listing::read(output));
         }
@@ -336,13 +339,13 @@ impl Fencing {
         }
     }
 
-    /// A node does nothing any more.
+    /// Records and reports that a node is fenced.
     pub(super) fn confirm(&mut self, confirmation: Confirmation, actions: &mut Vec<Action>) {
         self.confirmations.insert(confirmation.node.clone(), confirmation.clone());
         actions.push(Action::Report(Report::Confirmed(confirmation)));
     }
 
-    /// Nothing more is done about a node. Calls that run are not taken back; what they answer is not heard.
+    /// Ends the operation on a node and adds it to the history. Running calls continue, but their results are ignored.
     pub(super) fn close(&mut self, now: Instant, node: &str, end: Option<End>) {
         self.calls.forget(node);
         if let Some(record) = self.cases.remove(node).and_then(|case| case.into_record(now, end)) {
@@ -357,7 +360,7 @@ impl Fencing {
         }
     }
 
-    /// Asks devices about a node that do not know whom they can fence.
+    /// Queries the devices that are not yet known to be able to fence `node`, and returns the tickets of those calls.
     pub(super) fn ask_about(&mut self, node: &str) -> BTreeSet<u64> {
         let mut tickets = BTreeSet::new();
         for device in &self.setup.devices {

@@ -1,6 +1,6 @@
-//! What a fence agent says about itself when it is asked for `metadata`: its parameters, and what it can do.
+//! Parses the output of a fence agent's `metadata` action: its parameters and actions.
 //!
-//! Only what is used is read, and what else stands there is passed over: agents come from many hands.
+//! Unused elements are ignored, because agents from different authors vary.
 
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::{Reader, XmlVersion};
@@ -9,69 +9,69 @@ use thiserror::Error;
 
 use super::parameters::normal;
 
-/// Why it is not understood.
+/// Why a fence agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum MetadataError {
-    /// The text is no XML.
+    /// The text is not valid XML.
     #[error("byte {at}: invalid XML: {source}")]
     Xml {
-        /// Where.
+        /// The byte offset of the error.
         at: u64,
-        /// What the reader says.
+        /// The XML parser's error.
         source: Box<quick_xml::Error>,
     },
-    /// It is about something else, or about nothing.
+    /// The named required element is missing.
     #[error("there is no <{0}>")]
     Missing(&'static str),
 }
 
-/// An agent.
+/// The parsed metadata of a fence agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
-    /// Its name.
+    /// The agent's name.
     pub name: String,
-    /// What it is for.
+    /// The agent's short description.
     pub words: String,
-    /// What it can be told.
+    /// The parameters that the agent accepts.
     pub parameters: Vec<Parameter>,
-    /// What it can do.
+    /// The actions that the agent supports.
     pub actions: Vec<Offer>,
 }
 
-/// Something that an agent can be told.
+/// One parameter in a fence agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
-    /// Its name.
+    /// The parameter's name.
     pub name: String,
-    /// Whether nothing works without it.
+    /// Whether the parameter must be set.
     pub is_required: bool,
-    /// The name that it had before.
+    /// The former name that this parameter replaces.
     pub obsoletes: Option<String>,
-    /// Whether it is the old name of another one.
+    /// Whether this is the deprecated name of another parameter.
     pub is_deprecated: bool,
-    /// What holds if nothing is said.
+    /// The value that the agent uses if the parameter is unset.
     pub default: Option<String>,
-    /// What it means.
+    /// The parameter's short description.
     pub words: String,
 }
 
-/// Something that an agent can do.
+/// An action that a fence agent supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// `off`, `on`, `status` and so on.
     pub name: String,
-    /// Of `on`: whether every node needs it before it may take part.
+    /// For `on`: whether every node must be unfenced with it before it takes part in the cluster.
     pub is_automatic: bool,
 }
 
 impl Metadata {
-    /// Reads what an agent prints.
+    /// Parses the output of an agent's `metadata` action.
     ///
     /// # Errors
-    /// If it is no XML, or not about an agent.
+    /// If it is not XML, or has no `resource-agent` or `action` element.
     pub fn parse(text: &str) -> Result<Self, MetadataError> {
         let mut reader = Reader::from_str(text);
-        // Text that stands between tags is an element's last words; only those of a parameter are kept.
+        // The only element text that is kept is the `shortdesc` of a parameter.
         let (mut found, mut is_words) = (None, false);
         loop {
             let at = reader.buffer_position();
@@ -96,19 +96,19 @@ impl Metadata {
         if found.actions.is_empty() { Err(MetadataError::Missing("action")) } else { Ok(found) }
     }
 
-    /// Whether the agent knows the action.
+    /// Whether the agent supports the action.
     #[must_use]
     pub fn offers(&self, action: &str) -> bool {
         self.actions.iter().any(|offer| offer.name == action)
     }
 
-    /// Whether a node must be let in before it takes part.
+    /// Whether the agent requires unfencing: its `on` action is marked `automatic`.
     #[must_use]
     pub fn lets_in(&self) -> bool {
         self.actions.iter().any(|offer| offer.name == "on" && offer.is_automatic)
     }
 
-    /// What the agent knows under that name, spelled with `-` or `_`.
+    /// Finds a parameter by name, treating `-` and `_` as equal.
     #[must_use]
     pub fn parameter(&self, name: &str) -> Option<&Parameter> {
         self.parameters.iter().find(|parameter| normal(&parameter.name) == normal(name))
@@ -163,7 +163,7 @@ fn say(found: &mut Option<Metadata>, words: &str) {
 pub(super) mod tests {
     use super::*;
 
-    /// An agent in the form of those that switch power.
+    /// The metadata of a typical power fence agent.
     pub(crate) const POWER: &str = r#"<?xml version="1.0" ?>
 <resource-agent name="fence_ipmilan" shortdesc="Fence agent for IPMI" >
 <longdesc>Words &amp; words.</longdesc>

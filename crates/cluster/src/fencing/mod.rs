@@ -1,6 +1,6 @@
-//! Fencing: devices, the order in which they are used, and the machine that uses them until a node is known to do nothing.
+//! Fencing: devices, their topology, and the state machine that uses them until a node is confirmed as fenced.
 //!
-//! Not here: running agents and watching the own slot and watchdog (`manager::fencing`).
+//! `manager::fencing` runs the agents, polls the local slot of the shared disk, and feeds the watchdog.
 
 pub mod built_in;
 pub mod call;

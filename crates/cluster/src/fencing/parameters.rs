@@ -1,7 +1,7 @@
-//! What a fence agent is told, and which of it nobody else may read.
+//! The parameters of a fence agent, and the masking of secrets among them.
 //!
-//! A value that begins with `@/` names a file, which is read when the agent is called: the secret itself stands in no
-//! configuration, no log and no answer.
+//! A value that starts with `@/` names a file, which is read when the agent is called. The secret itself then appears
+//! in no configuration, log or reply.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,13 +31,13 @@ impl fmt::Display for Parameters {
     }
 }
 
-/// The value as people may see it.
+/// The value for display: masked if it is a secret, unless it only names a file.
 #[must_use]
 pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     if is_secret(name) && secret_file(value).is_none() { MASK } else { value }
 }
 
-/// Whether values of that name open doors.
+/// Whether a parameter of this name holds a secret, such as a password or token.
 #[must_use]
 pub fn is_secret(name: &str) -> bool {
     let name = normal(name);
@@ -47,13 +47,13 @@ pub fn is_secret(name: &str) -> bool {
         && (has("passw") || has("secret") || has("token") || has("community") || has("apikey") || name.ends_with("_kg"))
 }
 
-/// The file that the value is in, if it is in one.
+/// The path of the file that holds the secret, if `value` has the form `@/PATH`.
 #[must_use]
 pub fn secret_file(value: &str) -> Option<&str> {
     value.strip_prefix('@').filter(|path| path.starts_with('/'))
 }
 
-/// Agents take `-` and `_` for the same.
+/// Normalizes a parameter name to lower case with `_`, because agents treat `-` and `_` as equal.
 pub(super) fn normal(name: &str) -> String {
     name.replace('-', "_").to_ascii_lowercase()
 }

@@ -1,32 +1,32 @@
-//! Regular expressions on names of nodes: what POSIX calls extended, without repetitions in braces and classes with names.
+//! Regular expressions for node names: POSIX extended syntax, without `{m,n}` and named character classes.
 //!
-//! An expression matches if any part of the name does; `^` and `$` tie it to its ends.
+//! An expression matches if any part of the name does; `^` and `$` anchor it.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Characters of an expression, and of a name that is looked at: a look goes as deep as they are long.
+/// The maximum length of an expression and of the matched part of a name. The recursion depth grows with these lengths.
 const LENGTH_MAX: usize = 256;
 
-/// Groups within groups.
+/// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 16;
 
-/// What one look at a name may cost: an expression that wants more matches nothing.
+/// The maximum number of steps in one match. An expression that needs more does not match.
 const STEPS_MAX: usize = 100_000;
 
-/// Pieces that one look may have begun and not ended, each with its place on the stack: a few for every character of a name.
+/// The maximum recursion depth of a match, which bounds stack use. It allows a few levels per character of a name.
 const NESTING_MAX: usize = 4 * LENGTH_MAX;
 
-/// An expression that has been understood.
+/// A parsed regular expression for node names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
     text: String,
-    /// One of these.
+    /// The top-level alternatives.
     choices: Vec<Vec<Piece>>,
 }
 
-/// Why an expression is not understood.
+/// A syntax error in a regular expression, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("character {at}: {what}")]
 pub struct PatternError {
@@ -52,10 +52,10 @@ enum Unit {
 }
 
 impl Pattern {
-    /// Understands an expression.
+    /// Parses a regular expression.
     ///
     /// # Errors
-    /// If something is not closed, empty, or not known.
+    /// If the syntax is invalid or unsupported.
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let mut parser = Parser { text: text.chars().collect(), at: 0, depth: 0 };
         if parser.text.len() > LENGTH_MAX {
@@ -76,7 +76,7 @@ impl Pattern {
         (0..=name.len()).any(|start| search.any(&self.choices, start, &mut |_, _| true))
     }
 
-    /// As it was written.
+    /// The source text of the expression.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
@@ -201,7 +201,7 @@ struct Search<'a> {
     nesting: usize,
 }
 
-/// What must match after the part that is being looked at.
+/// The continuation: matches the rest of the expression from a position.
 type Rest<'a> = &'a mut (dyn FnMut(&mut Search<'_>, usize) -> bool + 'a);
 
 impl Search<'_> {
@@ -224,7 +224,7 @@ impl Search<'_> {
         self.nesting += 1;
         let goes_on = times < piece.most
             && self.once(&piece.unit, at, &mut |search, next| {
-                // What matches nothing matches it as often as it likes.
+                // Stop repeating an empty match once the minimum count is reached.
                 (next > at || times < piece.least) && search.repeated(piece, times + 1, next, rest)
             });
         let matches = goes_on || (times >= piece.least && rest(self, at));

@@ -1,9 +1,9 @@
-//! Agents that are known to cut the power of a machine, or to end a virtual one.
+//! The fence agents that are known to cut a machine's power or to stop a virtual machine.
 //!
-//! Only these end a node's run for certain, and on that a pair's survivor builds when it goes on alone. An agent that is not in the
-//! list fences as well as any, but does not count there until the operator says `switches-power=yes`.
+//! Only these certainly stop a node, which two-node failover relies on. Other agents can fence too, but count for
+//! two-node failover only with `switches-power=yes`.
 
-/// By name, as the packages of `fence-agents` have them.
+/// The power agents, by their names in the `fence-agents` packages.
 const KNOWN: &[&str] = &[
     "fence_aliyun",
     "fence_alom",
@@ -79,7 +79,7 @@ const KNOWN: &[&str] = &[
     "fence_zvmip",
 ];
 
-/// Whether the agent is in the list.
+/// Whether `agent` is a known power fence agent.
 pub(super) fn is_known(agent: &str) -> bool {
     KNOWN.contains(&agent)
 }

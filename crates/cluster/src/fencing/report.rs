@@ -1,4 +1,4 @@
-//! What became of fencing a node, for machines and in words.
+//! The results of fencing operations, and their messages.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,152 +8,152 @@ use super::device::Verb;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
-/// Something that others should know.
+/// A result that the fencing state machine reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// A node does nothing any more.
+    /// A node is confirmed as fenced.
     Confirmed(Confirmation),
-    /// Nothing has helped so far, or at all.
+    /// A pass through all levels has failed. It may be retried.
     Failed(Failure),
-    /// A device says that a node is off, and then that it is on. It cannot be relied on.
+    /// A device reported a successful `off`, but its `status` shows the node as on. It is unreliable.
     Lied {
-        /// Which device.
+        /// The unreliable device.
         device: String,
-        /// About which node.
+        /// The target node.
         node: String,
     },
-    /// What was asked for has no object any more.
+    /// A fencing operation has become obsolete and was abandoned.
     Void {
-        /// Whom it was about.
+        /// The target node.
         node: String,
-        /// Why.
+        /// Why the operation is obsolete.
         reason: VoidReason,
     },
-    /// What was asked for is not done.
+    /// A request, withdrawal or operator confirmation was refused.
     Refused {
-        /// Whom it was about.
+        /// The target node.
         node: String,
-        /// Why not.
+        /// Why it was refused.
         refusal: Refusal,
     },
 }
 
-/// Why fencing a node has no object any more.
+/// Why a fencing operation has become obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoidReason {
-    /// What was to be ended has ended: a later start was heard.
+    /// A later incarnation was seen, so the targeted one has already ended.
     StartedAgain(Incarnation),
-    /// Who asked has thought better of it, before anything was done.
+    /// The requester withdrew it while no device was acting.
     Withdrawn,
 }
 
-/// Why something is not done.
+/// Why the fencing state machine refuses an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The operator has typed another name.
+    /// The name that the operator typed is not the node's.
     Name(String),
-    /// A later start is being fenced.
+    /// The request is for an old incarnation, and this later one is being fenced.
     OldStart(Incarnation),
-    /// A device has been told to shoot.
+    /// The request cannot be withdrawn, because a device is already fencing the node.
     TooLate,
 }
 
-/// A node does nothing any more. That is said of one start of it only, and forgotten when a later one is heard.
+/// The confirmation that a node is fenced. It applies to one incarnation, and is removed when a later one is seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirmation {
-    /// Which node.
+    /// The fenced node.
     pub node: String,
-    /// Which start of it; `None`: it was never seen.
+    /// The fenced incarnation; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
-    /// Whether its run has ended for certain. Only then may the other one of a pair go on alone.
+    /// Whether the node is certainly powered off. Two-node failover requires this.
     pub ends_the_run: bool,
-    /// Who says so.
+    /// The source of the confirmation.
     pub proof: Proof,
-    /// When the first request for it came.
+    /// When the first fencing request arrived.
     pub asked: Instant,
 }
 
-/// Who says that a node does nothing any more.
+/// The source of a fencing confirmation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// These devices.
+    /// The devices of the level that succeeded.
     Devices(Vec<String>),
-    /// An operator, who has typed its name.
+    /// The named operator, who confirmed by typing the node's name.
     Operator(String),
 }
 
-/// Nothing has helped.
+/// A failed pass through all fencing levels of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Which node.
+    /// The target node.
     pub node: String,
-    /// Which start of it.
+    /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
-    /// How often everything was tried.
+    /// The number of passes so far.
     pub rounds: u32,
-    /// Whether that was the last time.
+    /// Whether no retry follows.
     pub is_final: bool,
-    /// What was tried in this round.
+    /// The attempts of this pass.
     pub tries: Vec<Try>,
 }
 
-/// Something that was tried.
+/// One attempt of a fence action on one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Try {
-    /// In which level, from 1; 0: after all levels.
+    /// The level, from 1. It is 0 for an attempt outside the levels, such as the power-on.
     pub level: usize,
-    /// With which device.
+    /// The device's name.
     pub device: String,
-    /// What it was told.
+    /// The action that was run.
     pub verb: Verb,
-    /// What came of it.
+    /// The attempt's outcome.
     pub outcome: Outcome,
-    /// How long it took.
+    /// The attempt's duration.
     pub took: Duration,
 }
 
-/// What came of a try.
+/// The outcome of one attempt of a fence action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It has worked.
+    /// The action succeeded.
     Done,
-    /// It has not.
+    /// The action failed, with this agent result.
     Failed(Answer),
-    /// The device has said that the node is off, and then that it is on.
+    /// The device reported a successful `off`, but its `status` shows the node as on.
     Lied,
-    /// There is no such device, or nobody knows how to talk to it.
+    /// The device does not exist or cannot be used, for this reason.
     Unusable(&'static str),
 }
 
-/// What was asked for, and how it went.
+/// A finished fencing operation in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Which node.
+    /// The target node.
     pub node: String,
-    /// Which start of it.
+    /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
     /// `reboot` or `off`.
     pub verb: Verb,
-    /// Who has asked.
+    /// The names of the requesters.
     pub by: Vec<String>,
-    /// When.
+    /// When the operation started.
     pub begun: Instant,
-    /// How long it took.
+    /// The operation's duration.
     pub took: Duration,
-    /// How it ended.
+    /// The operation's outcome.
     pub end: End,
-    /// What was tried, the latest last.
+    /// The attempts, oldest first.
     pub tries: Vec<Try>,
 }
 
-/// How fencing a node has ended.
+/// The outcome of a fencing operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The node does nothing any more.
+    /// The node is confirmed as fenced.
     Confirmed(Proof),
-    /// Nothing has helped.
+    /// All levels failed.
     Failed,
-    /// It has no object any more.
+    /// The operation became obsolete.
     Void(VoidReason),
 }
 

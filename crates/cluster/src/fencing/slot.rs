@@ -1,4 +1,5 @@
-//! The blocks of a shared disk: who has a place on it, what a node is told there, that it still listens, and whether it claims its vote.
+//! The format of the shared disk: a directory of nodes and, per node, a poison pill (order), a heartbeat (life) and a
+//! vote claim (mark).
 //!
 //! ```text
 //! block  0            1            2          3          4          each 4096 bytes, numbers little-endian
@@ -7,14 +8,14 @@
 //! each:  0 "shimaiPP"   8 kind (1 directory, 2 order, 3 life, 4 mark)   12 version 2   16 body   4092 CRC-32C of all before it
 //!
 //! directory:  16 disk id (8 bytes, random)   24 count (2)   26 names, each its length (1) and its bytes
-//! order:      16 number (8, random)   24 start: counter (8), random (8)   40 what (1: reboot, 2: off)   41 who: length (1), bytes
-//! life:       16 start: counter (8), random (8)   32 beat (8)   40 patience ms (4)   44 watchdog ms (4)   48 order taken (8)
-//! mark:       16 charter: number (8), random (8)   32 claims (1: yes, 0: no)
+//! order:      16 number (8, random)   24 incarnation: counter (8), random (8)   40 action (1: reboot, 2: off)   41 by: length (1), bytes
+//! life:       16 incarnation: counter (8), random (8)   32 beat (8)   40 timeout ms (4)   44 watchdog ms (4)   48 order taken (8)
+//! mark:       16 voter-set epoch: number (8), random (8)   32 claims (1: yes, 0: no)
 //! ```
 //!
-//! An order block is written by others, life and mark by their node alone, so no write can undo another one. A block of zeroes was
-//! never written; a torn one has a wrong checksum, and is read again. An order names the start of the node that it ends: after
-//! that, it means nothing, and nobody has to remove it.
+//! Other nodes write a node's order block, and only the node itself writes its life and mark, so no write can undo
+//! another. A block of zeroes was never written. A torn block has a wrong checksum and is read again. An order names
+//! the incarnation that it stops, so it has no effect afterwards and need not be removed.
 
 use bytes::{Buf, BufMut};
 use thiserror::Error;
@@ -22,10 +23,10 @@ use thiserror::Error;
 use crate::grants::Mark;
 use crate::state::{Charter, Incarnation};
 
-/// Bytes of a block: the largest that any disk writes at once.
+/// The block size in bytes, which is the largest sector size of any disk.
 pub const BLOCK: usize = 4096;
 
-/// Blocks of one node: order, life, mark.
+/// The number of blocks per node: order, life and mark.
 pub const PLACE_BLOCKS: u64 = 3;
 
 const MAGIC: &[u8; 8] = b"shimaiPP";
@@ -33,84 +34,84 @@ const VERSION: u32 = 2;
 const BODY: usize = 16;
 const CHECKSUM: usize = BLOCK - 4;
 
-/// The longest name: a length is one byte.
+/// The maximum length of a name, which is stored in one byte.
 const NAME_MAX: usize = 255;
 
-/// Why a block makes no sense.
+/// Why a block of the shared disk cannot be decoded or encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SlotError {
-    /// Something else is there.
+    /// The block is not in shimai's format.
     #[error("this disk is not prepared as a shared disk; run `shimai fence prepare`")]
     Foreign,
-    /// It was written by a later version.
+    /// The block has an unsupported format version.
     #[error("the shared disk has the unsupported format version {0}")]
     Version(u32),
-    /// A write was torn, or the disk is bad.
+    /// The checksum is wrong: a write was torn, or the disk is faulty.
     #[error("a block of the shared disk has a wrong checksum")]
     Checksum,
-    /// The checksum is right and the contents are not.
+    /// The checksum is correct, but the contents are invalid.
     #[error("a block of the shared disk is invalid")]
     Contents,
-    /// The names do not fit.
+    /// The node names do not fit in the directory block.
     #[error("the node names do not fit on a shared disk; their total length must be below 4000 bytes")]
     Full,
 }
 
-/// Who has a place.
+/// The first block of the shared disk, which lists the nodes that have a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directory {
-    /// Tells the disk from others.
+    /// A random id that identifies the disk.
     pub disk: u64,
-    /// The nodes in the order of their places.
+    /// The nodes, in slot order.
     pub names: Vec<String>,
 }
 
-/// A node is told to end itself.
+/// A poison pill: an order to a node to reset or power off itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
-    /// Tells orders apart.
+    /// A random id that identifies the order.
     pub number: u64,
-    /// Which start of the node it is for.
+    /// The incarnation that the order applies to.
     pub incarnation: Incarnation,
-    /// What it is to do.
+    /// Whether the node must reboot or power off.
     pub ending: Ending,
-    /// Who says so.
+    /// The name of the order's sender.
     pub by: String,
 }
 
-/// How a machine ends.
+/// How a node stops itself when it is fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It starts again.
+    /// The machine reboots.
     Reboot,
-    /// It stays off.
+    /// The machine powers off.
     Off,
 }
 
-/// A node listens.
+/// A node's heartbeat block, which shows that it is polling its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Life {
-    /// Which start of it.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Grows each time.
+    /// A counter that increases with each heartbeat.
     pub beat: u64,
-    /// After so many milliseconds without its slot, and without a lease, it ends itself.
+    /// The node fences itself after this many milliseconds without access to its slot and without a lease.
     pub patience_ms: u32,
-    /// After so many milliseconds in which it hangs it is reset; 0: nothing does that.
+    /// The node's watchdog timeout in milliseconds; 0 if it has no watchdog.
     pub watchdog_ms: u32,
-    /// The order that it is following; 0: none.
+    /// The number of the order that the node is executing; 0 if none.
     pub taken: u64,
 }
 
 impl Directory {
-    /// The block of the order to a node; after it come the node's life and its mark.
+    /// The number of a node's order block. Its life and mark blocks follow.
     #[must_use]
     pub fn order_block(&self, node: &str) -> Option<u64> {
         let place = self.names.iter().position(|name| name == node)?;
         Some(1 + PLACE_BLOCKS * place as u64)
     }
 
-    /// Its block.
+    /// Encodes the directory as a block.
     ///
     /// # Errors
     /// If the names do not fit.
@@ -124,10 +125,10 @@ impl Directory {
         if BODY + body.len() > CHECKSUM { Err(SlotError::Full) } else { Ok(seal(1, &body)) }
     }
 
-    /// Reads a block.
+    /// Decodes a directory block.
     ///
     /// # Errors
-    /// If it is another one, or damaged.
+    /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Self, SlotError> {
         let mut body = open(1, block)?.ok_or(SlotError::Foreign)?;
         let (disk, count) = (body.get_u64_le(), body.get_u16_le());
@@ -137,7 +138,7 @@ impl Directory {
 }
 
 impl Order {
-    /// Its block.
+    /// Encodes the order as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
@@ -151,10 +152,10 @@ impl Order {
         seal(2, &body)
     }
 
-    /// Reads a block; `None`: there was never an order.
+    /// Decodes an order block; `None` if it was never written.
     ///
     /// # Errors
-    /// If it is another one, or damaged.
+    /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = open(2, block)? else { return Ok(None) };
         let (number, incarnation) = (body.get_u64_le(), incarnation(&mut body));
@@ -168,7 +169,7 @@ impl Order {
 }
 
 impl Life {
-    /// Its block.
+    /// Encodes the heartbeat as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
@@ -180,10 +181,10 @@ impl Life {
         seal(3, &body)
     }
 
-    /// Reads a block; `None`: the node has never listened.
+    /// Decodes a heartbeat block; `None` if it was never written.
     ///
     /// # Errors
-    /// If it is another one, or damaged.
+    /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = open(3, block)? else { return Ok(None) };
         Ok(Some(Self {
@@ -197,7 +198,7 @@ impl Life {
 }
 
 impl Mark {
-    /// Its block.
+    /// Encodes the vote claim as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
@@ -207,10 +208,10 @@ impl Mark {
         seal(4, &body)
     }
 
-    /// Reads a block; `None`: the node has never written one.
+    /// Decodes a mark block; `None` if it was never written.
     ///
     /// # Errors
-    /// If it is another one, or damaged.
+    /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = open(4, block)? else { return Ok(None) };
         let charter = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
@@ -229,7 +230,7 @@ fn seal(kind: u32, body: &[u8]) -> Vec<u8> {
     block
 }
 
-/// The body of a block of that kind, all of it; `None`: nothing was ever written there.
+/// Validates a block of the given kind, and returns its body with the padding; `None` if it was never written.
 fn open(kind: u32, block: &[u8]) -> Result<Option<&[u8]>, SlotError> {
     assert_eq!(block.len(), BLOCK, "blocks are read whole");
     if block.iter().all(|byte| *byte == 0) {
@@ -296,7 +297,7 @@ mod tests {
         }
     }
 
-    /// The bytes are read by other versions: they do not change unseen.
+    /// Other versions read this format, so it must not change unnoticed.
     #[test]
     fn the_bytes_of_an_order_are_these() {
         let block = Order { number: 5, incarnation: START, ending: Ending::Reboot, by: "n1".into() }.encode();
@@ -316,7 +317,7 @@ mod tests {
         assert_eq!(Life::decode(&[0x5a; BLOCK]), Err(SlotError::Foreign));
         let many = Directory { disk: 1, names: vec!["n".repeat(200); 21] };
         assert_eq!(many.encode(), Err(SlotError::Full));
-        // The checksum is right, the count is not.
+        // The checksum is valid, but the name count is too high.
         let mut broken = vec![0; 10];
         broken[8] = 0xff;
         broken[9] = 0xff;

@@ -1,4 +1,4 @@
-//! What people are told about fencing: devices, what is being done, and what was done.
+//! The status text for fencing: devices, running operations and history.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ impl Fencing {
         ways.iter().enumerate().map(line).collect()
     }
 
-    /// What is being done, and then what was done, the latest first.
+    /// Status lines for the running operations, followed by the finished ones, newest first.
     #[must_use]
     pub fn history_lines(&self, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
@@ -51,7 +51,7 @@ impl Fencing {
         lines
     }
 
-    /// What was asked for and has ended, the latest last.
+    /// The finished fencing operations, oldest first.
     pub fn history(&self) -> impl Iterator<Item = &Record> {
         self.history.iter()
     }

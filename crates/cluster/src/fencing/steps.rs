@@ -1,7 +1,8 @@
-//! What the devices of a level are told, one step after the other.
+//! The sequence of agent actions for one fencing level.
 //!
-//! A reboot is done as off, and on again when the node is known to be off: what a single `reboot` has done, nobody can ask for
-//! afterwards. With several devices all are off before the first one is on again, or one power supply would keep the node alive.
+//! A reboot is done as `off`, and `on` after the node is verified to be off, because a single `reboot` cannot be
+//! verified. With several devices, all are off before any is switched on, or one power supply would keep the node
+//! alive.
 
 use std::collections::VecDeque;
 
@@ -10,17 +11,17 @@ use serde::{Deserialize, Serialize};
 use super::device::{Device, Verb};
 use shimai_model::mutants::mutant;
 
-/// What is wanted of a node.
+/// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
-    /// It ends, and starts again.
+    /// Stop the node and start it again.
     Reboot,
-    /// It ends.
+    /// Stop the node and leave it off.
     Off,
 }
 
 impl Wish {
-    /// As agents call it.
+    /// The corresponding fence agent action.
     #[must_use]
     pub const fn verb(self) -> Verb {
         match self {
@@ -30,21 +31,21 @@ impl Wish {
     }
 }
 
-/// Something to be done with a device.
+/// One step of a level: a task for one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Step {
-    /// Which device.
+    /// The device's name.
     pub(super) device: String,
-    /// What.
+    /// The task to run.
     pub(super) task: Task,
 }
 
-/// What is to be done with a device.
+/// What a step asks of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Task {
-    /// The node is to end.
+    /// Fence the node with this action.
     Shoot(Verb),
-    /// Has it? A node that was rebooted may be on or off.
+    /// Query the power state. With `is_off` the node must be off; after a `reboot` it may be on or off.
     Verify { is_off: bool },
 }
 
@@ -57,7 +58,7 @@ impl Task {
     }
 }
 
-/// The steps of a level.
+/// Builds the steps of a level: for each device, the fence action and, if it supports `status`, a verification.
 pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
     let mut steps = VecDeque::new();
     for device in devices {
@@ -71,7 +72,7 @@ pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
     steps
 }
 
-/// How the device ends a node.
+/// Chooses `off` or `reboot` as a device's fence action. `is_alone` is true if it is the only device in its level.
 fn shot(device: &Device, wish: Wish, is_alone: bool) -> Verb {
     let is_told = device.manners.get(&Verb::Reboot).is_some_and(|manner| manner.word.is_some());
     let can_split = device.offers(Verb::Off) && device.offers(Verb::On) && device.offers(Verb::Status);
@@ -82,7 +83,8 @@ fn shot(device: &Device, wish: Wish, is_alone: bool) -> Verb {
     }
 }
 
-/// Whether a device that has switched a node off is to switch it on again. One that was only put out lets itself in, after a reboot.
+/// Whether the device must switch the node on again after `off`. An unfencing device does not: the node unfences itself
+/// after a reboot.
 pub(super) fn returns(device: &Device, wish: Wish, verb: Verb) -> bool {
     wish == Wish::Reboot && verb == Verb::Off && device.offers(Verb::On) && !device.provides_unfencing
 }

@@ -1,4 +1,4 @@
-//! Stories of nodes that are fenced, with devices that work, fail, hang and lie; and chance instead of stories.
+//! Scripted and random tests of fencing, with devices that work, fail, hang or report false success.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,22 +15,22 @@ use super::topology::Level;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
-/// How a device is.
+/// The behaviour of a simulated device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Manner {
     Works,
     Fails,
-    /// It does nothing, and says that all is well.
+    /// Reports success without doing anything.
     Lies,
-    /// It does what it is told, and does not answer.
+    /// Performs the action, but times out.
     Hangs,
-    /// It works at the second try.
+    /// Fails every other call.
     Stutters,
 }
 
 const MANNERS: [Manner; 5] = [Manner::Works, Manner::Fails, Manner::Lies, Manner::Hangs, Manner::Stutters];
 
-/// Devices, each with a switch in front of one node.
+/// A simulation of devices that each control one power switch of the same node.
 struct World {
     now: Instant,
     fencing: Fencing,
@@ -67,7 +67,7 @@ fn device(name: &str, options: &[(&str, &str)]) -> Device {
 }
 
 impl World {
-    /// Levels as `a+b,c`: `a` and `b` together, then `c`.
+    /// Creates the simulation. `levels` has the form `a+b,c`: `a` and `b` together, then `c`.
     fn new(devices: &[(&str, Manner)], levels: &str) -> Self {
         Self::with_options(devices, levels, &[("pcmk_host_list", "n2")])
     }
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Who is confirmed by devices is off at that moment.
+    /// Records a report, and asserts that the confirming devices have really cut the power.
     fn hear(&mut self, report: Report) {
         if let Report::Confirmed(Confirmation { proof: Proof::Devices(names), .. }) = &report {
             assert!(names.iter().all(|name| self.cut.contains(name)), "{names:?}, and off are {:?}", self.cut);
@@ -148,7 +148,7 @@ impl World {
         while self.pass(None) {}
     }
 
-    /// The next thing happens, if it does before then.
+    /// Processes the next result or timer, unless it is after `until`. Returns false if there was none.
     fn pass(&mut self, until: Option<Instant>) -> bool {
         let answer = self.answers.first_key_value().map(|((at, ticket), _)| (*at, *ticket));
         let deadline = self.fencing.next_deadline();
@@ -176,7 +176,7 @@ impl World {
     }
 }
 
-/// What devices are told for a reboot, and what is reported in the end.
+/// Requests a reboot, and checks the agent calls and the last report.
 fn check(devices: &[(&str, Manner)], levels: &str, calls: &str, last: &str) -> World {
     let mut world = World::new(devices, levels);
     world.tell(Event::Requested(request(Wish::Reboot)));
@@ -244,7 +244,7 @@ fn who_can_do_nothing_else_tries_for_ever() {
     assert_eq!((world.confirmations().len(), &world.cut[..]), (1, &["a".to_owned()][..]), "it stays off");
 }
 
-/// The peer is back, and somebody repairs the switch.
+/// The peer is back, and the switch is repaired later.
 #[test]
 fn what_is_withdrawn_after_a_shot_is_not_tried_for_ever() {
     let mut world = World::new(&[("a", Manner::Fails)], "");
@@ -366,7 +366,7 @@ fn a_device_does_one_thing_at_a_time() {
     assert_eq!(world.confirmations().len(), 2);
 }
 
-/// Whatever devices do and operators want: who is confirmed by devices was off at that time, and nothing is left undone.
+/// With random devices and requests, a confirmed node is really off, and every operation ends.
 #[test]
 fn no_node_that_runs_is_ever_confirmed() {
     for seed in 0..3000_u64 {

@@ -1,7 +1,7 @@
-//! Which devices fence a node, in which order: levels, one after the other until one has succeeded.
+//! The fencing topology: the levels of devices that are tried in order until one succeeds.
 //!
-//! All devices of a level must succeed: a machine with two power supplies is off when both are. A node that no level speaks of is
-//! fenced by any one device that can do it, in the order of the configuration.
+//! All devices of a level must succeed, because a machine with two power supplies is off only when both are. A node
+//! without levels is fenced by any one capable device, in configuration order.
 
 use std::collections::BTreeMap;
 
@@ -10,69 +10,69 @@ use thiserror::Error;
 
 use super::pattern::{Pattern, PatternError};
 
-/// The highest number of a level.
+/// The highest level index.
 const INDEX_MAX: u8 = 9;
 
-/// Devices that fence some nodes together.
+/// A fencing level: devices that must all succeed to fence a target node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Level {
-    /// Whom.
+    /// The nodes that the level applies to.
     pub target: Target,
-    /// Its place among the levels of the same nodes, from 1 to 9.
+    /// The level's position among those of the same target, from 1 to 9.
     pub index: u8,
-    /// By name, in the order in which they are used.
+    /// The device names, in the order in which they are used.
     pub devices: Vec<String>,
 }
 
-/// Whom a level fences.
+/// The nodes that a fencing level applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     /// One node.
     Node(String),
-    /// Nodes whose names match.
+    /// Nodes whose names match a regular expression.
     Names(Pattern),
-    /// Nodes of which that is said.
+    /// Nodes on which an attribute has a given value.
     Attribute {
-        /// What.
+        /// The attribute's name.
         name: String,
-        /// Its value.
+        /// The required value.
         value: String,
     },
 }
 
-/// Why a level is not taken.
+/// Why a fencing level is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LevelError {
-    /// The number of the level makes no sense.
+    /// The index is not a number from 1 to 9.
     #[error("level {found:?}: must be 1 to {INDEX_MAX}")]
     Index {
-        /// What was said.
+        /// The invalid index.
         found: String,
     },
-    /// The target makes no sense.
+    /// The target has none of the supported forms.
     #[error("target {found:?}: must be a node, regexp%PATTERN or attrib%NAME=VALUE")]
     Target {
-        /// What was said.
+        /// The invalid target.
         found: String,
     },
-    /// The pattern makes no sense.
+    /// The target's regular expression is invalid.
     #[error("target {found:?}: {source}")]
     Pattern {
-        /// What was said.
+        /// The target as written.
         found: String,
-        /// Why.
+        /// The syntax error.
         source: PatternError,
     },
-    /// It would do nothing.
+    /// The level has no devices.
     #[error("a level needs a device")]
     Empty,
 }
 
 impl Level {
-    /// Reads a level as it is typed: `1`, `node2` or `regexp%web.*` or `attrib%rack=3`, and the devices.
+    /// Parses a level from its index, its target (`node2`, `regexp%web.*` or `attrib%rack=3`) and its devices.
     ///
     /// # Errors
-    /// If a part of it makes no sense.
+    /// If one of them is invalid.
     pub fn read(index: &str, target: &str, devices: &[String]) -> Result<Self, LevelError> {
         let number = index.parse().ok().filter(|index| (1..=INDEX_MAX).contains(index));
         let index = number.ok_or_else(|| LevelError::Index { found: index.into() })?;
@@ -99,7 +99,8 @@ impl Level {
     }
 }
 
-/// The levels of a node in their order. What names the node counts before what describes it.
+/// The levels for a node, sorted by index. Only the most specific kind of target is used: name, then pattern, then
+/// attribute.
 #[must_use]
 pub fn levels_of<'a>(levels: &'a [Level], node: &str, attributes: &BTreeMap<String, String>) -> Vec<&'a Level> {
     let rank = |level: &Level| match &level.target {

@@ -1,27 +1,30 @@
-//! Devices that keep a node from a shared disk or a network, and by which every node has to let itself in first (`provides=unfencing`).
+//! Unfencing, for devices that cut a node off from storage or a network (`provides=unfencing`). Each node must first
+//! unfence itself.
 //!
 //! ```text
-//! joins ─▶ waits, as in standby ─▶ `on` at each device, and is it so? ─▶ takes services
-//!                 │ was let in before, since the machine has started
-//!                 └─▶ is it still so? ─ no: it was fenced, and may have gone on as if it was not ─▶ reboots
+//! joins ─▶ waits, as in standby ─▶ `on` at each device, then verify ─▶ runs services
+//!                 │ already unfenced since boot
+//!                 └─▶ still unfenced? ─ no: it was fenced, and may have kept running ─▶ reboots
 //! ```
 //!
-//! Invariants: nothing starts on a node before it is let in; a node that was put out is not let in before its machine has started again.
+//! Invariants: nothing starts on a node before it is unfenced. A fenced node is not unfenced before it has rebooted.
 //!
-//! Not here: running the agents (`manager::fencing::unfencing`).
+//! `manager::fencing::unfencing` runs the agents.
 
 use super::device::Device;
 use super::hosts::HostCheck;
 use crate::configuration::Configuration;
 use crate::status::Status;
 
-/// The attribute that says why a node is not let in. Joining sets it, so no plan is made in between; the node takes it away.
+/// The node attribute that says why a node is not unfenced. The join sets it, so that no plan sees the node without it,
+/// and the node removes it.
 pub const NOT_UNFENCED: &str = "#not-unfenced";
 
-/// What it says at first.
+/// The initial value of `NOT_UNFENCED`.
 pub const JUST_JOINED: &str = "it has only just joined";
 
-/// The devices that have to let a node in, also those by which it may not fence: others do.
+/// The devices that must unfence `node`. This includes devices that are banned from it, because other nodes fence with
+/// them.
 #[must_use]
 pub fn devices(configuration: &Configuration, node: &str) -> Vec<Device> {
     let mut devices = Device::all_but(configuration, |_| false).0;
@@ -30,7 +33,7 @@ pub fn devices(configuration: &Configuration, node: &str) -> Vec<Device> {
     devices
 }
 
-/// Whether a node has joined, and not said yet how it went.
+/// Whether some node has joined and not yet reported the result of its unfencing.
 #[must_use]
 pub fn is_under_way(status: &Status) -> bool {
     status
@@ -39,7 +42,7 @@ pub fn is_under_way(status: &Status) -> bool {
         .any(|node| node.is_member && node.attributes.get(NOT_UNFENCED).is_some_and(|it| it == JUST_JOINED))
 }
 
-/// Which nodes are not let in, and why.
+/// One warning for each node that is not unfenced, with the reason.
 #[must_use]
 pub fn warnings(status: &Status) -> Vec<String> {
     let out = status.nodes.iter().filter_map(|(name, node)| Some((name, node.attributes.get(NOT_UNFENCED)?)));

@@ -1,13 +1,13 @@
-//! The node's side, for all its resources: it renews their leases, goes up and down step by step, and asks the log for what the data
-//! path needs.
+//! The node's side of the grant protocol, for all its resources: it renews leases, promotes and demotes in steps, and
+//! proposes record changes.
 //!
-//! The data path freezes its replies when it loses a replica and says so with `Lost`; the record goes on without that replica, and
-//! `Advance` tells which generations to write before a reply may leave. It asks the `Permit` before every reply, with a clock read
-//! after the completions that it answers.
+//! When the data path loses a replica, it holds back replies and reports `Lost`. The record drops that replica, and
+//! `Advance` names the generations to write before replies resume. The data path checks its `Permit` before every
+//! reply, with a clock value read after the I/O completions.
 //!
-//! Proposals are never answered here: what became of them stands in the state that comes with the next event.
+//! Proposals get no reply. Their outcome shows in the state that is passed with a later event.
 //!
-//! Not here: the data path, services, and the way of a renewal to the leader.
+//! The data path, services and the transport of renewals are handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,165 +20,169 @@ use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
 
-/// What can happen.
+/// An input to the holder state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The leader has answered a renewal.
     Answer(Answer),
-    /// A majority is heard again. What was asked meanwhile may have gone to nobody.
+    /// A majority is reachable again. Renewals sent meanwhile may have been lost.
     Reachable,
-    /// A step is done.
+    /// A promotion or demotion step has completed.
     Done {
-        /// Which.
+        /// The ticket of the step.
         ticket: Ticket,
     },
-    /// What the disks of a resource carry: the answer to `Step::Disk`, given as soon as they are attached.
+    /// The result of `Step::Disk`: the generations on the local disks, sent as soon as they are attached.
     Disk {
-        /// Which step.
+        /// The ticket of the step.
         ticket: Ticket,
-        /// CURRENT of each volume; `None` unless all are UpToDate or Consistent.
+        /// The current UUID of each volume; `None` unless all are UpToDate or Consistent.
         carried: Option<BTreeMap<u16, u64>>,
     },
-    /// A replica does not get our writes any more: its connection, or its disk; our own node's name if it is our disk. Also said of
-    /// a required node that cannot be reached when serving begins.
+    /// A replica no longer receives this node's writes, because its connection or disk has failed. Also sent for an
+    /// in-sync node that is unreachable when serving starts.
     Lost {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Whose.
+        /// The node whose replica was lost; this node if the local disk failed.
         node: String,
     },
-    /// The replica that was lost last is back, and is sent what it has missed. A `Drop` that was proposed may commit all the same.
+    /// The replica that was lost last has reconnected, and is sent the writes that it missed. A proposed `Drop` may
+    /// still commit.
     Back {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Whose.
+        /// The node whose replica is back.
         node: String,
     },
-    /// Which replica is connected; said again and again.
+    /// The state of the connected peer replica. Sent repeatedly.
     Meets {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Whose, and which start of its daemon.
+        /// The connected peer and its incarnation, if any.
         replica: Option<Grantee>,
-        /// Whether it has everything, and every write is answered only when it has it.
+        /// Whether the peer has all data, and writes are acknowledged only once it has them.
         is_mirrored: bool,
-        /// Whether the own disks are UpToDate under a Primary; `None` while they are, and a crash might not leave them so.
+        /// Whether this node is Primary with UpToDate disks; `None` while that is true but not yet durable.
         is_current: Option<bool>,
     },
-    /// Generations are durable on the own disks.
+    /// New generations are durable on the local disks.
     Durable {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// As asked for by `Advance`.
+        /// The generations that `Advance` requested.
         generations: BTreeMap<u16, u64>,
     },
-    /// What the own disks carry durably now; said again and again.
+    /// The generations that are currently durable on the local disks. Sent repeatedly.
     Carries {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// CURRENT of each volume, without the flag of a Primary.
+        /// The current UUID of each volume, without the Primary flag.
         generations: BTreeMap<u16, u64>,
     },
-    /// A peer has sealed itself for a later grant than ours: the log will say so, too.
+    /// A peer accepts only a later grant than this node's. The log will show that grant too.
     Overtaken {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
         /// The smallest epoch that the peer accepts.
         floor: u64,
     },
-    /// The resource is wanted elsewhere, or nowhere.
+    /// Demote the resource and release its grant.
     Release {
-        /// Which.
+        /// The resource's name.
         resource: String,
     },
-    /// After `End` or `Suspend`: no session is open, and nothing runs any more that needs the resource.
+    /// The reply to `End` or `Suspend`: all client sessions are closed, and the dependent services have stopped.
     Stopped {
-        /// Which.
+        /// The resource's name.
         resource: String,
     },
-    /// The log was followed, or `next_deadline` has come.
+    /// Log entries were applied, or `next_deadline` has been reached.
     Tick,
 }
 
-/// What may be asked for.
+/// An action that the holder asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// To the leader, whoever that is.
+    /// Send a lease renewal to the current leader.
     Renew(Renewal),
-    /// Nothing has been answered for half a lease. For people.
+    /// Warn the operator that no renewal has been answered for half a lease period.
     Silence,
-    /// To the log, by way of the leader. May commit at any time, or never.
+    /// Propose a record change through the leader. It may commit at any time, or never.
     Propose {
-        /// About which resource.
+        /// The resource's name.
         resource: String,
-        /// What.
+        /// The change to the grant record.
         entry: Entry,
     },
-    /// Whether the replica here counts. One that does not is Outdated, and remembers it.
+    /// Set whether the local replica is in the in-sync set. If it is not, it becomes Outdated and remembers that.
     Standing {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Whether it does.
+        /// Whether the replica is in the in-sync set.
         is_counted: bool,
     },
-    /// Replies may leave under these conditions; the last permit holds no more.
+    /// Replace the data path's permit, which sets the conditions for replying to clients.
     Permit {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// How.
+        /// The new permit.
         permit: Permit,
     },
-    /// Do this, and answer with `Done` or `Disk`. What was begun before has ended or does not matter any more.
+    /// Start a promotion or demotion step, and reply with `Done` or `Disk`. Any earlier step has ended or is obsolete.
     Begin {
-        /// Returned in the answer.
+        /// The id of the step, which is returned with its result.
         ticket: Ticket,
-        /// With which resource.
+        /// The resource's name.
         resource: String,
-        /// For which grant.
+        /// The epoch of the grant.
         epoch: u64,
-        /// What.
+        /// The step to perform.
         step: Step,
     },
-    /// The record goes on: write these generations to the own disks, then say `Durable`. This is the answer to `fence-peer`.
+    /// Write the record's new generations to the local disks, then reply with `Durable`. This replaces DRBD's
+    /// `fence-peer` handler.
     Advance {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// The new CURRENT of each volume.
+        /// The new current UUID of each volume.
         generations: BTreeMap<u16, u64>,
     },
-    /// The lease has been over for long: close sessions with errors and stop services, then say `Stopped`.
+    /// The lease expired a lease period ago: close client sessions with errors, stop services, then reply with
+    /// `Stopped`.
     Suspend {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Whose sessions.
+        /// The tenure whose sessions are closed.
         tenure: u64,
     },
-    /// Somebody else may hold the resource: as `Suspend`, and step down. What was not answered is in doubt and stays marked.
+    /// Another node may hold the resource: do as for `Suspend`, and demote. Unacknowledged writes have an unknown
+    /// outcome and stay marked.
     End {
-        /// Which.
+        /// The resource's name.
         resource: String,
-        /// Whose sessions; none of its requests is ever carried out again.
+        /// The tenure that ends. None of its requests is ever executed again.
         tenure: u64,
     },
-    /// Services that have not stopped are killed.
+    /// Kill the dependent services that have not stopped.
     Kill {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
     },
 }
 
-/// After the end of a lease, how long services have to stop.
+/// How long services have to stop after a lease expires.
 pub const SELF_STOP: Duration = Duration::from_secs(20);
 
-/// How a node behaves.
+/// The settings of the holder state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Times that all agree on.
+    /// The lease timing, which is the same on all members.
     pub timing: Timing,
-    /// After the end of a lease, how long services may take to stop.
+    /// How long services may take to stop after a lease expires.
     pub self_stop_timeout: Duration,
-    /// Whether address and services stay when the lease ends, since nobody can follow before this node is dead: a pair with power
-    /// fencing and no third vote.
+    /// Whether virtual IPs and services stay when the lease expires. True in a pair with power fencing and no third
+    /// vote, where no takeover is possible while this node is alive.
     pub freezes: bool,
 }
 
@@ -188,28 +192,29 @@ impl Default for Settings {
     }
 }
 
-/// The machine.
+/// The state machine for the grants and leases that one node holds.
 #[derive(Clone, Debug)]
 pub struct Holder {
     node: String,
     incarnation: Incarnation,
     settings: Settings,
-    /// Names of new generations.
+    /// The seed for new generation UUIDs.
     seed: u64,
     tickets: u64,
     seats: BTreeMap<String, Seat>,
-    /// Number of the last renewal, and when each was sent that may still be answered.
+    /// The number of the last renewal. `sent` has the send time of each renewal that may still be answered.
     nonce: u64,
     sent: BTreeMap<u64, Instant>,
     heard: Option<u64>,
-    /// What the last renewal asked for, and when.
+    /// The grants in the last renewal, and when it was sent.
     renewed: Option<(BTreeMap<String, u64>, Instant)>,
-    /// The sending of the last renewal that was answered, or the beginning; and whether the silence since was told.
+    /// The send time of the last answered renewal (initially, of the first one), and whether `Silence` was reported
+    /// since.
     answered: (Instant, bool),
 }
 
 impl Holder {
-    /// Holds nothing yet: a grant of an earlier process is not inherited.
+    /// Creates a holder without grants. A grant to an earlier incarnation is not inherited.
     #[must_use]
     pub fn new(node: String, incarnation: Incarnation, settings: Settings) -> Self {
         Self {
@@ -227,12 +232,14 @@ impl Holder {
         }
     }
 
-    /// Whether nobody can follow before this node is dead; then address and services stay though a lease ends.
+    /// Sets whether virtual IPs and services stay after a lease expires, because no takeover is possible while this
+    /// node is alive.
     pub fn set_freezes(&mut self, freezes: bool) {
         self.settings.freezes = freezes;
     }
 
-    /// Follows an event; `state` is what this member has applied, and `now` was read after whatever the event tells of.
+    /// Processes an event and appends the resulting actions. `state` is this member's applied state, and `now` must be
+    /// read after the event occurred.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
         for (resource, record) in state.grants.records() {
             if !self.seats.contains_key(resource) {
@@ -253,21 +260,21 @@ impl Holder {
         self.renew(now, actions);
     }
 
-    /// The grant under which this process sends data: what it introduces itself with. One that has stepped down sends none, though the
-    /// log may not say so yet.
+    /// The epoch of the grant under which this node sends data, as used in the cluster handshake. `None` after a
+    /// demotion, even if the log still shows the grant.
     #[must_use]
     pub fn epoch(&self, resource: &str) -> Option<u64> {
         self.seats.get(resource)?.sending()
     }
 
-    /// The sending of the last renewal that was answered: a successor counts from no earlier. `None` if there can be none, since nothing
-    /// is held or this node freezes.
+    /// When the last answered renewal was sent. A successor's wait starts no earlier. `None` if there can be no
+    /// successor, because nothing is held or this node freezes.
     #[must_use]
     pub fn answered(&self) -> Option<Instant> {
         (self.holds_anything() && !self.settings.freezes).then_some(self.answered.0)
     }
 
-    /// When to come back with `Tick` if nothing else happens.
+    /// When the caller must send `Tick` if no other event occurs.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let seats = self.seats.values().filter_map(|seat| seat.next_deadline(&self.settings));
@@ -275,13 +282,13 @@ impl Holder {
         seats.chain(renewal.filter(|_| self.holds_anything())).min()
     }
 
-    /// Whether a watchdog may be fed: not while something runs here that should have stopped long ago.
+    /// Whether the watchdog may be fed. False while a service still runs here past its self-stop timeout.
     #[must_use]
     pub fn may_feed_watchdog(&self, now: Instant) -> bool {
         !self.seats.values().any(|seat| seat.is_overdue(now, &self.settings))
     }
 
-    /// Asserts every law.
+    /// Asserts all invariants.
     pub fn check(&self) {
         self.seats.values().for_each(Seat::check);
     }
@@ -340,7 +347,8 @@ impl Holder {
         work(seat, &mut context);
     }
 
-    /// The lease is counted from our own sending: whatever happened on the way makes it shorter, never longer.
+    /// Extends the leases in the leader's reply. They count from when the renewal was sent, so delays can only shorten
+    /// them.
     fn on_answer(&mut self, now: Instant, answer: &Answer) {
         let Some(sent) = self.sent.remove(&answer.nonce) else { return };
         self.heard = self.heard.max(Some(answer.nonce));
@@ -360,7 +368,7 @@ impl Holder {
         self.seats.values().any(|seat| seat.epoch().is_some())
     }
 
-    /// Asks for all leases at once, and at once for a new one.
+    /// Renews all leases in one message, at the renewal interval or immediately if the grants have changed.
     fn renew(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let held = self.seats.iter().filter_map(|(resource, seat)| Some((resource.clone(), seat.epoch()?)));
         let grants: BTreeMap<String, u64> = held.collect();

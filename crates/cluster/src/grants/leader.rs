@@ -1,12 +1,13 @@
-//! The leader's side: whose lease was renewed when, and when a successor may be proposed.
+//! The leader's side of the grant protocol: it tracks lease renewals, and decides when a successor may be proposed.
 //!
-//! A renewal is answered after a majority has confirmed this leader in a round that began after the renewal came, and only for grants
-//! that stand. A successor is proposed when no lease can live any more that this leader, or one before it, has renewed. From then on
-//! no renewal of the old grant is answered until it is known what became of the proposal.
+//! A renewal is answered only for valid grants, and only after a majority has confirmed this leader in a round that
+//! started after the renewal arrived. A successor is proposed once every lease that this or an earlier leader renewed
+//! must have expired. Until that proposal is decided, renewals of the old grant are not answered.
 //!
-//! Nothing here survives the process: one that begins to lead, be it in the same term as before its end, waits a whole lease.
+//! This state is not durable. So a process that becomes leader waits a full lease, even if Raft's term is the same as
+//! before its restart.
 //!
-//! Not here: which node should be the successor; the caller says so with `Want`.
+//! The caller chooses the successor, with `Want`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,113 +17,113 @@ use super::{mutant, next_generation};
 use crate::state::{ClusterState, Incarnation, LeaderId};
 use shimai_model::time::Instant;
 
-/// What can happen.
+/// An input to the leader's grant state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// This process leads from now on.
+    /// This process has become the leader.
     Elected {
-        /// As it stands in the entries that it writes.
+        /// The leader id that its log entries carry.
         leader: LeaderId,
-        /// From when a successor's wait is counted: now, or the first fence request if the voter set was rewritten since.
+        /// The start of a successor's wait: now, or the first fence request if the voter set was rewritten since.
         since: Instant,
     },
-    /// It leads no more.
+    /// This process is no longer the leader.
     Deposed,
-    /// A holder wants to go on.
+    /// A holder asks to renew its leases.
     Renewal(Renewal),
     /// A majority has confirmed this leader.
     Confirmed {
-        /// As asked for.
+        /// The round number from the `Confirm` action.
         round: u64,
     },
-    /// It has not.
+    /// A confirmation round has failed to reach a majority.
     Unconfirmed {
-        /// As asked for.
+        /// The round number from the `Confirm` action.
         round: u64,
     },
-    /// Who should hold a resource once nobody else does; `None` if nobody should.
+    /// Sets the node that should get a resource's grant once it is free.
     Want {
-        /// Which.
+        /// The resource's name.
         resource: String,
-        /// Who.
+        /// The successor; `None` withdraws the request.
         node: Option<String>,
     },
-    /// An operator gives replicas up.
+    /// An operator forces a grant, which discards the data of the other replicas.
     Force {
-        /// Of which resource.
+        /// The resource's name.
         resource: String,
-        /// Who is to go on.
+        /// The node that gets the grant.
         node: String,
-        /// The other counted nodes, as typed.
+        /// The other nodes in the in-sync set, which the operator declares lost.
         lost: BTreeSet<String>,
-        /// What the node's volumes carry.
+        /// The generation on the node's disk, by volume number.
         found: BTreeMap<u16, u64>,
     },
-    /// It is known what became of a proposal; the state that comes with this event has followed it.
+    /// A proposed grant was committed or refused. The state passed with this event includes the result.
     Decided {
-        /// About which resource.
+        /// The resource's name.
         resource: String,
     },
-    /// The log was followed, or `next_deadline` has come.
+    /// Log entries were applied, or `next_deadline` has been reached.
     Tick,
 }
 
-/// What may be asked for.
+/// An action that the leader's grant state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Ask a majority whether this process still leads, beginning now; then wait until all is applied that was committed before,
-    /// or stood in the log when this reign began.
+    /// Start a round in which a majority confirms this leader. Then wait until all entries are applied that were
+    /// committed earlier or were in the log when this term began.
     Confirm {
-        /// Returned in `Confirmed`.
+        /// The round number, which is returned in `Confirmed`.
         round: u64,
     },
-    /// To a holder. Sent once; an answer that is lost stays lost.
+    /// Send the reply to a holder's renewal. It is not resent if it is lost.
     Answer {
-        /// Which node.
+        /// The holder's node.
         node: String,
-        /// What.
+        /// The reply, which lists the renewed leases.
         answer: Answer,
     },
-    /// The holder lives, so an operator's `Force` is not carried out: the resource has to be released first.
+    /// Report that an operator's `Force` is refused, because the holder is alive and must release the resource first.
     Refuse {
-        /// Which.
+        /// The resource's name.
         resource: String,
     },
-    /// Write an entry as this leader. Never forwarded to another one.
+    /// Append a grant entry as this leader. It must never be forwarded to another leader.
     Propose {
-        /// About which resource.
+        /// The resource's name.
         resource: String,
-        /// What.
+        /// The change to the grant record.
         entry: Entry,
     },
 }
 
-/// The machine.
+/// The leader's state machine for grants: it answers lease renewals and proposes successors.
 #[derive(Clone, Debug)]
 pub struct Leader {
     timing: Timing,
-    /// Names of new generations.
+    /// The seed for new generation UUIDs.
     seed: u64,
     rounds: u64,
-    /// Who should hold what.
+    /// The wanted holder of each resource.
     wants: BTreeMap<String, String>,
     reign: Option<Reign>,
 }
 
-/// One process's time as leader.
+/// The grant state for one term of this process as leader.
 #[derive(Clone, Debug)]
 struct Reign {
     leader: LeaderId,
     since: Instant,
-    /// The round that is under way, since when, and the renewals that it answers.
+    /// The running confirmation round: its number, its start, and the renewals that it will answer.
     round: Option<(u64, Instant, BTreeMap<String, Renewal>)>,
-    /// Renewals that came since: the latest of each node.
+    /// The latest renewal of each node that arrived after the running round started.
     waiting: BTreeMap<String, Renewal>,
     /// By resource: which epoch was renewed last, and when that was answered.
     answered: BTreeMap<String, (u64, Instant)>,
-    /// By node: the first answer that it has not shown to have heard.
+    /// By node: the first reply that it has not acknowledged.
     unheard: BTreeMap<String, Unheard>,
-    /// By resource: the grant that a successor was proposed for.
+    /// By resource: the epoch of the grant whose successor is proposed but undecided.
     proposed: BTreeMap<String, u64>,
     forced: BTreeMap<String, Force>,
 }
@@ -136,7 +137,7 @@ struct Unheard {
 
 #[derive(Clone, Debug)]
 struct Force {
-    /// What the operator could know of the record; once anything has changed, the word is void.
+    /// The record's version when the operator gave the command. Any later change voids it.
     version: u64,
     node: String,
     lost: BTreeSet<String>,
@@ -144,13 +145,13 @@ struct Force {
 }
 
 impl Leader {
-    /// Leads nothing yet. The seed must be another one for each process.
+    /// Creates the state machine, not yet leading. `seed` must differ for each process.
     #[must_use]
     pub fn new(timing: Timing, seed: u64) -> Self {
         Self { timing, seed, rounds: 0, wants: BTreeMap::new(), reign: None }
     }
 
-    /// Follows an event; `state` is what this member has applied.
+    /// Processes an event and appends the resulting actions. `state` is this member's applied state.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Elected { leader, since } => self.reign = Some(Reign::new(leader, since)),
@@ -176,7 +177,7 @@ impl Leader {
         self.propose(now, state, actions);
     }
 
-    /// When to come back with `Tick` if nothing else happens.
+    /// When the caller must send `Tick` if no other event occurs.
     #[must_use]
     pub fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
         let reign = self.reign.as_ref()?;
@@ -190,7 +191,7 @@ impl Leader {
         open.filter_map(due).min()
     }
 
-    /// Whether this process may believe that it leads.
+    /// Whether this process is the leader, as far as it knows.
     #[must_use]
     pub fn is_leading(&self) -> bool {
         self.reign.is_some()
@@ -204,7 +205,7 @@ impl Leader {
             return self.answer(now, state, &renewal, actions);
         }
         reign.waiting.insert(renewal.node.clone(), renewal);
-        // A round that hangs is given up; those who waited for it are answered by the next.
+        // Abandon a round that hangs. The next one answers its renewals.
         if reign.round.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= interval) {
             self.begin_round(now, actions);
         }
@@ -230,7 +231,7 @@ impl Leader {
 
     fn on_unconfirmed(&mut self, round: u64) {
         if let Some(reign) = &mut self.reign {
-            // Nobody is answered; the next renewal begins a new round.
+            // Its renewals get no reply. The next renewal starts a new round.
             reign.round.take_if(|(number, _, _)| *number == round);
         }
     }
@@ -291,7 +292,7 @@ impl Leader {
     fn grant(&mut self, now: Instant, resource: &str, grantee: Grantee, record: &Record) -> Entry {
         let reign = self.reign.as_mut().expect("only a leader proposes");
         reign.proposed.insert(resource.to_owned(), record.epoch);
-        // Nothing has been renewed for the new holder yet; it gets the time for that before somebody else may follow.
+        // Give the new holder time for its first renewal before another node can replace it.
         reign.answered.insert(resource.to_owned(), (record.epoch + 1, now));
         let judged = record.holder.is_some().then_some(reign.leader);
         let after = record.epoch;
@@ -308,7 +309,7 @@ impl Leader {
         }
     }
 
-    /// Who is to follow; `None` if all is as it should be, or cannot be.
+    /// The node to grant the resource to; `None` if no change is wanted or the wanted node is not eligible.
     fn successor(&self, state: &ClusterState, resource: &str, record: &Record) -> Option<Grantee> {
         let reign = self.reign.as_ref()?;
         let force = reign.forced.get(resource);
@@ -335,7 +336,7 @@ impl Reign {
         }
     }
 
-    /// From when on no lease of the present holder can live.
+    /// The time after which every lease of the current holder must have expired.
     fn vacant_at(&self, timing: Timing, resource: &str, record: &Record) -> Instant {
         if record.holder.is_none() || mutant(22) {
             return self.since;
@@ -345,7 +346,7 @@ impl Reign {
         since + timing.wait()
     }
 
-    /// The holder shows which answers have arrived.
+    /// Records which replies the holder has received, according to its renewal.
     fn note_heard(&mut self, renewal: &Renewal) {
         let has_heard = |first: &Unheard| {
             first.incarnation != renewal.incarnation || renewal.heard.is_some_and(|nonce| nonce >= first.nonce)
@@ -355,8 +356,8 @@ impl Reign {
         }
     }
 
-    /// Whether answers have been lost for a whole lease: the holder stands still, and answering it would keep others waiting. If
-    /// there is nobody who could follow by the time when somebody might, it gets another chance.
+    /// Whether the holder has missed all replies for a whole lease. It is then not serving, and further replies would
+    /// block a successor. Replies resume if no successor has taken over by the time that one could.
     fn is_deaf(&mut self, now: Instant, node: &str, timing: Timing) -> bool {
         let Some(first) = self.unheard.get(node) else { return false };
         let silence = now.since(first.since);
@@ -372,7 +373,8 @@ fn latest(state: &ClusterState, node: &str) -> Option<Incarnation> {
     state.members.get(node)?.incarnation
 }
 
-/// Fencing says nothing here: a device may lie, and then only the lease keeps two nodes apart.
+/// Whether the holder's node is offline or fenced. This must not shorten the wait: a device may report false success,
+/// and then only the lease separates two nodes.
 fn is_fenced(state: &ClusterState, record: &Record) -> bool {
     let node = record.holder.as_ref().and_then(|holder| state.status.nodes.get(&holder.node));
     node.is_some_and(|node| !node.is_member)

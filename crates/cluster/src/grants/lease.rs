@@ -1,6 +1,6 @@
-//! The lease: a stretch of time in which no successor can exist, counted by the holder from its own sending.
+//! The lease: a period in which no successor can be granted, measured by the holder from when it sent its renewal.
 //!
-//! Not here: who grants it (`leader`), who asks for it (`holder`).
+//! `leader` renews leases, and `holder` requests them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,44 +15,45 @@ use shimai_model::time::Instant;
 /// may slew them by 8 %.
 const MARGIN_PERCENT: u32 = 25;
 
-/// The kernel counts in seconds how long it keeps an address that nobody prolongs. Where leases are shorter the address goes after them.
+/// The minimum time for which an address is allowed to stay, because the kernel counts address lifetimes in seconds.
+/// With shorter leases, the address outlasts the lease.
 const LENT_LEAST: Duration = Duration::from_millis(1125);
 
-/// Times that the members of a cluster agree on.
+/// The lease duration and the times derived from it, which are the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timing {
     lease: Duration,
 }
 
-/// Why times do not go together.
+/// Why a lease duration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TimingError {
-    /// Every loss of a leader would stop the holder.
+    /// The lease is too short to survive an election, so every loss of the leader would stop the holder.
     #[error(
         "a lease of {lease:?} is too short for elections of up to {election_max:?} each; it must be at least \
          {least:?}"
     )]
     TooShort {
-        /// What was asked for.
+        /// The requested lease duration.
         lease: Duration,
-        /// The longest time until a member stands for election.
+        /// The longest election timeout.
         election_max: Duration,
-        /// What is needed.
+        /// The shortest valid lease.
         least: Duration,
     },
 }
 
 impl Timing {
-    /// For elections of 150 to 300 ms.
+    /// The default 1.5 s lease, for election timeouts of 150 to 300 ms.
     pub const ORDINARY: Self = Self { lease: Duration::from_millis(1500) };
 
-    /// For elections of 50 to 100 ms, on machines and networks where nothing is ever late.
+    /// A 0.5 s lease, for election timeouts of 50 to 100 ms on machines and networks without delays.
     pub const TIGHT: Self = Self { lease: Duration::from_millis(500) };
 
-    /// A lease that survives three elections in a row.
+    /// Creates the timing for a lease, which must survive three elections in a row.
     ///
     /// # Errors
-    /// If it does not.
+    /// If the lease is too short for that.
     pub fn new(lease: Duration, election_max: Duration) -> Result<Self, TimingError> {
         let least = election_max * 4;
         // Of the lease, a quarter may have gone by when the leader is lost.
@@ -74,59 +75,63 @@ impl Timing {
         self.lease / 4
     }
 
-    /// How long a successor waits.
+    /// How long the leader waits after the last renewal before it grants to a successor: the lease plus a margin for
+    /// clock drift.
     #[must_use]
     pub fn wait(&self) -> Duration {
         self.lease * (100 + MARGIN_PERCENT) / 100
     }
 
-    /// How long a node may go on hearing its leader after that has heard it last, where messages are lost in one direction.
+    /// How long a node may still be receiving from the leader after the leader last received from it, if a link fails
+    /// in one direction.
     #[must_use]
     pub fn unheard(&self) -> Duration {
         self.lease / 2
     }
 
-    /// Until when a node may keep addresses and feed its watchdog, having `heard` a majority then: no longer than a lease from that.
+    /// Until when a node may keep its virtual IPs and feed its watchdog, if its last contact with a majority was at
+    /// `heard`. This is at most one lease after that contact.
     #[must_use]
     pub fn lent_until(&self, now: Instant, heard: Instant) -> Instant {
         now.min(heard + self.renewal()) + (self.lease - self.renewal()).max(LENT_LEAST)
     }
 }
 
-/// A holder asks for its leases, all at once.
+/// A holder's request to renew all its leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewal {
-    /// Who.
+    /// The holder's node.
     pub node: String,
-    /// Which start of its daemon.
+    /// The holder's incarnation.
     pub incarnation: Incarnation,
-    /// Tells this renewal from others of the same process; it grows.
+    /// The renewal's number, which increases within one process.
     pub nonce: u64,
-    /// The last renewal whose answer has arrived: if none does, the leader must stop answering.
+    /// The number of the last renewal whose reply arrived. If replies stop arriving, the leader must stop renewing.
     pub heard: Option<u64>,
     /// The epoch of each resource.
     pub grants: BTreeMap<String, u64>,
 }
 
-/// The leader's answer.
+/// The leader's reply to a lease renewal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// Which renewal.
+    /// The number of the renewal.
     pub nonce: u64,
-    /// What of it stands.
+    /// The renewed grants: the epoch of each resource.
     pub grants: BTreeMap<String, u64>,
 }
 
-/// What the data path asks before each reply.
+/// The conditions that the data path checks before each reply to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permit {
-    /// The grant.
+    /// The epoch of the grant.
     pub epoch: u64,
-    /// The first of the grants that this process had in a row. A client's session belongs to it and ends with it.
+    /// The first epoch of this process's unbroken run of grants. A client session belongs to one tenure and ends with
+    /// it.
     pub tenure: u64,
-    /// Until when replies may leave.
+    /// When the lease expires. No reply may be sent after that.
     pub ends: Instant,
-    /// Nodes that must have a write before it is answered; this one too, unless its disk has failed.
+    /// The nodes that must have a write before it is acknowledged. Includes this node unless its disk has failed.
     pub counted: BTreeSet<String>,
 }
 

@@ -1,17 +1,19 @@
-//! Who may write to a resource: a record in the replicated log, and a lease on a clock.
+//! Write grants, which decide the node that may write to a resource: a record in the cluster log, and a time-based
+//! lease.
 //!
-//! The *record* says which replicas count. A write is answered when all of them have it, and only one of them is ever promoted; that
-//! alone keeps every answered write, without any clock. The *lease* guards what nobody else can refuse: reads from the own disk,
-//! writes answered alone, the address, services. What the record can carry never rests on the lease.
+//! The *record* has the in-sync set. A write is acknowledged when all replicas in the set have it, and only one of them
+//! can be promoted. That preserves every acknowledged write without relying on clocks. The *lease* covers what no other
+//! node can refuse: local reads, writes acknowledged by one replica, virtual IPs and services. Nothing that the record
+//! can guarantee depends on the lease.
 //!
 //! ```text
-//! record ─ what the log says, and when an entry still holds      lease ─ times, renewals, what the data path asks before it replies
-//! leader ─ answers renewals, proposes grants                     holder ─ a node: renews, promotes step by step, drops and counts replicas
-//! pair ─ two voters and no third                                 register ─ their vote on a shared disk
+//! record ─ the state in the log, and each entry's preconditions  lease ─ timing, renewals, and the data path's permit
+//! leader ─ answers renewals, proposes grants                     holder ─ a node: renews, promotes in steps, drops and adds replicas
+//! pair ─ failover with only two voters                           register ─ their third vote on a shared disk
 //! ```
 //!
-//! Not here: the log itself, data, carrying out what is asked for, and what two nodes tell each other before any data
-//! (`replica::introduction`). `docs/dev/grants.md` describes the protocol.
+//! Handled elsewhere: the log, the data path, performing actions, and the cluster handshake (`replica::introduction`).
+//! `docs/dev/grants.md` describes the protocol.
 
 mod holder;
 mod leader;
@@ -30,9 +32,10 @@ pub use register::{Mark, Vote};
 pub use seat::Step;
 pub use shimai_model::mutants::mutant;
 
-/// The next of a row of numbers that look random and never repeat: names for new generations.
+/// Returns the next UUID for a new generation, from a pseudo-random sequence that does not repeat.
 ///
-/// Bit 0 is DRBD's Primary flag and stays clear; 0 and 4 mean "none" and "just created" there.
+/// Bit 0 is DRBD's Primary flag and stays clear. 0 and 4 are skipped, because DRBD uses them for "none" and "just
+/// created".
 fn next_generation(state: &mut u64) -> u64 {
     loop {
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,4 +1,4 @@
-//! A node that holds a resource: up, through losses, and down again.
+//! Tests of the holder: promotion, lost replicas and demotion.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ struct Table {
 }
 
 impl Table {
-    /// We are `a`, and hold `data` after a Force; nothing is read yet.
+    /// Node `a` holds `data` after a `Force`. Its holder has not read the record yet.
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
@@ -47,7 +47,7 @@ impl Table {
         table
     }
 
-    /// As above, serving since 100 ms with a lease until 1.5 s; `b` counts.
+    /// Like `new`, but serving since 100 ms with a lease until 1.5 s, and with `b` in sync.
     fn serving() -> Self {
         let mut table = Self::new();
         let actions = table.climb(0);
@@ -83,7 +83,7 @@ impl Table {
         actions
     }
 
-    /// Does whatever is asked for at once, and returns the last actions that were more than steps.
+    /// Completes each requested action immediately, and returns the last batch that had more than `Begin` actions.
     fn climb(&mut self, milliseconds: u64) -> Vec<Action> {
         let (mut last, mut queue) = (Vec::new(), vec![Event::Tick]);
         while let Some(event) = queue.pop() {
@@ -200,7 +200,7 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
         panic!("{actions:?}")
     };
     assert_eq!(wide.counted, nodes(&["a", "b"]));
-    // It goes again before anybody knows whether it counts: the record has to say that it does not.
+    // The peer is lost again while its `Count` is undecided, so a `Drop` is needed.
     let actions = table.handle(250, Event::Lost { resource: "data".into(), node: "b".into() });
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");
     table.apply(late.clone());
@@ -208,7 +208,7 @@ fn a_replica_counts_from_the_proposal_on_until_a_newer_version_says_no() {
     assert!(matches!(actions.as_slice(), [Action::Propose { entry: Entry::Drop { .. }, .. }]), "{actions:?}");
 }
 
-/// The data path holds its replies until the record has gone on.
+/// The data path holds back its replies until the `Drop` has committed.
 #[test]
 fn a_drop_is_carried_through_though_the_peer_is_there() {
     let mut table = Table::serving();

@@ -1,4 +1,4 @@
-//! When a lease is renewed, and when somebody else may follow.
+//! Tests of when the leader renews a lease, and when it proposes a successor.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ struct Table {
 }
 
 impl Table {
-    /// `a` holds `data`, `b` counts too and should follow; the reign begins at 10 s.
+    /// `a` holds `data`, and `b` is in sync and wanted as its successor. The leader's term starts at 10 s.
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
@@ -51,7 +51,7 @@ impl Table {
         std::mem::take(&mut self.actions)
     }
 
-    /// A renewal by `a`, and what follows if the majority answers at once.
+    /// Sends a renewal from `a`, confirms the leader immediately, and returns the resulting actions.
     fn renew(&mut self, milliseconds: u64, heard: Option<u64>) -> Vec<Action> {
         self.nonce += 1;
         let (node, incarnation, nonce) = ("a".into(), START, self.nonce);
@@ -97,7 +97,7 @@ fn from_the_proposal_on_the_old_grant_is_not_renewed() {
     table.handle(11_875, Event::Tick);
     assert_eq!(table.renew(11_900, None), []);
     table.handle(12_000, Event::Decided { resource: "data".into() });
-    // It was refused; whether to try again is judged by the clock anew.
+    // The proposal was refused. The clock decides again whether to retry.
     table.handle(12_000, Event::Want { resource: "data".into(), node: None });
     table.handle(12_000, Event::Decided { resource: "data".into() });
     assert_eq!(table.renew(12_100, None), [table.answer()]);
