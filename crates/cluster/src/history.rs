@@ -1,7 +1,7 @@
-//! How results become what is known: one function from the status and a report to the next status.
+//! Applies reports, such as operation results and membership changes, to the cluster status.
 //!
-//! Of a service's operations on a node there are kept: the last one that was done once, the last failure, and the last change of each
-//! that is repeated. That is what Pacemaker keeps, and what the scheduler's rules are made for.
+//! For each service on a node, the history keeps the last one-off operation, the last failure, and the last change of
+//! each recurring operation. Pacemaker keeps the same, and the scheduler's rules depend on it.
 
 use std::time::Duration;
 
@@ -16,113 +16,114 @@ use super::score::Score;
 use super::state::Incarnation;
 use super::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
 
-/// What is said about a node whose daemon wants to end, with the time since when; the name is Pacemaker's.
+/// The node attribute that marks a daemon as shutting down, with the time of the request. The name is Pacemaker's.
 pub const SHUTDOWN: &str = "shutdown";
 
-/// Something that happened.
+/// A cluster log entry that changes the status: a membership change, an operation result, an attribute or a cleanup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
-    /// A node takes part from now on. What was known of it may be old: it is forgotten.
+    /// A node has joined. Its previous status may be outdated, and is cleared.
     Joined {
-        /// Which.
+        /// The node that joined.
         node: String,
-        /// Which start of its daemon.
+        /// The incarnation of the node's daemon.
         daemon: Option<Incarnation>,
-        /// When.
+        /// When the node joined.
         #[serde(default)]
         at: Option<Moment>,
     },
-    /// Nothing was heard of a node for too long.
+    /// A node is lost: its heartbeat timed out or its daemon restarted.
     Lost {
-        /// Which.
+        /// The node that was lost.
         node: String,
-        /// When.
+        /// When the node was declared lost.
         #[serde(default)]
         at: Option<Moment>,
     },
-    /// A node has ended all that it ran, and its daemon.
+    /// A node has stopped its services and left cleanly.
     Left {
-        /// Which.
+        /// The node that left.
         node: String,
-        /// When.
+        /// When the node left.
         #[serde(default)]
         at: Option<Moment>,
     },
-    /// A node does nothing any more, as its power switch or an operator says.
+    /// A fence device or an operator has confirmed that a node is fenced.
     Fenced {
-        /// Which.
+        /// The fenced node.
         node: String,
-        /// The start of its daemon that was meant, if one was known.
+        /// The targeted incarnation of the node's daemon, if one was known.
         #[serde(default)]
         daemon: Option<Incarnation>,
-        /// When.
+        /// When the fencing was confirmed.
         at: Moment,
     },
-    /// An operation has ended.
+    /// An agent operation has finished.
     Operation {
-        /// Where.
+        /// The node that ran the operation.
         node: String,
-        /// Of which service.
+        /// The service's name.
         service: String,
-        /// Which daemon there did it. Its calls have numbers, and a result that is reported again has the same one.
+        /// The incarnation of the daemon that ran it. Together with the call number, it identifies a duplicate report.
         incarnation: Incarnation,
-        /// How often the node had joined when it was planned.
+        /// The node's join count when the operation was planned.
         #[serde(default)]
         joins: Option<u64>,
-        /// Who wanted it; `None` if it is repeated, and its result has changed.
+        /// The leader's request; `None` for a changed result of a recurring operation.
         ticket: Option<Ticket>,
-        /// How.
+        /// The operation and its result.
         record: Record,
-        /// Why it failed, in the agent's words; empty if it said nothing.
+        /// The agent's exit reason; empty if it gave none.
         reason: String,
-        /// How long it took.
+        /// The operation's duration.
         #[serde(default)]
         took: Duration,
     },
-    /// An operation is not repeated any more.
+    /// A recurring operation was cancelled.
     Cancelled {
-        /// Where.
+        /// The node that ran the operation.
         node: String,
-        /// Of which service.
+        /// The service's name.
         service: String,
-        /// Which.
+        /// The operation's name.
         operation: String,
-        /// How often it was.
+        /// The operation's interval.
         interval: Duration,
     },
-    /// Failures do not count any more: they are old, or the service has changed since. What it does is still known.
+    /// A service's failures are cleared because they expired or its configuration changed. The rest of its history
+    /// stays.
     Forgiven {
-        /// Where.
+        /// The node on which the failures are cleared.
         node: String,
-        /// Of which service.
+        /// The service's name.
         service: String,
     },
-    /// Something is said about a node until it leaves.
+    /// Sets or removes a transient node attribute, which lasts until the node leaves.
     Attribute {
-        /// About which.
+        /// The node that has the attribute.
         node: String,
-        /// What.
+        /// The attribute's name.
         name: String,
-        /// Its value; `None`: it is not said any more.
+        /// The new value; `None` removes the attribute.
         value: Option<String>,
     },
-    /// An operator wants failures to be forgotten, and the services to be looked at anew.
+    /// Clears failures and operation history, so that the services are probed again.
     Cleanup {
-        /// Of which service; of all.
+        /// The service to clean up; `None` means all.
         service: Option<String>,
-        /// On which node; on all.
+        /// The node to clean up; `None` means all.
         node: Option<String>,
     },
 }
 
-/// Follows a report.
+/// Applies a report to the status.
 pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, report: &Report) {
     match report {
         Report::Joined { node, daemon, .. } => {
             let is_out = configuration.is_some_and(|it| !unfencing::devices(it, node).is_empty());
             let fresh = NodeStatus {
                 attributes: is_out.then(|| (NOT_UNFENCED.into(), JUST_JOINED.into())).into_iter().collect(),
-                // A result from before may still be on its way a second time.
+                // Keep the call numbers, because a duplicate of an earlier result may still arrive.
                 calls: status.nodes.get(node).map(|node| node.calls.clone()).unwrap_or_default(),
                 joins: status.nodes.get(node).map_or(0, |node| node.joins) + 1,
                 daemon: *daemon,
@@ -149,7 +150,7 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             let is_start_fatal = configuration.is_none_or(|it| it.options.is_start_failure_fatal);
             let node = status.nodes.entry(node.clone()).or_default();
             node.calls.insert(service.clone(), (*incarnation, record.call));
-            // What an instance does when it is told of others changes nothing.
+            // The result of a notification does not affect the service's state.
             if record.operation == "notify" {
                 return;
             }
@@ -188,7 +189,7 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             {
                 let is_meant = |name: &str| service.as_ref().is_none_or(|service| service == name);
                 known.failures.retain(|failure| !is_meant(&failure.service));
-                // What a lost node may still run cannot be looked at anew.
+                // A lost node cannot be probed, so keep the history of what it may still run.
                 let is_lost = !known.is_member && known.is_expected;
                 known.history.retain(|name, _| is_lost || !is_meant(name));
                 known.restarts.retain(|name, _| !is_meant(name));
@@ -198,15 +199,15 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
     }
 }
 
-/// Nothing is known of a node any more.
+/// Clears the status of a node, except for its join count.
 fn forget<'a>(status: &'a mut Status, node: &str) -> &'a mut NodeStatus {
     let known = status.nodes.entry(node.to_owned()).or_default();
     *known = NodeStatus { joins: known.joins, ..NodeStatus::default() };
     known
 }
 
-/// Whether this result was reported before, or is about a time that does not count any more: the node has joined anew since, and was looked
-/// at again. Of each service results are reported in the order of their calls.
+/// Whether an operation's result is a duplicate, or predates the node's latest join and the probes after it. The
+/// results of a service are reported in call order.
 pub(super) fn is_known(status: &Status, report: &Report) -> bool {
     let Report::Operation { node, service, incarnation, joins, record, .. } = report else { return false };
     let Some(known) = status.nodes.get(node) else { return false };
@@ -215,7 +216,7 @@ pub(super) fn is_known(status: &Status, report: &Report) -> bool {
     is_old || last.is_some_and(|(daemon, call)| daemon == incarnation && record.call <= *call)
 }
 
-/// Whether a result is a failure. What a first look finds is none.
+/// Whether a result is a failure. A probe result never is.
 pub(super) fn is_failure(record: &Record) -> bool {
     let is_probe = record.operation == "monitor" && record.interval.is_zero();
     let is_good = record.is_answered && is_expected(record.code, record.expected);
@@ -245,7 +246,8 @@ fn count(node: &mut NodeStatus, service: &str, record: &Record, is_start_fatal: 
 
 fn keep(history: &mut Vec<Record>, record: &Record) {
     let is_once = record.interval.is_zero();
-    // What has stopped is not asked any more. Why it had to stop is remembered: that may mean that it stays stopped.
+    // A stop removes the recurring operations. The failure that caused it stays, because it may keep the service
+    // stopped.
     let ends_repeated = is_once && record.operation == "stop";
     let replaces = |old: &Record| match is_once {
         true => !is_failure(old) && (old.interval.is_zero() || ends_repeated),
@@ -291,7 +293,7 @@ mod tests {
         }
     }
 
-    /// The calls that are remembered after these, and how often something has failed.
+    /// Applies `records`, and checks the call numbers left in the history and the fail count.
     fn check(records: &[Record], remembered: &[i64], failures: Score) {
         let mut status = Status::default();
         apply(&mut status, None, &Report::Joined { node: "a".into(), daemon: None, at: None });
@@ -385,7 +387,7 @@ mod tests {
         assert!(!is_known(&status, &later), "a new daemon counts from the beginning");
     }
 
-    /// Its node was away, and is looked at anew: what a monitor there found meanwhile would count as a failure now.
+    /// The node was absent and is probed again. A monitor result from its absence would wrongly count as a failure.
     #[test]
     fn a_result_that_was_wanted_before_its_node_joined_again_is_old() {
         let mut status = Status::default();

@@ -1,10 +1,11 @@
-//! What a cluster should do next: a pure function from its configuration and status to a plan.
+//! The cluster manager's decisions, built around the scheduler: a pure function from configuration and status to a
+//! plan.
 //!
-//! `schedule` looks at what is wanted and what is known, places every service, and names the actions that lead there with the
-//! order they need. It is run again on every change; nothing is remembered from one round to the next. The rules are
-//! Pacemaker's, down to who moves when two nodes are equally good, so that its own scheduler can judge ours.
+//! `schedule` places every service, and returns the actions that lead there with their order. It runs again on every
+//! change and keeps no state between runs. Its rules are Pacemaker's, including the tie-breaks between equal nodes, so
+//! that Pacemaker's scheduler can check its plans.
 //!
-//! Not here: carrying out a plan, membership, and data, about which a manager learns plain facts only.
+//! This crate does no I/O: it runs no agents, sends no messages, and learns only plain facts about replicated data.
 
 pub mod address;
 pub mod advice;
@@ -54,11 +55,11 @@ use configuration::{Configuration, NoQuorum};
 use plan::Plan;
 use status::{Moment, Status};
 
-/// What to do now.
+/// Runs the scheduler: places every service, and returns the actions that lead from `status` to that placement.
 #[must_use]
 pub fn schedule(configuration: &Configuration, status: &Status, now: Moment) -> Plan {
     if configuration.options.is_locked && status.has_quorum {
-        // Whoever may not decide for all can leave running what runs and start nothing: that is what the lock means, too.
+        // A lock behaves like `no-quorum-policy=freeze` without quorum: running services stay, and nothing starts.
         let mut frozen = configuration.clone();
         frozen.options.no_quorum = NoQuorum::Freeze;
         return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
@@ -67,7 +68,7 @@ pub fn schedule(configuration: &Configuration, status: &Status, now: Moment) -> 
     round::Round::new(configuration, &leftovers, status, now).decide()
 }
 
-/// Why a service is where it is, or runs nowhere; `None` if there is no such service.
+/// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
 #[must_use]
 pub fn why(configuration: &Configuration, status: &Status, now: Moment, service: &str) -> Option<String> {
     why_as_written((configuration, configuration), status, now, service)

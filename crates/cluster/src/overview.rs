@@ -1,6 +1,7 @@
-//! Everything that a member knows about its cluster, as values: for programs as JSON, and for people the part that `picture` has not.
+//! One member's view of the cluster as plain values: JSON for programs, and the text sections that `picture` does not
+//! cover.
 //!
-//! Not here: finding it out (`manager`), services and nodes for people (`picture`).
+//! `manager` collects the data, and `picture` formats services and nodes.
 
 use std::fmt::Write;
 
@@ -10,154 +11,154 @@ use super::effective;
 use super::plan::{Fate, Place, Plan};
 use super::state::ClusterState;
 
-/// What one member sees.
+/// The status of the cluster as one member sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
     /// The cluster's name.
     pub cluster: String,
-    /// Who sees it.
+    /// The member whose view this is.
     pub seen_by: String,
-    /// Who leads.
+    /// The current leader, if one is known.
     pub leader: Option<String>,
-    /// Whether this partition may decide.
+    /// Whether this partition has quorum.
     pub has_quorum: bool,
-    /// Whether the others would go on by themselves, whichever member were lost now.
+    /// Whether the cluster would continue without an operator after the loss of any one member.
     pub survives_any_loss: bool,
-    /// The number of the configuration that holds.
+    /// The current configuration revision.
     pub revision: u64,
-    /// Why nothing is followed here any more.
+    /// Why this member has stopped applying the cluster log, if it has.
     pub failure: Option<String>,
     /// All members by name.
     pub members: Vec<MemberLine>,
-    /// Who was turned away here.
+    /// The connections that this member rejected.
     pub turned_away: Vec<Stranger>,
-    /// What the leader does now.
+    /// The leader's current activity.
     pub work: Work,
-    /// Nodes that run services, each with its state in words.
+    /// The nodes that can run services, with their states.
     pub nodes: Vec<NodeLine>,
-    /// Every primitive; of a clone, every instance.
+    /// Every primitive, with one entry per clone instance.
     pub services: Vec<ServiceLine>,
     /// Replicated volumes.
     pub volumes: Vec<VolumeLine>,
-    /// What has failed.
+    /// The recorded failures.
     pub failures: Vec<FailureLine>,
 }
 
-/// What the leader does.
+/// The leader's current activity, for the status display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Work {
-    /// What is being done, and what waits for what, a line each; empty if nothing is.
+    /// The running and waiting actions, one per line; empty if there are none.
     pub doing: Vec<String>,
-    /// Why nothing is done, while that is so.
+    /// The reason why the leader cannot act, if there is one.
     pub idle: Option<String>,
 }
 
-/// A member.
+/// The status of one cluster member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberLine {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its number.
+    /// The member's node id.
     pub number: u64,
-    /// Which start of its daemon was heard last.
+    /// The last incarnation of its daemon that was seen.
     pub start: Option<String>,
-    /// Whether it only votes.
+    /// Whether the member is an arbiter, which only votes.
     pub is_arbiter: bool,
-    /// Whether it has a vote yet.
+    /// Whether the member has a vote yet.
     pub is_voter: bool,
-    /// Whether it is about to leave.
+    /// Whether the member is about to leave the cluster.
     pub is_leaving: bool,
-    /// Whether it counts as there.
+    /// Whether the member is considered reachable.
     pub is_heard: bool,
-    /// How long it has said nothing; `None`: it never has.
+    /// Seconds since the last message from the member; `None` if it was never reached.
     pub silent_for_s: Option<f64>,
-    /// Its addresses, and whether they work; none of who sees it.
+    /// The network paths to the member; empty for the local member.
     pub paths: Vec<PathLine>,
 }
 
-/// One address of a member.
+/// The status of the network path to one address of a member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathLine {
-    /// Which.
+    /// The member's address.
     pub address: String,
-    /// Whether it works.
+    /// Whether the path works.
     pub is_up: bool,
-    /// Since when.
+    /// Seconds since the path entered its current state.
     pub for_s: f64,
-    /// How long a question and its answer take.
+    /// The round-trip time in milliseconds.
     pub round_trip_ms: Option<f64>,
-    /// Why it does not work.
+    /// Why the path is down.
     pub why: Option<String>,
 }
 
-/// Somebody who was not listened to.
+/// A peer whose connection was rejected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Stranger {
-    /// Its name or address.
+    /// The peer's name or address.
     pub who: String,
-    /// Why.
+    /// Why it was rejected.
     pub why: String,
-    /// When last.
+    /// Seconds since the last rejection.
     pub ago_s: f64,
 }
 
-/// A node.
+/// The name and state of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLine {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// `online`, `standby` and so on.
     pub state: String,
 }
 
-/// A service, or one instance of it.
+/// The current and planned placement of a service or clone instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceLine {
-    /// Its name.
+    /// The service's name.
     pub service: String,
     /// `Started`, `Promoted` and so on.
     pub role: String,
-    /// Where.
+    /// The nodes where the service runs.
     pub nodes: Vec<String>,
-    /// What it is to become, if that is something else.
+    /// The planned role, if the plan changes the role or the node.
     pub next_role: Option<String>,
-    /// Where it is to be then.
+    /// The planned nodes; empty if nothing changes.
     pub next_nodes: Vec<String>,
-    /// Why it is not running, or not where it should be.
+    /// Why the service is stopped or blocked.
     pub reason: Option<String>,
 }
 
-/// A replicated volume.
+/// The grant and in-sync set of a replicated volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeLine {
-    /// Its resource.
+    /// The resource's name.
     pub resource: String,
-    /// Who may write.
+    /// The node that holds the grant, if any.
     pub granted_to: Option<String>,
-    /// Who has the current data.
+    /// The nodes in the in-sync set.
     pub current_on: Vec<String>,
-    /// The primitives that have to run where it is.
+    /// The primitives that must be colocated with the volume.
     #[serde(default)]
     pub dependents: Vec<String>,
 }
 
-/// What has failed on a node.
+/// The failures of one operation of a service on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureLine {
-    /// Which service.
+    /// The service's name.
     pub service: String,
-    /// Where.
+    /// The node on which the operation failed.
     pub node: String,
-    /// Doing what.
+    /// The operation that failed.
     pub operation: String,
-    /// How often; a million stands for a failure that forbids the node.
+    /// The fail count. INFINITY (one million) bans the service from the node.
     pub count: String,
-    /// Why, in the agent's words.
+    /// The agent's exit reason.
     pub reason: String,
 }
 
 impl Overview {
-    /// Takes in what a plan and the log say.
+    /// Fills in the nodes, services, volumes and failures from the cluster state and a plan.
     pub fn describe(&mut self, state: &ClusterState, plan: &Plan) {
         self.cluster.clone_from(&state.name);
         self.revision = state.revision();
@@ -189,7 +190,7 @@ impl Overview {
         serde_json::to_string_pretty(self).expect("names and numbers can be written")
     }
 
-    /// The members and their paths, who was turned away, and what the leader does.
+    /// The status text for the members and their paths, rejected connections, and the leader's activity.
     #[must_use]
     pub fn members_and_work(&self) -> String {
         let mut text = String::from("Members:");

@@ -1,6 +1,6 @@
-//! How a cluster looks, in the layout that users of `crm_mon` know.
+//! The cluster status text, in the layout of `crm_mon`.
 //!
-//! Not here: finding out what runs where (`schedule` does, on its way to a plan).
+//! The placement of services comes from the plan that `schedule` computes.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -13,24 +13,24 @@ use super::state::ClusterState;
 use super::status::Status;
 use super::words::draft;
 
-/// What is known about the members besides the status.
+/// The data for the status summary that is not in the scheduler's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heading {
     /// The cluster's name.
     pub cluster: String,
-    /// Who leads.
+    /// The current leader, if one is known.
     pub leader: Option<String>,
-    /// Whether this partition may decide.
+    /// Whether this partition has quorum.
     pub has_quorum: bool,
-    /// Members that run nothing.
+    /// The arbiters, which vote but run no services.
     pub arbiters: Vec<String>,
-    /// The latest configuration: its number, when, who, what was typed.
+    /// The latest configuration change: revision number, time, user and command.
     pub revision: Option<(u64, String, String, String)>,
-    /// What everybody has to know as long as it is so.
+    /// Warnings to show in the summary.
     pub warnings: Vec<String>,
 }
 
-/// The whole picture.
+/// Formats the full status: summary, nodes, services, volumes and failed actions.
 #[must_use]
 pub fn draw(heading: &Heading, configuration: &Configuration, state: &ClusterState, plan: &Plan) -> String {
     let mut text = String::new();
@@ -42,7 +42,7 @@ pub fn draw(heading: &Heading, configuration: &Configuration, state: &ClusterSta
     text.trim_end().to_owned()
 }
 
-/// Only what these words name: `nodes`, `resources`, or a service.
+/// Formats only the sections named in `words`: `nodes`, `resources`, or the name of a service.
 #[must_use]
 pub fn draw_parts(heading: &Heading, configuration: &Configuration, plan: &Plan, words: &[String]) -> String {
     let mut text = String::new();
@@ -136,7 +136,7 @@ fn place(fate: &Fate) -> String {
 fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan, indent: &str) {
     let promotable = if service.meta.is_promotable.unwrap_or(false) { " (promotable)" } else { "" };
     let _ = writeln!(text, "{indent}* Clone Set: {} [{}]{promotable}:", service.id, inner.id);
-    // Of a cloned group, its first member stands for all.
+    // The first member of a cloned group represents the whole group.
     let leaf = match &inner.kind {
         ServiceKind::Group(members) => members.first().map_or(&inner.id, |first| &first.id),
         _ => &inner.id,
@@ -158,7 +158,7 @@ fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan
     list(text, &format!("{indent}  "), "Stopped", &nowhere);
 }
 
-/// Who may write, and whose copies count.
+/// Appends the grant holder and in-sync set of each replicated volume.
 fn volumes(text: &mut String, state: &ClusterState) {
     let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
     let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
@@ -238,7 +238,7 @@ pub fn details(configuration: &Configuration, status: &Status) -> String {
     ["Node Attributes:", &attributes, "\n\nMigration Summary:", &counts].concat()
 }
 
-/// How often services have failed, as far as they are meant; of all and everywhere if nothing is said.
+/// Formats the fail counts of `services` on `node`. An empty list or `None` selects all.
 #[must_use]
 pub fn failures(status: &Status, services: &[String], node: Option<&str>) -> String {
     let mut text = String::new();

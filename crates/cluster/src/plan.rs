@@ -1,4 +1,4 @@
-//! What is to be done: where each service is and goes, and the actions in an order that works.
+//! The scheduler's output: the current and planned placement of each service, and the ordered actions.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,25 +7,25 @@ use std::time::Duration;
 use super::configuration::Role;
 use super::status::Moment;
 
-/// The result of a round.
+/// The result of one scheduler run: the placement of each service, and the actions that lead there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// The nodes by name, each with its state in words.
+    /// The nodes by name, each with its state as text.
     pub nodes: Vec<(String, &'static str)>,
-    /// Every primitive in the order of the configuration; of a clone, every instance that runs or is to run.
+    /// The placement of every primitive, in configuration order. A clone has one entry per running or planned instance.
     pub fates: Vec<Fate>,
-    /// What to do, in an order that works.
+    /// The actions, in a valid execution order.
     pub actions: Vec<Action>,
-    /// Which action must have ended before which one begins, as places in `actions`.
+    /// The ordering edges, as indices into `actions`: the first must finish before the second starts.
     pub order: Vec<(usize, usize)>,
-    /// How long to wait before a node is fenced; without an entry, not at all.
+    /// The delay before fencing, by node. A node without an entry has no delay.
     pub fencing_delays: BTreeMap<String, Duration>,
-    /// When to look again although nothing has happened: something depends on the time.
+    /// When the scheduler must run again because the result depends on the time.
     pub next_change: Option<Moment>,
 }
 
 impl Plan {
-    /// Leaves out what is not to be done after all, and nothing waits for it.
+    /// Removes the actions for which `is_kept` is false, together with their ordering edges.
     pub fn retain(&mut self, is_kept: impl Fn(&Action) -> bool) {
         let mut places = Vec::new();
         let mut count = 0;
@@ -37,7 +37,7 @@ impl Plan {
         self.order = self.order.iter().filter_map(|(first, then)| Some((places[*first]?, places[*then]?))).collect();
     }
 
-    /// The old and the new node of a service that moves while it runs.
+    /// The source and target nodes of the service's live migration, if the plan has one.
     #[must_use]
     pub fn journey(&self, service: &str) -> Option<(&str, &str)> {
         let arrival = self.actions.iter().find(|it| it.service == service && it.task == Task::MigrateFrom)?;
@@ -47,10 +47,10 @@ impl Plan {
     }
 }
 
-/// Where a service is, and where it goes.
+/// The current and planned placement of a service or clone instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fate {
-    /// Its name.
+    /// The service's name.
     pub service: String,
     /// Nodes and role now.
     pub before: Place,
@@ -60,87 +60,87 @@ pub struct Fate {
     pub reason: Option<Reason>,
 }
 
-/// Where something runs; nowhere is Stopped.
+/// The nodes and role of a service. Without nodes, it is Stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Names of nodes; more than one is a fault.
+    /// The names of the nodes. More than one means that the service is wrongly active on several.
     pub nodes: Vec<String>,
-    /// As what.
+    /// The service's role on those nodes.
     pub role: Role,
 }
 
-/// Something to do.
+/// One action of a plan: a task for a service on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Action {
-    /// With which service; what is done to the node (`reboot` or `off`) if it is fenced.
+    /// The service's name or, for fencing, the fence action (`reboot` or `off`).
     pub service: String,
-    /// What.
+    /// The task to perform.
     pub task: Task,
-    /// Where.
+    /// The node on which the task runs, or which is fenced.
     pub node: String,
 }
 
-/// What can be done.
+/// The kind of an action in a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
-    /// Ask once whether it runs.
+    /// Run a one-off monitor to find out whether the service is running.
     Probe,
-    /// Stop asking at this interval.
+    /// Cancel the recurring monitor with this interval.
     Cancel(Duration),
-    /// Forget its failures there.
+    /// Clear the service's failures on the node.
     Forgive,
-    /// Tell the agent that parameters have changed, which it takes while the service runs.
+    /// Apply changed parameters without restarting the service.
     Reload,
-    /// Make sure that the node does nothing any more.
+    /// Fence the node.
     Fence,
-    /// From Promoted.
+    /// Demote the service.
     Demote,
-    /// To Stopped.
+    /// Stop the service.
     Stop,
-    /// From Stopped.
+    /// Start the service.
     Start,
-    /// To Promoted.
+    /// Promote the service.
     Promote,
-    /// Send it to another node while it runs; [`Plan::journey`] says which.
+    /// Start a live migration on the source node. [`Plan::journey`] gives the target.
     MigrateTo,
-    /// Take it in from another node while it runs.
+    /// Complete a live migration on the target node.
     MigrateFrom,
-    /// Ask at this interval.
+    /// Start a recurring monitor with this interval.
     Monitor(Duration),
-    /// Forget all that is known of it there: it has left the configuration.
+    /// Clear the history of a deleted service on the node.
     Forget,
-    /// Let the node end, since nothing runs there any more; there is no service.
+    /// Let the node shut down, now that nothing runs there. This action has no service.
     Shutdown,
 }
 
-/// Why a service does not run.
+/// Why a service is stopped or blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// `target-role` says so.
+    /// Its `target-role` is Stopped.
     Disabled,
     /// No node may run it.
     NoNode,
-    /// It has failed too often where it might run.
+    /// It has failed too often on the nodes where it is allowed.
     FailedTooOften,
-    /// It must be where this one is, which is nowhere it could go.
+    /// It must be colocated with the named service, which runs on no node that it can use.
     NotWith(String),
-    /// It must not be where this one is.
+    /// It must not run on the same node as the named service.
     NotBeside(String),
-    /// A clone has as many instances as it may have.
+    /// The clone already has its maximum number of instances.
     EnoughInstances,
-    /// It has left the configuration.
+    /// It was deleted from the configuration.
     Leftover,
-    /// Something before it cannot be done.
+    /// It is ordered after the named service, which cannot start.
     Waits(String),
     /// This partition has no quorum.
     NoQuorum,
-    /// It has failed, and an operator has to look at it.
+    /// It is blocked after a failure until an operator intervenes.
     Blocked,
-    /// It has failed, and is not to be started again.
+    /// It has failed with `on-fail=stop`, and stays stopped.
     FailedForGood,
-    /// Nobody manages it.
+    /// It is unmanaged.
     Unmanaged,
-    /// This node is lost, and may still run it.
+    /// The named node is lost and may still be running it.
     MayRun(String),
 }
 

@@ -1,10 +1,10 @@
-//! A program that says where services go (`policy-exec`), as rgmanager's event scripts do.
+//! `policy-exec`: an external program that chooses the placement of services, like rgmanager's event scripts.
 //!
-//! It is told how things are, and answers with the nodes that it wants for each service. That is never carried out as it stands: it
-//! is checked, and becomes locations in the configuration. So the scheduler keeps orders, bans and grants as ever, every member can work
-//! out the same plan and say why, and a program that fails changes nothing.
+//! The program reads the cluster state, and prints its preferred nodes for each service. That output is validated and
+//! becomes location constraints in the configuration. So the scheduler still enforces orders, bans and grants, every
+//! member can compute and explain the same plan, and a failing program changes nothing.
 //!
-//! Not here: when it is asked (`controller::policy`), running it (`manager`).
+//! `controller::policy` decides when to run the program, and `manager` runs it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use super::score::Score;
 use super::status::Status;
 use super::words::{Change, draft};
 
-/// How long the program may take. Plans wait for it.
+/// The timeout of the program. Planning waits for it.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How the names of locations begin that the program has asked for.
+/// The id prefix of the location constraints that come from the program.
 const PREFIX: &str = "policy-exec-";
 
-/// What the first node of a list is worth: more than any stickiness of a domain, and less than an operator's move.
+/// The score of the most preferred node. It exceeds any domain's stickiness, and is below an operator's move.
 const BEST: i64 = 900_000;
 
-/// What the program reads, as JSON.
+/// The input of the `policy-exec` program, which it receives as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Question {
     cluster: String,
@@ -49,39 +49,40 @@ struct ServiceFacts {
     failed_on: Vec<String>,
 }
 
-/// An answer that has made sense: for some services their nodes, the best first.
+/// The validated output of the `policy-exec` program: the preferred nodes of some services, best first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wishes(BTreeMap<String, Vec<String>>);
 
-/// Why an answer is not followed.
+/// Why the output of the `policy-exec` program is rejected.
 #[derive(Debug, Error)]
 pub enum PolicyError {
-    /// It has another form.
+    /// The output is not JSON of the expected form.
     #[error(r#"its answer is not like {{"SERVICE": ["NODE", …], …}}: {0}"#)]
     Form(#[from] serde_json::Error),
-    /// Members of groups and clones go where these go, and a fencing device that is nowhere fences nobody.
+    /// The output names a service that it cannot place. Members follow their group or clone, and a fence device that
+    /// runs nowhere could not fence.
     #[error("it places {0:?}, which is not one of the services in its input")]
     Service(String),
-    /// An arbiter is none.
+    /// The output names an unknown node or an arbiter.
     #[error("it places {service} on {node:?}, which is not one of the nodes in its input")]
     Node {
-        /// Which service.
+        /// The service whose list has the name.
         service: String,
-        /// What was said.
+        /// The invalid node name.
         node: String,
     },
-    /// It would have two places in the order.
+    /// The output lists a node twice for one service.
     #[error("it names {node} twice for {service}")]
     Twice {
-        /// Which service.
+        /// The service whose list has the duplicate.
         service: String,
-        /// Which node.
+        /// The duplicated node.
         node: String,
     },
 }
 
 impl Question {
-    /// How things are; `plan` is the one that would be carried out now, and `status` what it was made from.
+    /// Builds the program's input from the plan that would run now and the `status` that it was computed from.
     #[must_use]
     pub fn new(cluster: &str, written: &Configuration, status: &Status, plan: &Plan) -> Self {
         let node = |(name, state): &(String, &'static str)| {
@@ -117,10 +118,10 @@ impl ServiceFacts {
 }
 
 impl Wishes {
-    /// Reads what the program has printed.
+    /// Parses and validates the program's output.
     ///
     /// # Errors
-    /// If any part of it makes no sense; then none is followed.
+    /// If any part is invalid. The whole output is then rejected.
     pub fn read(written: &Configuration, answer: &[u8]) -> Result<Self, PolicyError> {
         let wishes: BTreeMap<String, Vec<String>> = serde_json::from_slice(answer)?;
         for (service, nodes) in &wishes {
@@ -140,8 +141,8 @@ impl Wishes {
         Ok(Self(wishes))
     }
 
-    /// The configuration with their locations in place of those that it has; `None` if that is the same. Services and nodes that have gone
-    /// since the answer are passed over.
+    /// The change that replaces the program's earlier location constraints with these preferences; `None` if they are
+    /// the same. Services and nodes that were removed since are skipped.
     #[must_use]
     pub fn follow(&self, written: &Configuration, status: &Status) -> Option<Change> {
         let wanted = placeable(written).filter_map(|service| Some((service, self.0.get(&service.id)?)));
@@ -156,7 +157,8 @@ impl Wishes {
     }
 }
 
-/// Without an answer the locations of an earlier one hold, but for nodes that have left.
+/// The change that removes the program's location constraints for nodes that have left. Used while there is no new
+/// output; the other constraints stay.
 #[must_use]
 pub fn prune(written: &Configuration) -> Option<Change> {
     let kept = written.locations.iter().filter(|location| is_ours(location) && is_node(written, &location.node));
@@ -183,7 +185,8 @@ fn attributes(written: &Configuration, status: &Status, name: &str) -> BTreeMap<
     lasting.chain(passing).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Nodes that are not named stay possible: a service whose nodes are all lost must not depend on the program then.
+/// Builds the location constraints for one service. Unlisted nodes stay allowed, so that a failover does not depend on
+/// the program when all listed nodes are lost.
 fn place(written: &Configuration, status: &Status, service: &Service, nodes: &[String]) -> Vec<Location> {
     let id = &service.id;
     let is_for_promoted = service.meta.is_promotable == Some(true);
@@ -200,7 +203,8 @@ fn place(written: &Configuration, status: &Status, service: &Service, nodes: &[S
     ranked.map(|(before, node)| location(node, Score::new(BEST - before * step))).collect()
 }
 
-/// Whether a location would promote an instance that has not offered itself. What says "never" is safe from that.
+/// Whether the instance on `node` has no promotion score or a negative one, so that a location score could wrongly
+/// promote it. `-INFINITY` is safe, because no score outweighs it.
 fn is_unwilling(written: &Configuration, status: &Status, clone: &str, node: &str) -> bool {
     let attributes = attributes(written, status, node);
     let parts = effective::primitives(written, clone);
@@ -229,7 +233,7 @@ mod tests {
                         resource create db Dummy\nconstraint location db prefers a=500\nconstraint location shop prefers b=5\n\
                         node attribute b rack=7\n";
 
-    /// Where things start after these answers, one after the other; or why the last one is not followed.
+    /// Applies the outputs in order, and checks the planned starts, or the error for a rejected output.
     fn check(more: &str, answers: &[&str], expected: &str) {
         let state = state(&format!("{SHOP}{more}"));
         let (mut written, status) = (effective::written(&state), effective::status(&state, true));

@@ -1,20 +1,21 @@
-//! Two voters and no third: who may go on alone, and when.
+//! Two-node failover: when one of two voters may continue alone.
 //!
-//! Both votes are the majority, so a pair that is cut can agree on nothing. The survivor goes on only after it has made sure that the
-//! other one cannot: it ends that one's run, or wins the vote of a shared disk. Then it rewrites the voter set to itself, under a new
-//! charter that tells the two histories apart.
+//! A majority needs both votes, so a partitioned pair can commit nothing. The survivor first makes sure that its peer
+//! cannot continue, by powering it off or by winning the quorum disk's vote. It then makes itself the only voter, in a
+//! new voter-set epoch (`Charter`) that distinguishes the two histories.
 //!
 //! ```text
 //!               lost, armed        delay over, no veto                  confirmed, or won
 //!   Together ───────────────► Waiting ────────────► Fencing or Claiming ────────────────► Rewriting ───► Together, alone
-//!      ▲                         │  ▲── not won ───────────┘ │  raft is stopped from here on
-//!      └──────── heard ──────────┴──────── heard ────────────┘
+//!      ▲                         │  ▲── not won ───────────┘ │  Raft is stopped from here on
+//!      └────── peer seen ────────┴────── peer seen ──────────┘
 //! ```
 //!
-//! *Armed* is who has applied an entry that both have stored in this run of both. A node that boots alone is not, and waits for its peer.
-//! That holds with a disk, too: its peer may have gone on by an operator's word while the disk was out of reach.
+//! A node is *armed* once it has applied an entry that the current incarnations of both nodes have stored. A node that
+//! boots alone is not armed, and waits for its peer. It waits with a quorum disk too, because an operator may have let
+//! the peer continue while the disk was unreachable.
 //!
-//! Not here: power switches, the vote of the disk (`register`), and the store that is rewritten.
+//! Handled elsewhere: power switches, the disk's vote (`register`), and rewriting the cluster store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,117 +29,120 @@ use crate::status::Moment;
 use crate::{effective, schedule};
 use shimai_model::time::Instant;
 
-/// Until a power switch that has not confirmed is asked again.
+/// The delay before an unconfirmed fence request, or an `Arm` proposal, is repeated.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// How long who has less to lose leaves the disk's vote to its peer, and waits after a claim that has not won: longer than the two
-/// can differ in noticing their loss.
+/// How long the lower-ranked node waits before it claims the quorum disk, and the pause after a failed claim. It
+/// exceeds the difference in when the two nodes detect the partition.
 const COURTESY: Duration = Duration::from_secs(1);
 
-/// How long an operator waits for a shared disk that may be lost, too.
+/// How long an operator's confirmation waits for the quorum disk, which may be unreachable too.
 const DISK_PATIENCE: Duration = Duration::from_secs(5);
 
-/// By what one of two makes sure that the other does not go on.
+/// How one node of a pair makes sure that the other does not continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Means {
-    /// Its power is cut.
+    /// It cuts the peer's power.
     Fencing,
-    /// A shared disk gives its vote to one of them.
+    /// It wins the vote of the quorum disk.
     Register,
 }
 
-/// What can happen.
+/// An input to the two-node failover state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// Nothing was heard of the peer for a whole lease.
+    /// Nothing was received from the peer for a whole lease period.
     Lost,
-    /// The peer speaks, on whatever way.
+    /// A message from the peer was received, on any path.
     Heard {
-        /// Which start of its daemon.
+        /// The peer's incarnation.
         incarnation: Incarnation,
     },
-    /// A fence request has ended. Only power off or reset counts, asked for afterwards, or an operator's typed word.
+    /// A fence request has ended. Only a verified power-off or reset, or an operator's confirmation, counts as
+    /// confirmed.
     Fenced {
-        /// Which request.
+        /// The number of the request.
         request: u64,
-        /// Whether the victim's run has ended for sure.
+        /// Whether the peer has certainly stopped.
         is_confirmed: bool,
     },
-    /// `Action::Mark` has ended.
+    /// The result of `Action::Mark`.
     Marked {
-        /// The peer's mark, read after ours was durable; `None` if there is none, or the disk has failed.
+        /// The peer's mark, read after this node's was durable; `None` if there is none or the disk has failed.
         other: Option<Mark>,
     },
-    /// An operator has made sure that the peer is dead, and has typed its name. Nobody hears it.
+    /// An operator has confirmed, by typing its name, that the unreachable peer is dead.
     Buried,
-    /// The new voter set is durable, and raft runs with it.
+    /// The new voter set is durable, and Raft is running with it.
     Rewritten,
-    /// The log was followed, or `next_deadline` has come.
+    /// Log entries were applied, or `next_deadline` has been reached.
     Tick,
 }
 
-/// What may be asked for.
+/// An action that the two-node failover state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Propose `Entry::Arm`.
     Arm {
-        /// The latest start of each voter's daemon.
+        /// The latest incarnation of each voter.
         starts: BTreeMap<String, Incarnation>,
     },
-    /// Take no part in the log any more: neither vote nor append.
+    /// Stop Raft on this node, so that it neither votes nor appends.
     StopConsensus,
-    /// Take part again, in the same charter.
+    /// Restart Raft in the same voter-set epoch.
     StartConsensus,
-    /// End the run of the peer.
+    /// Power off the peer.
     Fence {
-        /// Returned in `Fenced`.
+        /// The number of the request, which is returned in `Fenced`.
         request: u64,
-        /// Whose run.
+        /// The peer node and the incarnation to fence.
         victim: Grantee,
     },
-    /// Write this into the own block of the shared disk, durably; then read the peer's.
+    /// Write this mark durably to this node's block of the quorum disk, then read the peer's.
     Mark(Mark),
-    /// The operator's word is not followed: the shared disk says that the peer went on alone.
+    /// Refuse the operator's confirmation, because the quorum disk shows that the peer continued alone.
     Refuse,
-    /// Make this node the only voter: a membership entry past the end of the log, in a term past every vote ever stored; the new charter;
-    /// all durable; then start.
+    /// Make this node the only voter. Durably write the new voter-set epoch and a membership entry after the end of the
+    /// log, in a term above every stored vote. Then start Raft.
     Rewrite {
-        /// The new charter.
+        /// The new voter-set epoch.
         charter: Charter,
-        /// Who is dead: what ran there may start elsewhere. Who has lost a vote lives.
+        /// The peer, if it is confirmed dead, so that its services may start here. `None` if it only lost the disk's
+        /// vote and may be alive.
         dead: Option<String>,
-        /// When raft was stopped: from then on counts a successor's wait.
+        /// When Raft was stopped. A successor's wait is measured from then.
         since: Instant,
     },
 }
 
-/// What the log says now.
+/// The current cluster state that the two-node failover decisions depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// What this member has applied.
+    /// This member's applied state.
     pub state: &'a ClusterState,
-    /// The voters, as the last committed membership says.
+    /// The voters in the last committed membership.
     pub voters: &'a BTreeSet<String>,
-    /// Whether this node leads.
+    /// Whether this node is the leader.
     pub is_leading: bool,
-    /// What the store says; the state follows it later.
+    /// The voter-set epoch in the cluster store. `state` gets it later.
     pub charter: Charter,
-    /// `None` unless both have half of the votes, and the peer cannot know of other means than these.
+    /// The failover method. `None` unless each node has half of the votes and the peer cannot be using a different
+    /// method.
     pub means: Option<Means>,
-    /// Whether this node may not act now, since it may be the one that is cut off from its clients.
+    /// Whether a tie-breaker forbids this node to act, because it may be the one that is cut off from its clients.
     pub is_vetoed: bool,
 }
 
-/// The machine.
+/// The state machine for two-node failover, by power fencing or a quorum disk.
 #[derive(Clone, Debug)]
 pub struct Pair {
     node: String,
     incarnation: Incarnation,
-    /// How long who has less to lose spares its peer, if the configuration does not say it.
+    /// The default delay before the lower-ranked node fences its peer.
     head_start: Duration,
     seed: u64,
     requests: u64,
-    /// The latest start of the peer that was heard.
+    /// The latest incarnation of the peer that this node has seen.
     heard: Option<Incarnation>,
     stage: Stage,
     /// When `Arm` was proposed last.
@@ -149,13 +153,13 @@ pub struct Pair {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Together,
-    /// `None`: only a veto is waited for.
+    /// Waiting for the delay to end or, if `until` is `None`, for a veto to be lifted.
     Waiting {
         until: Option<Instant>,
     },
     Claiming {
         since: Instant,
-        /// An operator answers for the peer: from then on the disk is not waited for.
+        /// If an operator has confirmed the peer dead, the time after which the disk is no longer waited for.
         buried_by: Option<Instant>,
     },
     Fencing {
@@ -168,7 +172,7 @@ enum Stage {
 }
 
 impl Pair {
-    /// Every start begins unarmed.
+    /// Creates the state machine. Every incarnation starts unarmed.
     #[must_use]
     pub fn new(node: String, incarnation: Incarnation, head_start: Duration) -> Self {
         let seed = incarnation.random;
@@ -186,7 +190,7 @@ impl Pair {
         }
     }
 
-    /// Follows an event.
+    /// Processes an event and appends the resulting actions.
     pub fn handle(&mut self, now: Instant, view: View<'_>, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Lost => self.on_lost(now, view),
@@ -198,7 +202,7 @@ impl Pair {
             Event::Rewritten | Event::Tick => {}
         }
         if self.peer(view).is_none() {
-            // The next one may be another machine, or count its starts anew.
+            // The next peer may be another machine, or may restart its incarnation counter.
             self.heard = None;
         }
         self.act(now, view, actions);
@@ -206,7 +210,7 @@ impl Pair {
         self.arm(now, view, actions);
     }
 
-    /// When to come back with `Tick` if nothing else happens.
+    /// When the caller must send `Tick` if no other event occurs.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
@@ -217,31 +221,31 @@ impl Pair {
         }
     }
 
-    /// Whether this node may end its peer's run and go on alone: who its peer is, if so.
+    /// The peer that this node may fence in order to continue alone; `None` if the pair is not armed.
     #[must_use]
     pub fn armed_against(&self, view: View<'_>) -> Option<Grantee> {
         let starts = if mutant(119) { latest_starts(view.state) } else { view.state.armed.clone() };
         let is_pair = starts.keys().eq(view.voters) || mutant(121);
         let (node, incarnation) = starts.iter().find(|(node, _)| **node != self.node)?;
-        // Whoever was heard in a later run was not there when both agreed.
+        // A later incarnation of the peer has not agreed to the arming.
         let is_latest = self.heard.is_none_or(|heard| heard == *incarnation);
         let is_armed = is_pair && starts.get(&self.node) == Some(&self.incarnation) && is_latest;
         (is_armed || mutant(119)).then(|| Grantee { node: node.clone(), incarnation: *incarnation })
     }
 
-    /// By what this node would go on if its peer were lost now.
+    /// The method by which this node would continue if its peer were lost now, if any.
     #[must_use]
     pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<Means> {
         self.means(view).filter(|means| *means == Means::Fencing || self.vote(now, view.charter) == Vote::Free)
     }
 
-    /// What the shared disk has said last.
+    /// The state of the quorum disk's vote when it was last read.
     #[must_use]
     pub fn vote(&self, now: Instant, charter: Charter) -> Vote {
         self.register.vote(now, charter)
     }
 
-    /// What this run may use.
+    /// The failover method, if this incarnation is allowed to use it.
     fn means(&self, view: View<'_>) -> Option<Means> {
         view.means.filter(|means| match means {
             Means::Fencing => self.armed_against(view).is_some(),
@@ -278,13 +282,13 @@ impl Pair {
         if vote == Vote::Free && self.means(view) == Some(Means::Register) {
             return self.rewrite(view, None, since, actions);
         }
-        // Both may have seen each other's claim; they do not come back at the same time.
+        // Both may have seen each other's claim, so they retry after different pauses.
         let pause = if view.voters.first() == Some(&self.node) { COURTESY } else { 2 * COURTESY };
         self.stage = Stage::Waiting { until: Some(now + pause) };
         actions.push(Action::StartConsensus);
     }
 
-    /// It is alive: whatever was confirmed before says nothing about this run.
+    /// Abandons a failover because the peer is alive. Earlier confirmations do not apply to this incarnation.
     fn on_heard(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
         self.heard = self.heard.max(Some(incarnation));
         match self.stage {
@@ -293,7 +297,7 @@ impl Pair {
                 self.stage = Stage::Together;
                 actions.push(Action::StartConsensus);
             }
-            // The peer will be told by the charter.
+            // The peer will find out from the new voter-set epoch.
             Stage::Together | Stage::Rewriting => {}
         }
     }
@@ -309,13 +313,13 @@ impl Pair {
                 actions.push(Action::StopConsensus);
                 now
             }
-            // It belongs to a request that was given up.
+            // The result is for an abandoned request.
             _ => return,
         };
         self.rewrite(view, self.peer(view).cloned(), since, actions);
     }
 
-    /// A person answers for it, so nobody has to be armed.
+    /// Handles an operator's confirmation that the peer is dead. The pair need not be armed for that.
     fn on_buried(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let since = match self.stage {
             Stage::Rewriting => return,
@@ -326,7 +330,7 @@ impl Pair {
             }
         };
         match view.means {
-            // The disk has to know it, or the peer could be told the same later, with old data.
+            // Record it on the disk, or the peer could later get the same confirmation and continue with old data.
             Some(Means::Register) => self.stage = Stage::Claiming { since, buried_by: Some(now + DISK_PATIENCE) },
             _ => self.rewrite(view, self.peer(view).cloned(), since, actions),
         }
@@ -338,7 +342,7 @@ impl Pair {
         actions.push(Action::Rewrite { charter, dead, since });
     }
 
-    /// Begins to make sure of the peer when the time for that has come, or tries again.
+    /// Starts or retries fencing or claiming once its delay has ended.
     fn act(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         match self.stage.clone() {
             Stage::Waiting { until } if until.is_none_or(|until| now >= until) => self.begin(now, view, actions),
@@ -367,7 +371,8 @@ impl Pair {
         }
     }
 
-    /// Keeps the own mark as the stage wants it. A claim that has won is never taken back: the next mark names a later charter.
+    /// Keeps this node's mark on the quorum disk in line with the stage. A winning claim is never withdrawn; the next
+    /// mark names a later voter-set epoch.
     fn mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let mark = Mark { charter: view.charter, claims: matches!(self.stage, Stage::Claiming { .. }) };
         if view.means == Some(Means::Register) && self.stage != Stage::Rewriting && self.register.begin(now, mark) {
@@ -382,7 +387,7 @@ impl Pair {
         actions.push(Action::Fence { request, victim });
     }
 
-    /// The leader has both agree, once both are voters, that each may do without the other.
+    /// On the leader, proposes `Arm` once both nodes are voters, so that each may continue without the other.
     fn arm(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let is_pair = view.means == Some(Means::Fencing) && view.voters.len() == 2 || mutant(121);
         if !view.is_leading || !is_pair || self.stage != Stage::Together {
@@ -399,8 +404,8 @@ impl Pair {
     }
 }
 
-/// Whether `node` acts before `other` when the two lose each other: who holds a volume, else what runs there, else the names. Both come
-/// to the same, since it rests on the log alone.
+/// Whether `node` acts before `other` when the two lose contact. The ranking is by holding a volume, then service
+/// priority, then name. It depends only on the log, so both nodes agree.
 #[must_use]
 pub fn goes_first(state: &ClusterState, node: &str, other: &str) -> bool {
     let configuration = effective::configuration(state);
@@ -416,7 +421,8 @@ fn latest_starts(state: &ClusterState) -> BTreeMap<String, Incarnation> {
     state.members.iter().filter_map(|(node, member)| Some((node.clone(), member.incarnation?))).collect()
 }
 
-/// A start that is remembered of a store and missing in it: then the store was taken from a copy, and has forgotten what it promised.
+/// Finds an incarnation in `remembered` that a cluster store's list `shown` lacks. Such a store was restored from a
+/// copy, and may have forgotten its votes and entries.
 #[must_use]
 pub fn forgotten_start(shown: &[Incarnation], remembered: &[Incarnation]) -> Option<Incarnation> {
     remembered.iter().find(|start| !shown.contains(start)).copied()

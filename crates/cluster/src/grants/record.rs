@@ -1,10 +1,10 @@
-//! The record: which node holds a resource, and whose replicas have every acknowledged write.
+//! The grant record: which node holds a resource, and which replicas have every acknowledged write.
 //!
-//! Entries are judged when they are applied, equally on every member, and without a clock. A refused entry changes nothing. Whoever
-//! proposes says what it has read (`Claim`, `after`), so that an entry that commits late, after others, does no harm.
+//! Every member validates an entry in the same way when it applies it, without a clock. A refused entry has no effect.
+//! Each proposal names the state that it was based on (`Claim`, `after`), so an entry that commits late is harmless.
 //!
-//! Invariants: the version grows with every change, the epoch by one with every grant; a resource that ever counted a replica
-//! counts at least one for ever, unless nothing was ever served from it.
+//! Invariants: the version grows with every change, and the epoch by one with every grant. Once the in-sync set has a
+//! member it never becomes empty, unless the resource was never served.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,39 +14,41 @@ use thiserror::Error;
 use super::mutant;
 use crate::state::{Incarnation, LeaderId};
 
-/// What the log says of one resource.
+/// The grant record of one resource in the cluster log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Number of the last grant.
+    /// The number of the latest grant.
     pub epoch: u64,
-    /// The daemon that may serve.
+    /// The node and incarnation that may serve, if any.
     pub holder: Option<Grantee>,
-    /// Nodes whose replicas have every acknowledged write, each with the start of its daemon that was counted.
+    /// The in-sync set: the nodes whose replicas have every acknowledged write, each with the incarnation that was
+    /// added.
     pub counted: BTreeMap<String, Incarnation>,
-    /// Counted nodes that were granted the resource and found no disk, or another one than the one that counts. That start of the daemon
-    /// is not granted it again.
+    /// In-sync nodes that got the grant but had no disk or the wrong one. That incarnation is not granted the resource
+    /// again.
     pub unfit: BTreeMap<String, Incarnation>,
-    /// The generation of each volume that all counted replicas carry.
+    /// The generation that all in-sync replicas have, by volume number.
     pub generations: BTreeMap<u16, Fork>,
-    /// What counted before an operator's word that the holder's replica does, whatever it carries; until that has written the new
-    /// generation. What the operator was shown may be old news by then: if the disk turns out to be no good, all is as before.
+    /// After a `Force`, the previous in-sync set and generations, until the holder has written the new generation. Any
+    /// generation is accepted meanwhile, because what the operator saw may be outdated. They are restored if the
+    /// holder's disk is unusable.
     pub before_force: Option<Former>,
-    /// Grows with every change.
+    /// The record's version, which increases with every change.
     pub version: u64,
-    /// Grants that may have cost data, the oldest first. Nobody forgets them.
+    /// The forced grants, which may have lost data, oldest first. They are kept permanently.
     pub forced: Vec<Forced>,
 }
 
-/// A node, and which start of its daemon.
+/// A node and one incarnation of its daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grantee {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// The process; a later one does not inherit the grant.
+    /// The daemon's incarnation. A later one does not inherit the grant.
     pub incarnation: Incarnation,
 }
 
-/// What counted once.
+/// The in-sync set and generations from before a forced grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
     /// As [`Record::counted`].
@@ -55,97 +57,98 @@ pub struct Former {
     pub generations: BTreeMap<u16, Fork>,
 }
 
-/// A generation, and those that it came from as long as a counted replica may still carry one of them.
+/// The current generation of a volume, with the parents that an in-sync replica may still have on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fork {
-    /// The CURRENT UUID that counted replicas have, or are about to get.
+    /// The current UUID that in-sync replicas have or are about to write.
     pub current: u64,
-    /// What they had before, the youngest first. More than one if a holder went before it had written the last.
+    /// The earlier UUIDs, newest first. There are several if a holder was lost before it wrote the last one.
     pub parents: Vec<u64>,
 }
 
-/// An operator's word that data may be lost.
+/// The record of a forced grant, in which an operator accepted the loss of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forced {
-    /// The grant that it made.
+    /// The epoch of the forced grant.
     pub epoch: u64,
-    /// Whose replica counts since.
+    /// The node whose replica became the only in-sync one.
     pub node: String,
-    /// Whose replicas were given up.
+    /// The nodes whose replicas were discarded.
     pub lost: BTreeSet<String>,
 }
 
-/// Who speaks as holder, and what it has read.
+/// Identifies the holder that proposes an entry, and the record version that the proposal is based on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Its grant.
+    /// The epoch of the holder's grant.
     pub epoch: u64,
-    /// Its process.
+    /// The holder's incarnation.
     pub incarnation: Incarnation,
-    /// The version of the record that it knows.
+    /// The record version that the holder has read.
     pub version: u64,
 }
 
-/// A change of a record.
+/// A log entry that changes a grant record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// A node may serve from now on. Proposed by the leader.
+    /// Grants the resource to an in-sync node. Proposed by the leader.
     Grant {
-        /// Who.
+        /// The new holder.
         grantee: Grantee,
-        /// The last grant that the leader knew.
+        /// The latest grant epoch that the leader knew.
         after: u64,
-        /// A new generation for each volume, used if the former holder was not heard.
+        /// A new generation for each volume, used if the previous holder did not release the grant.
         generations: BTreeMap<u16, u64>,
-        /// Who has seen on its clock that the former holder's lease is over. Void if another leader wrote the entry.
+        /// The leader whose clock showed that the previous holder's lease has expired. Void if another leader wrote the
+        /// entry.
         judged: Option<LeaderId>,
     },
-    /// The holder goes on without a replica: writes that it answers from now on may be missing there.
+    /// Removes a replica from the in-sync set. Writes acknowledged from now on may be missing there.
     Drop {
-        /// The holder.
+        /// The proposing holder.
         claim: Claim,
-        /// Whose replica; its own, if its disk has failed.
+        /// The node to remove; the holder itself if its disk has failed.
         node: String,
-        /// A new generation for each volume. None follows the loss of its own: the holder can write to no disk that counts, and the
-        /// other copy has begun an interim one by then.
+        /// A new generation for each volume. Empty if the holder drops itself: it has no in-sync disk to write to, and
+        /// the peer has started an interim generation by then.
         generations: BTreeMap<u16, u64>,
     },
-    /// A replica has everything again.
+    /// Adds a fully synchronized replica to the in-sync set.
     Count {
-        /// The holder.
+        /// The proposing holder.
         claim: Claim,
-        /// Whose replica, and which start of its daemon has it.
+        /// The replica's node and incarnation.
         replica: Grantee,
     },
-    /// The only replica that counts has begun a generation by DRBD's own rules, as it does when it loses one that it resynchronises,
-    /// or when the holder loses its disk.
+    /// Records a generation that the only in-sync replica started under DRBD's own rules, after it lost a resync target
+    /// or the holder lost its disk.
     Adopt {
-        /// Who says so.
+        /// The proposing holder.
         claim: Claim,
-        /// What its volumes carry.
+        /// The generation on the holder's disk, by volume number.
         generations: BTreeMap<u16, u64>,
     },
-    /// The current generation is durable on every counted replica.
+    /// Records that the current generation is durable on every in-sync replica, which removes its parents.
     Bumped {
-        /// The holder.
+        /// The proposing holder.
         claim: Claim,
     },
-    /// The holder serves no more.
+    /// The holder has stopped serving and gives up the grant.
     Release {
-        /// The holder.
+        /// The proposing holder.
         claim: Claim,
-        /// Whether its disk turned out not to be the one that counts.
+        /// Whether the holder's disk turned out not to be the in-sync copy.
         is_unfit: bool,
     },
-    /// An operator gives replicas up. Proposed by the leader.
+    /// Grants the resource by an operator's command, and discards the other replicas. Proposed by the leader.
     Force {
-        /// Who may serve from now on, counted or not.
+        /// The new holder, which need not be in the in-sync set.
         grantee: Grantee,
-        /// Every other counted node, as typed.
+        /// The other nodes in the in-sync set, which the operator declares lost.
         lost: BTreeSet<String>,
-        /// What the operator could know of the record: once anything has changed, the word is void.
+        /// The record's version when the operator gave the command. Any later change voids the entry.
         version: u64,
-        /// What the node's volumes carry now.
+        /// The generation on the node's disk, by volume number.
         found: BTreeMap<u16, u64>,
         /// A new generation for each volume.
         generations: BTreeMap<u16, u64>,
@@ -154,56 +157,57 @@ pub enum Entry {
     },
 }
 
-/// Why an entry changes nothing.
+/// Why an entry for a grant record is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Somebody else was faster.
+    /// The record has changed since the entry was proposed.
     #[error("the grant record has changed: its version is {found} instead of {expected}")]
     Version {
-        /// What the entry expected.
+        /// The version that the entry expected.
         expected: u64,
-        /// What it is.
+        /// The record's current version.
         found: u64,
     },
     /// There was another grant meanwhile.
     #[error("another grant was made in the meantime: the latest is {found} instead of {expected}")]
     Epoch {
-        /// What the entry expected.
+        /// The epoch that the entry expected.
         expected: u64,
-        /// What it is.
+        /// The record's current epoch.
         found: u64,
     },
-    /// Who speaks does not hold the resource.
+    /// The proposer does not hold the grant.
     #[error("the requesting process does not hold the grant")]
     NotHolder,
-    /// Only a replica with every acknowledged write is promoted.
+    /// The node is not in the in-sync set, so it cannot be promoted.
     #[error("the copy on {0} is not in sync and may lack acknowledged writes")]
     NotCounted(String),
-    /// It was tried, and the node said no.
+    /// This incarnation of the node was granted the resource before, and did not have the in-sync disk.
     #[error("{0} has no disk, or a different disk than the in-sync one")]
     Unfit(String),
-    /// The daemon has started again meanwhile, or is not known.
+    /// The node's daemon has restarted since the proposal, or is unknown.
     #[error("the daemon on {0} has restarted since the request")]
     OldStart(String),
-    /// A leader's clock says nothing once another one leads.
+    /// The previous lease was not found expired by the leader that wrote the entry. Another leader's clock proves
+    /// nothing.
     #[error("the leader changed after the holder's lease was checked")]
     Judgement,
-    /// Somebody must have the data.
+    /// The entry would leave the in-sync set empty.
     #[error("{0} has the last in-sync copy")]
     LastReplica(String),
-    /// A generation is missing, or one too many.
+    /// The entry's generations do not cover exactly the record's volumes.
     #[error("the entry and the grant record list different volumes")]
     Volumes,
-    /// Whoever gives data up has to say whose.
+    /// A forced grant must name every in-sync node whose data it discards.
     #[error("the copy on {0} is in sync, and is not listed among the copies to discard")]
     NotNamed(String),
-    /// There is nothing to be done.
+    /// The entry would change nothing.
     #[error("the entry would change nothing")]
     Nothing,
 }
 
 impl Record {
-    /// Whether this process may serve.
+    /// Whether this incarnation of `node` holds the grant.
     #[must_use]
     pub fn is_held_by(&self, node: &str, incarnation: Incarnation) -> bool {
         self.holder
@@ -211,7 +215,7 @@ impl Record {
             .is_some_and(|holder| holder.node == node && (holder.incarnation == incarnation || mutant(110)))
     }
 
-    /// Whether a counted replica may carry these generations. The flag in bit 0 says nothing about the data.
+    /// Whether `carried` are valid generations for an in-sync replica. The Primary flag in bit 0 is ignored.
     #[must_use]
     pub fn fits(&self, carried: &BTreeMap<u16, u64>) -> bool {
         let is_known = |fork: &Fork, found: u64| {
@@ -223,14 +227,14 @@ impl Record {
             && self.generations.iter().all(|(volume, fork)| carried.get(volume).is_some_and(|id| is_known(fork, *id)))
     }
 
-    /// The generation that each volume of a counted replica has, or is to get.
+    /// The current generation of each volume, which in-sync replicas have or are about to write.
     #[must_use]
     pub fn current(&self) -> BTreeMap<u16, u64> {
         self.generations.iter().map(|(volume, fork)| (*volume, fork.current)).collect()
     }
 
-    /// Who could be promoted, the best first: a daemon that has started again since it was counted may lack writes that nobody
-    /// had flushed.
+    /// The nodes that can be promoted, best first. A node whose daemon restarted since it joined the in-sync set comes
+    /// last, because it may lack unflushed writes.
     #[must_use]
     pub fn candidates(&self, latest: impl Fn(&str) -> Option<Incarnation>) -> Vec<&str> {
         let is_fit = |node: &String| self.unfit.get(node).is_none_or(|unfit| latest(node) != Some(*unfit));
@@ -261,7 +265,7 @@ impl Record {
                 if self.counted.keys().all(|other| other == node) {
                     return Err(Refusal::LastReplica(node.clone()));
                 }
-                // A node that is not counted may be on its way to be: then the new version refuses that `Count`.
+                // The node may not be in the set but have a pending `Count`, which the new version makes stale.
                 self.counted.remove(node);
                 let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
                 if is_own && generations.is_empty() { Ok(()) } else { self.fork(generations) }
@@ -309,7 +313,7 @@ impl Record {
         }
     }
 
-    /// What must hold for any new holder.
+    /// Checks the preconditions for any new holder.
     fn expect_grant(
         &self,
         by: LeaderId,
@@ -339,7 +343,7 @@ impl Record {
     fn grant(&mut self, grantee: &Grantee, generations: &BTreeMap<u16, u64>) -> Result<(), Refusal> {
         let is_takeover = self.holder.is_some();
         let is_alone = self.counted.keys().eq([&grantee.node]);
-        // A lone replica stays what it was: nobody else ever had its generation.
+        // The only in-sync replica needs no new generation, because no other replica ever had its current one.
         if is_takeover && !is_alone {
             self.fork(generations)?;
             self.counted.clear();
@@ -380,7 +384,7 @@ impl Record {
         self.holder = Some(grantee.clone());
     }
 
-    /// A new generation for each volume. What was current may still be on the disks.
+    /// Starts a new generation for each volume. The old one becomes a parent, because it may still be on the disks.
     fn fork(&mut self, generations: &BTreeMap<u16, u64>) -> Result<(), Refusal> {
         if !generations.keys().eq(self.generations.keys()) {
             return Err(Refusal::Volumes);
@@ -403,17 +407,18 @@ fn expect_latest(grantee: &Grantee, latest: &impl Fn(&str) -> Option<Incarnation
     if is_latest { Ok(()) } else { Err(Refusal::OldStart(grantee.node.clone())) }
 }
 
-/// All records, by resource.
+/// The grant records of all resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     records: BTreeMap<String, Record>,
 }
 
 impl Ledger {
-    /// Judges an entry and follows it; `by` is the leader that wrote it, `latest` knows each node's latest start.
+    /// Validates an entry and applies it. `by` is the leader that wrote it, and `latest` returns a node's latest
+    /// incarnation.
     ///
     /// # Errors
-    /// If it does not fit what the record says now; then nothing has changed.
+    /// If a precondition of the entry fails. The record is then unchanged.
     pub fn apply(
         &mut self,
         by: LeaderId,
@@ -428,13 +433,13 @@ impl Ledger {
         Ok(())
     }
 
-    /// What is known of a resource; `None` if nobody ever wrote to it.
+    /// The record of a resource; `None` if it was never granted.
     #[must_use]
     pub fn record(&self, resource: &str) -> Option<&Record> {
         self.records.get(resource)
     }
 
-    /// All of them, by name.
+    /// All records, sorted by resource name.
     pub fn records(&self) -> impl Iterator<Item = (&str, &Record)> {
         self.records.iter().map(|(resource, record)| (resource.as_str(), record))
     }

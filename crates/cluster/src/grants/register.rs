@@ -1,19 +1,21 @@
-//! The third vote of two nodes on a disk that both reach: of one history of the voters, at most one of them ever gets it.
+//! The quorum disk: a third vote for two nodes, which at most one of them wins in each voter-set epoch.
 //!
-//! Each node has a block that only it writes, its *mark*: the charter that it takes part in, and whether it claims to go on from there
-//! alone. Who claims writes that, durably, and then reads the other's mark. It has won if that names the same charter and claims nothing:
+//! Each node has a block that only it writes, its *mark*. The mark has its voter-set epoch, and whether it claims to
+//! continue alone from that epoch. A node writes its claim durably and then reads the peer's mark. It wins if that mark
+//! has the same epoch and no claim:
 //!
 //! ```text
-//! a: write (7, claims) ─▶ read b: (7, -)        won: the mark stays until it names a later charter
+//! a: write (7, claims) ─▶ read b: (7, -)        won: the mark stays until it names a later epoch
 //! b:                  write (7, claims) ─▶ read a: (7, claims) or (8, -)        lost: write (7, -), try later
 //! ```
 //!
-//! Of two who claim, the one that wrote second reads the other's claim, so this is a compare-and-swap of the charter without any clock.
-//! A mark that names no charter of ours wins nothing either: a disk that was wiped, or is not the other one's, gives no vote.
+//! If both claim, the second writer reads the first one's claim, so this is a compare-and-swap of the epoch without a
+//! clock. A mark with an unknown epoch gives no vote, so a wiped disk, or one that the peer does not share, cannot be
+//! won.
 //!
-//! Invariant: one write is under way at most, so an old mark never lands on a newer one.
+//! Invariant: at most one write is in flight, so an old mark never overwrites a newer one.
 //!
-//! Not here: when to claim (`pair`), the bytes (`fencing::slot`).
+//! `pair` decides when to claim, and `fencing::slot` has the disk format.
 
 use std::time::Duration;
 
@@ -21,39 +23,39 @@ use super::mutant;
 use crate::state::Charter;
 use shimai_model::time::Instant;
 
-/// How often the mark is written while nothing changes: a disk that has failed must be known before it is needed.
+/// How often an unchanged mark is rewritten, so that a failed disk is detected before it is needed.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a node says on the disk.
+/// A node's block on the quorum disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// The history of the voters that it takes part in.
+    /// The node's voter-set epoch.
     pub charter: Charter,
-    /// Whether it wants to go on from there alone, or does.
+    /// Whether the node claims the vote, to continue alone from that epoch.
     pub claims: bool,
 }
 
-/// What the other one's mark means for a node.
+/// The state of the quorum disk's vote, according to the peer's mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
-    /// The vote can be had.
+    /// This node can win the vote.
     Free,
-    /// The other one has it, or is about to find out.
+    /// The peer has won the vote or is claiming it.
     Taken,
-    /// The disk does not answer, or the other one has not written there.
+    /// The disk does not respond, or has no matching mark from the peer.
     Unknown,
 }
 
-/// One node's side.
+/// One node's state for the quorum disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Register {
     writing: Option<Mark>,
-    /// What was written last, when, and what was read after it.
+    /// The last mark written, when the write ended, and the vote read after it.
     written: Option<(Mark, Instant, Vote)>,
 }
 
 impl Register {
-    /// Whether this is to be written now.
+    /// Returns true if `mark` must be written now, and records that write as in flight.
     pub(super) fn begin(&mut self, now: Instant, mark: Mark) -> bool {
         let is_fresh = self.written.is_some_and(|(own, at, _)| own == mark && !mark.claims && now.since(at) < INTERVAL);
         let is_due = self.writing.is_none() && !is_fresh;
@@ -63,7 +65,8 @@ impl Register {
         is_due
     }
 
-    /// The write has ended, and `other` was read after it. If it was a claim: what it has found; a free vote is won.
+    /// Completes the write, with `other` read after it. For a claim, returns the vote; `Free` means that the claim has
+    /// won.
     pub(super) fn complete(&mut self, now: Instant, other: Option<Mark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
@@ -75,7 +78,7 @@ impl Register {
         own.claims.then_some(vote)
     }
 
-    /// What was read last in this charter, unless the disk has hung since.
+    /// The vote last read in this voter-set epoch; `Unknown` if that reading is stale because the disk hangs.
     pub(super) fn vote(&self, now: Instant, charter: Charter) -> Vote {
         let latest = self.written.filter(|(own, at, _)| own.charter == charter && now.since(*at) < 3 * INTERVAL);
         latest.map_or(Vote::Unknown, |(.., vote)| vote)

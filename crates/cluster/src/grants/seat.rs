@@ -1,17 +1,17 @@
-//! One resource, as the node sees it that holds it or may come to hold it.
+//! The lease state of one resource on a node that holds it or may come to hold it.
 //!
 //! ```text
-//!  Grant read    lease lives, generation durable
+//!  grant applied   lease valid, generation durable
 //!      ▼              ▼
-//!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release read      (an operator or the plan wants it elsewhere)
+//!   Close → Disk → Serve → (serving) ─▶ Quiesce ─▶ Release applied      (an operator or the plan moves it)
 //!                    ▲         │
-//!                    └─────────┘ the lease has been over for as long again: sessions end
+//!                    └─────────┘ the lease expired one lease period ago: sessions end
 //! ```
 //!
-//! Addresses and services come after `Serve` and go before `Quiesce` since the plan orders them so.
+//! The plan starts virtual IPs and services after `Serve`, and stops them before `Quiesce`.
 //!
-//! Which replicas must have a write before it is answered is `required`. It grows before a replica is proposed to count, and shrinks
-//! only after the record has gone on without it and the generation that tells so is durable.
+//! `required` has the replicas that must have a write before it is acknowledged. A replica is added before its `Count`
+//! is proposed. It is removed only after the record has dropped it and the resulting generation is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,80 +23,82 @@ use crate::state::Incarnation;
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
 
-/// What is done one after the other to serve, and to stop serving.
+/// A step in the promotion or demotion of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Close every connection of an older epoch, and let what came over it reach the disk, whole or not at all.
+    /// Close every connection of an older epoch. Each write received over it must reach the disk completely or not at
+    /// all.
     Close,
-    /// Say what the disk carries.
+    /// Report the generations on the local disks.
     Disk,
-    /// Take requests of clients.
+    /// Accept client requests.
     Serve,
-    /// Hold requests, let those end that are under way, flush every counted replica, step down.
+    /// Hold new requests, finish those in flight, flush every in-sync replica, and demote.
     Quiesce,
 }
 
-/// How far the holder has come.
+/// The progress of the holder's promotion or demotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// This comes next, as soon as it may.
+    /// This step starts as soon as its preconditions hold.
     Ready(Step),
-    /// This was asked for.
+    /// This step was requested and has not completed.
     Doing(Step, Ticket),
-    /// Everything is up.
+    /// The promotion is complete.
     Serving,
-    /// Everything is down; the log has to say so.
+    /// The demotion is complete, and the `Release` must be committed.
     Quiet,
-    /// The disk is not the one that counts.
+    /// The local disk is not the in-sync copy.
     Unfit,
 }
 
-/// The resource.
+/// The grant and lease state of one resource on this node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seat {
-    /// As last read.
+    /// The grant record, as last read.
     record: Record,
-    /// Whether the replica here was said to count.
+    /// The in-sync status that was last reported for the local replica.
     standing: Option<bool>,
-    /// The smallest epoch that can still be ours: a peer has told of a later grant before the log did.
+    /// The lowest epoch that can still be valid. A peer may report a later grant before the log does.
     floor: u64,
     held: Option<Held>,
-    /// Since when all should have stopped here that needs the resource, and whether it was killed.
+    /// Since when the dependent services must stop, and whether they were killed.
     stopping: Option<(Instant, bool)>,
 }
 
-/// What a holder knows besides.
+/// The additional state while this node holds the grant.
 #[derive(Clone, Debug)]
 struct Held {
     epoch: u64,
     tenure: u64,
     stage: Stage,
-    /// Until when replies may leave.
+    /// When the lease expires; `None` before the first renewal.
     lease: Option<Instant>,
     is_open: bool,
-    /// What every required replica carries.
+    /// The generations that every required replica has durably.
     durable: BTreeMap<u16, u64>,
-    /// What was asked to be made durable.
+    /// The generations that were last requested with `Advance`.
     advancing: BTreeMap<u16, u64>,
-    /// What the own disks have carried since `durable`, the latest last. A disk remembers only three of its generations, so the record
-    /// has to follow.
+    /// The generations that the local disks have had since `durable`, oldest first. A disk remembers only three, so the
+    /// record must adopt them.
     carried: Vec<BTreeMap<u16, u64>>,
     required: BTreeSet<String>,
-    /// Those of them that have missed a write, or may have, each with the generations that follow when the record goes on without it.
-    /// The data path waits for that, so only the data path takes it back.
+    /// The required replicas that may have missed a write, each with the generations for its `Drop`. The data path
+    /// waits for that `Drop`, so only the data path can withdraw an entry.
     lost: Vec<(String, BTreeMap<u16, u64>)>,
-    /// The connected replica, if it has everything.
+    /// The connected peer replica, if it has all data.
     mirror: Option<Grantee>,
-    /// The own disks were as good as a replica that counted, and have missed nothing since.
+    /// Whether the local disks have matched an in-sync replica and missed no write since.
     has_caught_up: bool,
-    /// Replicas that were proposed to count, each with the start of its daemon and the version at which that may still commit.
+    /// Replicas with a pending `Count`, each with its incarnation and the record version at which the proposal can
+    /// still commit.
     counting: BTreeMap<String, (Incarnation, u64)>,
     /// The last proposal, and when it was made.
     asked: Option<(Entry, Instant)>,
     told: Option<Permit>,
 }
 
-/// What a seat needs of its node.
+/// The node-level context that the holder passes to each resource's state.
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) resource: &'a str,
@@ -113,12 +115,12 @@ impl Seat {
         self.held.as_ref().filter(|_| self.record.holder.is_some()).map(|held| held.epoch)
     }
 
-    /// The same, as long as it has not stepped down.
+    /// The epoch, if this process holds the resource and has not demoted it yet.
     pub(super) fn sending(&self) -> Option<u64> {
         self.epoch().filter(|_| self.held.as_ref().is_some_and(|held| held.stage != Stage::Quiet))
     }
 
-    /// Follows the log.
+    /// Processes a new version of the grant record, which may start or end a tenure.
     pub(super) fn read(&mut self, record: &Record, context: &mut Context<'_>) {
         if record.version == self.record.version {
             return;
@@ -133,7 +135,7 @@ impl Seat {
         let follows = self.held.as_ref().filter(|held| record.epoch <= held.epoch + 1);
         let tenure = follows.map_or(record.epoch, |held| held.tenure);
         match &self.held {
-            // Whoever has said that its disk is another one has not stepped down for it.
+            // A release as unfit was not preceded by a demotion, so it must end the tenure.
             Some(held) if held.epoch == record.epoch && (is_mine || record.holder.is_none() && !held.is_unfit()) => {}
             Some(_) if is_mine && tenure != record.epoch => {
                 self.suspend(context);
@@ -179,7 +181,7 @@ impl Seat {
         }
     }
 
-    /// The tenure is over: somebody else holds the resource, or did.
+    /// Ends the tenure, because another node holds or has held the resource.
     fn end(&mut self, context: &mut Context<'_>) {
         let Some(held) = self.held.take() else { return };
         self.stopping.get_or_insert((held.lease.unwrap_or(context.now).min(context.now), false));
@@ -189,7 +191,7 @@ impl Seat {
         }
     }
 
-    /// Sessions end with errors and services stop; the tenure may go on.
+    /// Closes client sessions with errors and stops services. The tenure may continue.
     fn suspend(&mut self, context: &mut Context<'_>) {
         let Some(held) = self.held.as_mut().filter(|held| held.is_open) else { return };
         held.is_open = false;
@@ -198,7 +200,7 @@ impl Seat {
         context.actions.push(Action::Suspend { resource, tenure });
     }
 
-    /// An answer has renewed the lease, if it is for this epoch.
+    /// Extends the lease to `ends`, if the renewal is for the held epoch.
     pub(super) fn renew(&mut self, epoch: u64, ends: Instant) {
         if let Some(held) = self.held.as_mut().filter(|held| held.epoch == epoch) {
             held.lease = held.lease.max(Some(ends));
@@ -226,13 +228,14 @@ impl Seat {
         let has_restarted =
             |it: &Grantee| held.counted_start(&self.record, &it.node).is_some_and(|start| start != it.incarnation);
         match replica {
-            // Its cache is gone: the record goes on without it before it is counted again.
+            // The peer has lost its cache, so it must be dropped before it can rejoin the in-sync set.
             Some(replica) if has_restarted(&replica) => self.on_lost(&replica.node, seed),
             replica => held.mirror = replica.filter(|_| is_mirrored),
         }
     }
 
-    /// A disk's own word is not enough: it must have been compared with one that has every answered write.
+    /// Updates whether the local disks have caught up. UpToDate alone is not enough: they must have been compared with
+    /// an in-sync replica.
     pub(super) fn on_own_state(&mut self, is_current: bool) {
         let Some(held) = &mut self.held else { return };
         let counts = |it: &Grantee| self.record.counted.contains_key(&it.node) && !held.has_lost(&it.node);
@@ -270,7 +273,7 @@ impl Seat {
         };
     }
 
-    /// The disk's own word; `None` if it has no good data.
+    /// Handles the result of the `Disk` step. `carried` is `None` if the disk has no consistent data.
     pub(super) fn on_disk(&mut self, ticket: Ticket, carried: Option<&BTreeMap<u16, u64>>) {
         let Some(held) = self.held.as_mut().filter(|held| held.stage == Stage::Doing(Step::Disk, ticket)) else {
             return;
@@ -301,12 +304,12 @@ impl Seat {
         self.stopping = None;
     }
 
-    /// Whether something may still run here that must not.
+    /// Whether services may still be running past the self-stop timeout.
     pub(super) fn is_overdue(&self, now: Instant, settings: &Settings) -> bool {
         self.stopping.is_some_and(|(since, _)| now >= since + settings.self_stop_timeout)
     }
 
-    /// What follows from all that is known now.
+    /// Emits all actions that are due in the current state.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.lapse(context);
         if let Some((since, is_killed @ false)) = &mut self.stopping
@@ -321,7 +324,7 @@ impl Seat {
         }
     }
 
-    /// What goes when the lease has been over for as long again.
+    /// Suspends serving one lease period after the lease has expired.
     fn lapse(&mut self, context: &mut Context<'_>) {
         let is_due = |held: &&mut Held| held.suspension(context.settings).is_some_and(|at| at <= context.now);
         let Some(held) = self.held.as_mut().filter(is_due) else { return };
@@ -330,14 +333,14 @@ impl Seat {
         self.suspend(context);
     }
 
-    /// When something changes by itself.
+    /// The next timer: the suspension after an expired lease, or the kill.
     pub(super) fn next_deadline(&self, settings: &Settings) -> Option<Instant> {
         let stop =
             self.stopping.filter(|(_, is_killed)| !is_killed).map(|(since, _)| since + settings.self_stop_timeout);
         stop.into_iter().chain(self.held.as_ref().and_then(|held| held.suspension(settings))).min()
     }
 
-    /// Asserts every law.
+    /// Asserts all invariants.
     pub(super) fn check(&self) {
         let Some(held) = &self.held else { return };
         assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "an epoch that nobody granted");
@@ -352,7 +355,7 @@ impl Seat {
 }
 
 impl Held {
-    /// A newer version says what became of earlier proposals.
+    /// Resolves pending proposals against a newer version of the record.
     fn follow_record(&mut self, record: &Record) {
         self.counting.retain(|_, (_, version)| *version == record.version);
         if let Some(adopted) = self.carried.iter().position(|carried| *carried == record.current()) {
@@ -374,17 +377,17 @@ impl Held {
         self.stage == Stage::Unfit
     }
 
-    /// Whether the disk was found to be the one that counts. No other may get a generation of the record.
+    /// Whether the disk was verified as the in-sync copy. No other disk may get one of the record's generations.
     fn has_judged_disk(&self) -> bool {
         !self.durable.is_empty()
     }
 
-    /// The start of a node's daemon that counts, or may do so before the next version is read.
+    /// The incarnation of `node` that is in the in-sync set or has a pending `Count`.
     fn counted_start(&self, record: &Record, node: &str) -> Option<Incarnation> {
         record.counted.get(node).copied().or_else(|| self.counting.get(node).map(|(incarnation, _)| *incarnation))
     }
 
-    /// Asks the log for the most urgent change, and again from time to time: a proposal has no answer that means "no".
+    /// Proposes the most urgent record change, and repeats it periodically, because a refused proposal gets no reply.
     fn propose(&mut self, record: &Record, context: &mut Context<'_>) {
         let wanted = self.wanted(record, context);
         if let Some(Entry::Count { replica, claim }) = &wanted
@@ -423,7 +426,7 @@ impl Held {
                 && record.counted.keys().any(|other| other != node)
                 && !is_overlooked
         };
-        // If both are lost, the one stays that was good for longer.
+        // If both replicas are lost, keep the one that failed last.
         if let Some((node, generations)) = self.lost.iter().find(|(node, _)| can_go(node)) {
             let generations = if node == context.node { BTreeMap::new() } else { generations.clone() };
             return Some(Entry::Drop { claim, node: node.clone(), generations });
@@ -433,7 +436,7 @@ impl Held {
         }
         let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
         let own = record.holder.as_ref().filter(|own| self.has_caught_up && is_new(own));
-        // Before the own disk counts again, the record forgets the generation under which it was struck off.
+        // Before the local disk rejoins the set, the record must forget the generation in which it was dropped.
         if let Some(carried) = self.carried.last().filter(|_| own.is_some() || self.required.iter().eq([context.node]))
         {
             return Some(Entry::Adopt { claim, generations: carried.clone() });
@@ -445,7 +448,7 @@ impl Held {
         has_parents.then_some(Entry::Bumped { claim })
     }
 
-    /// Brings `required` up to date, and tells the data path.
+    /// Updates `required`, and sends the data path any new generations and permit.
     fn require(&mut self, record: &Record, context: &mut Context<'_>) {
         let resource = || context.resource.to_owned();
         let current = record.current();
@@ -471,7 +474,7 @@ impl Held {
         }
     }
 
-    /// Begins the next step if it may begin.
+    /// Starts the next step if its preconditions hold.
     fn climb(&mut self, record: &Record, has_stopped: bool, context: &mut Context<'_>) {
         let Stage::Ready(step) = self.stage else { return };
         let is_live = self.lease.is_some_and(|ends| context.now < ends);

@@ -22,7 +22,7 @@ use super::{differences, effective};
 pub struct Finding {
     /// A resource, a service, a member or the cluster.
     pub subject: String,
-    /// What is wrong.
+    /// A description of the problem.
     pub fact: String,
     /// Why it matters, or what causes it.
     pub rule: String,

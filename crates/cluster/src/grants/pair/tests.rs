@@ -1,4 +1,4 @@
-//! Two voters: who may shoot, and what a confirmation is worth.
+//! Tests of two-node failover: which node may fence, and when a confirmation is valid.
 
 use super::*;
 use crate::state::{Entry, LeaderId, Member, MemberKind};
@@ -21,7 +21,7 @@ struct Table {
 }
 
 impl Table {
-    /// We are `a`; both have started once, and nobody is armed.
+    /// This node is `a`. Both nodes are in their first incarnation, and the pair is not armed.
     fn new() -> Self {
         let mut state = ClusterState::default();
         for (number, node) in (1..).zip(["a", "b"]) {
@@ -170,7 +170,7 @@ fn mark(number: u64, claims: bool) -> Mark {
     Mark { charter: Charter { number, random: 0 }, claims }
 }
 
-/// In charter 7, and its claim is on the way to the disk.
+/// A node in voter-set epoch 7 whose claim is being written to the quorum disk.
 fn claiming() -> Table {
     let mut table = Table { means: Some(Means::Register), ..Table::new() };
     table.state.charter.number = 7;

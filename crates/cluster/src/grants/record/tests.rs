@@ -1,4 +1,4 @@
-//! What the log accepts, and what it refuses whatever clocks say.
+//! Tests of which entries the grant record accepts and refuses, independently of clocks.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn nodes(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// A ledger, the latest start of each node, and the next number for generations.
+/// A ledger, the latest incarnation of each node, and the next generation number.
 struct Table {
     ledger: Ledger,
     starts: BTreeMap<String, Incarnation>,
@@ -21,7 +21,7 @@ struct Table {
 }
 
 impl Table {
-    /// `a` holds, and `a` and `b` count.
+    /// `a` holds the grant, and `a` and `b` are in sync.
     fn new() -> Self {
         let starts = ["a", "b", "c"].map(|node| (node.to_owned(), start(1)));
         let mut table = Self { ledger: Ledger::default(), starts: starts.into(), next: 100 };
@@ -189,7 +189,7 @@ fn parents_are_kept_until_the_new_generation_is_durable() {
     let drop = table.drop("c");
     table.apply(drop).unwrap();
     let second = table.record().generations[&0].current;
-    // The holder went before it had written it, and so does the next.
+    // The holder is lost before it writes that generation, and so is the next holder.
     let grant = table.grant("b", Some(LEADER));
     table.apply(grant).unwrap();
     assert_eq!(table.record().generations[&0].parents, [second, first]);
