@@ -1,9 +1,10 @@
-//! Votes: who has one, who is missing, and what would follow if one more member were lost.
+//! Quorum status: which members vote, which are missing, and what would happen if one more were lost.
 //!
-//! Whoever hears a majority of the votes, its own among them, may decide. Two voters without a third cannot lose one: the other could be
-//! cut off and just as alive. That is said plainly, with what cures it.
+//! A member has quorum if it reaches a majority of the votes, including its own. Two voters without a third cannot
+//! survive a loss, because the missing one may be alive and only cut off. The status text warns about this and lists
+//! the remedies.
 //!
-//! Not here: counting votes (`manager::consensus`).
+//! `manager::consensus` counts the votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -15,82 +16,83 @@ use super::state::{ClusterState, MemberKind};
 /// A member with a vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// What it is there for.
+    /// Whether the member is a node or an arbiter.
     pub kind: MemberKind,
-    /// Whether it is heard now.
+    /// Whether the member is currently reachable.
     pub is_heard: bool,
-    /// How many votes it has; 1 or more.
+    /// The member's number of votes, at least 1.
     pub votes: usize,
 }
 
-/// What a node knows of its tie-breakers.
+/// The state of a node's tie-breakers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// Of two halves: by what this one would go on if the other were lost now.
+    /// In a two-node cluster, how this node would continue if its peer were lost now.
     pub means: Option<Means>,
-    /// Why the shared disk gives this node no vote.
+    /// Why the quorum disk gives this node no vote, if so.
     pub disk: Option<String>,
-    /// Why this node must neither fence, nor claim the disk's vote, nor take a volume over.
+    /// Why this node must not fence, claim the quorum disk or take over a volume, if so.
     pub veto: Option<String>,
 }
 
-/// All who vote, and what depends on them.
+/// The voting members and the settings that determine the effect of losing one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Electorate {
-    /// By name.
+    /// The voters, sorted by name.
     pub voters: Vec<Voter>,
-    /// What services do without a majority.
+    /// The `no-quorum-policy`.
     pub policy: NoQuorum,
-    /// What breaks a tie, as it looks from here.
+    /// The state of this node's tie-breakers.
     pub readiness: Readiness,
-    /// Replicated volumes, each with the nodes that have its current data.
+    /// The in-sync set of each replicated volume.
     pub copies: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// What is left when one more member is lost.
+/// What happens to quorum if one more member is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// The others decide, and take over what ran there.
+    /// The others keep quorum, and take over the member's services.
     GoesOn {
-        /// Votes that are left.
+        /// The number of remaining votes.
         left: usize,
     },
-    /// The other one of two makes sure that it is dead, and goes on.
+    /// The other node of a pair fences it and continues alone.
     AfterFencing,
-    /// The other one of two claims the vote of the shared disk, and goes on.
+    /// The other node of a pair claims the quorum disk's vote and continues alone.
     WithDisk,
-    /// The other one of two cannot know whether it is dead: a person has to say so.
+    /// The other node of a pair waits until an operator confirms that the lost one is dead.
     ByHand,
-    /// Nobody decides.
+    /// The cluster loses quorum.
     Stops {
-        /// Votes that are left.
+        /// The number of remaining votes.
         left: usize,
     },
 }
 
-/// Of two members that cannot fence each other.
+/// The warning for two voters that have no way to fail over.
 const NO_THIRD_VOTE: &str =
     "the cluster has only two votes, so it cannot fail over automatically if one member is lost";
 
-/// Of a cluster whose services go on without a majority.
+/// The warning for `no-quorum-policy=ignore`.
 const IGNORES_QUORUM: &str =
     "no-quorum-policy is ignore: both halves of a partitioned cluster run every service, which can corrupt data";
 
-/// What helps those two.
+/// The remedies that are shown with `NO_THIRD_VOTE`.
 const CURE: &str = "The surviving node cannot know whether the other is dead. Add an arbiter as a third vote, on any small \
      machine: run `shimai cluster token` here and `shimai cluster join --arbiter` there. Or add a shared quorum \
      disk: `shimai property set quorum-disk=DISK`. Or configure power fencing: `shimai stonith create`.";
 
-/// How many votes decide.
+/// The number of votes that form a majority of `votes`.
 #[must_use]
 pub const fn majority(votes: usize) -> usize {
     votes / 2 + 1
 }
 
 impl Electorate {
-    /// Those who have a vote in this state. `voters` says of each member how many votes it has, and whether it is heard.
+    /// Builds the electorate from the cluster state. `voters` gives each member's number of votes and whether it is
+    /// reachable.
     #[must_use]
     pub fn of(state: &ClusterState, voters: &BTreeMap<String, (usize, bool)>, readiness: Readiness) -> Self {
         let members = state.members.iter().filter_map(|(name, member)| {
@@ -104,7 +106,7 @@ impl Electorate {
         Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), readiness, copies: copies.collect() }
     }
 
-    /// The votes of those who are meant.
+    /// The total votes of the voters that `is_meant` selects.
     pub fn votes(&self, is_meant: impl Fn(&Voter) -> bool) -> usize {
         self.voters.iter().filter(|voter| is_meant(voter)).map(|voter| voter.votes).sum()
     }
@@ -113,13 +115,13 @@ impl Electorate {
         self.votes(|voter| voter.is_heard)
     }
 
-    /// How many votes there are.
+    /// The total number of votes.
     #[must_use]
     pub fn all(&self) -> usize {
         self.votes(|_| true)
     }
 
-    /// How many decide.
+    /// The number of votes needed for quorum.
     #[must_use]
     pub fn needed(&self) -> usize {
         majority(self.all())
@@ -130,19 +132,19 @@ impl Electorate {
         matches!(&self.voters[..], [one, other] if one.votes == other.votes)
     }
 
-    /// Whether the others go on by themselves, whichever member is lost.
+    /// Whether the cluster would continue without an operator after the loss of any one member.
     #[must_use]
     pub fn survives_any_loss(&self) -> bool {
         self.voters.iter().all(|voter| !matches!(self.without(&voter.name), Outlook::ByHand | Outlook::Stops { .. }))
     }
 
-    /// Whether those who are heard may decide.
+    /// Whether the reachable members have quorum.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.heard() >= self.needed()
     }
 
-    /// What follows if this member is lost besides those that are missing already.
+    /// What happens if this member is lost in addition to those that are already missing.
     #[must_use]
     pub fn without(&self, name: &str) -> Outlook {
         let left = self.votes(|voter| voter.is_heard && voter.name != name);
@@ -155,13 +157,13 @@ impl Electorate {
         }
     }
 
-    /// Volumes whose only current copy is on this node.
+    /// The volumes whose only in-sync copy is on the named node.
     fn lost_with(&self, name: &str) -> Vec<&str> {
         let is_last = |nodes: &BTreeSet<String>| nodes.len() == 1 && nodes.contains(name);
         self.copies.iter().filter(|(_, nodes)| is_last(nodes)).map(|(volume, _)| volume.as_str()).collect()
     }
 
-    /// Who votes, and who is missing.
+    /// The quorum status text: vote counts, each voter's reachability, and warnings.
     #[must_use]
     pub fn status(&self) -> String {
         let (heard, all, needed) = (self.heard(), self.all(), self.needed());
@@ -183,13 +185,13 @@ impl Electorate {
         text
     }
 
-    /// What every reader has to know, as long as it is so.
+    /// The warning that a two-voter cluster cannot fail over automatically, if it applies.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
         (self.are_halves() && self.readiness.means.is_none()).then_some(NO_THIRD_VOTE)
     }
 
-    /// All that every reader has to know, as long as it is so.
+    /// All current warnings about quorum and tie-breakers.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let ignores = (self.policy == NoQuorum::Ignore).then_some(IGNORES_QUORUM);
@@ -202,7 +204,7 @@ impl Electorate {
         disk.chain(veto.map(|why| format!("this node will not fence or take over a volume: {why}")))
     }
 
-    /// What would follow if any further member were lost.
+    /// The quorum status text, followed by the effect of losing each reachable member.
     #[must_use]
     pub fn explain(&self) -> String {
         let mut text = self.status();
@@ -230,7 +232,7 @@ impl Electorate {
         text
     }
 
-    /// What follows where nobody decides.
+    /// Describes what happens to services and writes without quorum, under the configured policy.
     #[must_use]
     pub const fn without_majority(&self) -> &'static str {
         match self.policy {
@@ -273,7 +275,7 @@ impl Electorate {
 mod tests {
     use super::*;
 
-    /// Voters by name; in brackets who is missing, with a star who is an arbiter, a plus for each further vote.
+    /// Parses voter names. Parentheses mark a missing voter, `*` an arbiter, and each `+` an additional vote.
     fn electorate(names: &str) -> Electorate {
         let voter = |word: &str| Voter {
             name: word.trim_matches(['(', ')', '*', '+']).to_owned(),
@@ -301,7 +303,7 @@ mod tests {
         case("a b c*", "a", Outlook::GoesOn { left: 2 });
         case("a b c*", "c", Outlook::GoesOn { left: 2 });
         case("a b (c*)", "a", Outlook::Stops { left: 1 });
-        // It is lost already.
+        // The member is already missing.
         case("a b (c*)", "c", Outlook::GoesOn { left: 2 });
         case("a b c d", "a", Outlook::GoesOn { left: 3 });
         case("a b c (d)", "a", Outlook::Stops { left: 2 });

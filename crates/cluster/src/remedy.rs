@@ -1,8 +1,9 @@
-//! What an operator can type about a service that the plan does not bring up.
+//! Suggests the next command for a service that the plan does not start or promote.
 //!
-//! Invariant: a service that is to run nowhere, and a granted volume that nobody is to serve, have a remedy.
+//! Invariant: there is a suggestion for every service that will stay stopped, and for every granted volume that no node
+//! will serve.
 //!
-//! Not here: why it is so (`round::account`), and what is wrong with a replica (`replica::why`).
+//! `round::account` explains the placement, and `replica::why` explains problems of a replica.
 
 use super::advice::{self, Goal};
 use super::configuration::{Configuration, Role};
@@ -12,7 +13,7 @@ use super::status::{Moment, NodeStatus, Status, code};
 
 const LOSS: &str = "primary --force discards all data that only the other node has";
 
-/// For a primitive; `None` if the plan does what is wanted.
+/// The suggested command for the primitive `service`; `None` if the plan needs no intervention.
 pub(super) fn remedy(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
@@ -90,7 +91,7 @@ fn is_new(status: &Status, service: &str) -> bool {
     !status.nodes.values().any(|node| node.attributes.contains_key(&key))
 }
 
-/// How a copy that counts comes into use; `None` if there is one on a node that could serve it.
+/// The command that brings an in-sync copy back into use; `None` if an online node has one.
 fn counted_copy(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
     let key = format!("master-{service}");
     let force = format!("shimai primary --force {volume}");
@@ -111,7 +112,7 @@ fn with_last_resort(advice: &str, volume: &str) -> String {
     format!("{advice}    (only if that copy is lost for good: shimai primary --force {volume}; {LOSS})")
 }
 
-/// How a node comes to run services again; `None` if it does.
+/// The command that lets a node in `state` run services again; `None` if it is online.
 fn node_back(name: &str, state: &str) -> Option<String> {
     match state {
         "online" => None,

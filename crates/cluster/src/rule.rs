@@ -1,4 +1,4 @@
-//! Conditions: what must be said about a node, and what time it must be.
+//! Pacemaker-style rules: conditions on node attributes and on the time.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,103 +9,103 @@ use super::date::{Date, Unit, next};
 use super::score::leading_integer;
 use super::status::Moment;
 
-/// A condition.
+/// A condition on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {
-    /// Every one of them.
+    /// All of these rules must hold.
     All(Vec<Rule>),
-    /// At least one of them.
+    /// At least one of these rules must hold.
     Any(Vec<Rule>),
-    /// Whether anything is said about a node under this name.
+    /// Tests whether a node attribute is set.
     Defined {
-        /// The name.
+        /// The attribute's name.
         attribute: String,
-        /// What is asked for.
+        /// True if the attribute must be set, false if it must be unset.
         is_defined: bool,
     },
-    /// How what is said about a node compares with a value.
+    /// Compares a node attribute with a value.
     Attribute {
-        /// Its name.
+        /// The attribute's name.
         attribute: String,
-        /// What is asked for.
+        /// The comparison operator.
         relation: Relation,
-        /// With what.
+        /// The value to compare with.
         value: String,
-        /// How both are read.
+        /// The type as which both values are compared.
         kind: ValueKind,
     },
-    /// From the first moment to the second one; where one is missing, there is no end.
+    /// Holds from the first time to the second, inclusive. A missing bound is open.
     Between(Option<Moment>, Option<Moment>),
-    /// Hours, weekdays and the like that come again.
+    /// Holds when every date field is in its range, as with Pacemaker's `date_spec`.
     Calendar(Vec<(Field, Range)>),
 }
 
-/// How two values compare.
+/// The comparison operator of an attribute rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// Less.
+    /// The attribute is less than the value.
     Less,
-    /// Less or equal.
+    /// The attribute is less than or equal to the value.
     LessOrEqual,
-    /// Equal.
+    /// The attribute equals the value.
     Equal,
-    /// Anything else; so is what is not said at all.
+    /// The attribute differs from the value, or is unset.
     Different,
-    /// Greater or equal.
+    /// The attribute is greater than or equal to the value.
     GreaterOrEqual,
-    /// Greater.
+    /// The attribute is greater than the value.
     Greater,
 }
 
-/// How values are read. What cannot be read so is compared as text.
+/// The type as which a rule compares values. Numbers that do not parse are compared as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueKind {
-    /// Letter by letter; capitals do not matter.
+    /// Case-insensitive text.
     Text,
     /// Whole numbers.
     Integer,
-    /// Numbers with a point.
+    /// Floating-point numbers.
     Number,
-    /// Numbers with points between them.
+    /// Dotted version numbers.
     Version,
 }
 
 /// A field of a date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Field {
-    /// From 0.
+    /// The second, from 0.
     Seconds,
-    /// From 0.
+    /// The minute, from 0.
     Minutes,
-    /// From 0.
+    /// The hour, from 0.
     Hours,
-    /// From 1.
+    /// The day of the month, from 1.
     MonthDays,
-    /// From 1 for Monday.
+    /// The day of the week, from 1 for Monday.
     WeekDays,
-    /// From 1.
+    /// The day of the year, from 1.
     YearDays,
-    /// From 1.
+    /// The month, from 1.
     Months,
-    /// From 1.
+    /// The ISO week number, from 1.
     Weeks,
-    /// Such as 2026.
+    /// The year, such as 2026.
     Years,
     /// The year to which the week belongs.
     WeekYears,
 }
 
-/// From a number to another one, both with it; a missing one is no limit.
+/// An inclusive range of values for a date field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// The first.
+    /// The lowest value in the range.
     pub first: i64,
-    /// The last.
+    /// The highest value in the range; `None` means no upper limit.
     pub last: Option<i64>,
 }
 
 impl Rule {
-    /// Whether it is fulfilled by a node at a time.
+    /// Whether the rule holds for a node with `attributes` at time `now`.
     #[must_use]
     pub fn holds(&self, attributes: &BTreeMap<String, String>, now: Moment) -> bool {
         match self {
@@ -130,7 +130,7 @@ impl Rule {
         }
     }
 
-    /// The first moment after `now` at which time alone may change the answer.
+    /// The first time after `now` at which the rule's result may change through time alone.
     #[must_use]
     pub fn next_change(&self, now: Moment) -> Option<Moment> {
         match self {
@@ -180,7 +180,7 @@ impl Field {
         }
     }
 
-    /// How often its value may change.
+    /// The granularity at which the field's value can change.
     const fn unit(self) -> Unit {
         match self {
             Self::Seconds => Unit::Second,
@@ -232,7 +232,7 @@ mod tests {
         case("pingd", Relation::Greater, "999.5", ValueKind::Number, true);
         case("pingd", Relation::Greater, "many", ValueKind::Integer, false);
         case("site", Relation::Equal, "east", ValueKind::Text, true);
-        // What is not said is different from everything, and nothing else.
+        // An unset attribute satisfies only `Different`.
         case("rack", Relation::Different, "1", ValueKind::Text, true);
         case("rack", Relation::Less, "1", ValueKind::Integer, false);
     }

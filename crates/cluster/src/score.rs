@@ -1,6 +1,6 @@
-//! Preferences as numbers: how much a service wants a node, up to "only there" and down to "never there".
+//! Pacemaker's placement scores, from `-INFINITY` (never on this node) to `INFINITY` (only on this node).
 //!
-//! The ends stand for rules, not for large wishes: what is forbidden once stays forbidden whatever else is added.
+//! The two extremes are mandatory, not just large numbers: `-INFINITY` plus any score is still `-INFINITY`.
 
 use std::fmt;
 use std::ops::{Add, Neg};
@@ -9,24 +9,24 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// A preference between [`Score::NEVER`] and [`Score::ALWAYS`].
+/// A placement score between [`Score::NEVER`] and [`Score::ALWAYS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Score(i32);
 
-/// What both ends are apart from zero.
+/// The numeric value of `INFINITY`.
 const END: i32 = 1_000_000;
 
 impl Score {
-    /// Forbidden.
+    /// `-INFINITY`: a ban.
     pub const NEVER: Self = Self(-END);
-    /// No opinion.
+    /// No preference.
     pub const ZERO: Self = Self(0);
-    /// The smallest wish.
+    /// The smallest positive score, 1.
     pub const LEAST: Self = Self(1);
-    /// There or nowhere.
+    /// `INFINITY`: a mandatory placement.
     pub const ALWAYS: Self = Self(END);
 
-    /// The score nearest to `value`.
+    /// Creates a score from `value`, clamped to the valid range.
     #[must_use]
     pub fn new(value: i64) -> Self {
         let end = i64::from(END);
@@ -44,16 +44,16 @@ impl Score {
         self.0 >= 0
     }
 
-    /// This score as a part of [`Score::ALWAYS`].
+    /// This score as a fraction of [`Score::ALWAYS`].
     #[must_use]
     pub fn weight(self) -> f32 {
-        // Both are far below the point where a float leaves integers out.
+        // Both values are small enough for an `f32` to represent exactly.
         #[expect(clippy::cast_precision_loss, reason = "at most a million")]
         let weight = self.0 as f32 / END as f32;
         weight
     }
 
-    /// What is left of this score when it is passed on with `weight`: rounded half away from zero, and never to nothing.
+    /// This score multiplied by `weight`, rounded half away from zero. A nonzero product never rounds to zero.
     #[must_use]
     pub fn attenuated(self, weight: f32) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "at most a million")]
@@ -109,7 +109,7 @@ impl fmt::Display for Score {
     }
 }
 
-/// Not a number and not `INFINITY`.
+/// The error for a score that is neither an integer nor `INFINITY` or `-INFINITY`.
 #[derive(Clone, Debug, Error, PartialEq, Eq, Serialize, Deserialize)]
 #[error("invalid score {0:?}: expected an integer, INFINITY or -INFINITY")]
 pub struct ScoreError(String);

@@ -1,4 +1,4 @@
-//! Things that a state shares with the states before it are written as if nobody shared them.
+//! Serializes `Vec<Arc<T>>` as a plain sequence of `T`.
 
 use std::sync::Arc;
 

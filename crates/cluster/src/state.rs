@@ -1,10 +1,10 @@
-//! What all members agree on: the state that the replicated log builds, entry by entry.
+//! The replicated cluster state, which is built by applying the entries of the Raft log.
 //!
-//! Every member applies the same entries in the same order and comes to the same state; whether an entry still holds is judged
-//! here and nowhere else, since much may have happened between proposing and committing it. Times in entries are what a member's
-//! calendar said, for people and for forgetting failures; nothing that guards data looks at them.
+//! Every member applies the same entries in the same order and reaches the same state. An entry's preconditions are
+//! checked only here, because much can change between its proposal and its commit. Times in entries come from a
+//! member's wall clock. They are used for display and for expiring failures, never for protecting data.
 //!
-//! Not here: agreeing on the order (`manager::consensus`), what should follow from the state (`schedule`).
+//! `manager::consensus` orders the entries, and `schedule` decides what to do in a state.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,267 +20,267 @@ use super::status::{Moment, NodeStatus, Status};
 use super::timeline::{Fencing, Timeline};
 pub use shimai_model::member::{Charter, Incarnation};
 
-/// Revisions of the configuration that are kept.
+/// The number of configuration revisions that are kept.
 const REVISIONS_MAX: usize = 100;
 
-/// Votes of one member at most: each costs a message whenever the leader speaks.
+/// The maximum number of votes of one member. Each vote costs one more message whenever the leader sends.
 pub const VOTES_MAX: usize = 8;
 
-/// The leader that has written an entry: an entry whose writer has lost the lead meanwhile may have to be void.
+/// Identifies the leader that wrote an entry. Some entries are void unless a specific leader wrote them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaderId {
-    /// Its term.
+    /// The leader's Raft term.
     pub term: u64,
-    /// Its number.
+    /// The leader's member number.
     pub member: u64,
 }
 
-/// What a member is there for.
+/// Whether a member is a node or an arbiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberKind {
-    /// Runs services.
+    /// A node, which votes and runs services.
     Node,
-    /// Votes and remembers.
+    /// An arbiter, which only votes and stores the cluster log.
     Arbiter,
 }
 
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its number in the log; never given to another.
+    /// The member's number in the log. It is never reused.
     pub number: u64,
-    /// What it is there for.
+    /// Whether the member is a node or an arbiter.
     pub kind: MemberKind,
-    /// Where it is reached, the best way first.
+    /// The member's addresses, in order of preference.
     pub addresses: Vec<SocketAddr>,
-    /// SHA-256 of its certificate, in hexadecimal.
+    /// The SHA-256 fingerprint of the member's certificate, in hexadecimal.
     pub fingerprint: String,
-    /// Its latest start that is known.
+    /// The latest known incarnation of the member's daemon.
     pub incarnation: Option<Incarnation>,
 }
 
-/// A change of the configuration.
+/// One revision of the configuration, with the change that produced it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
-    /// Its number.
+    /// The revision's number.
     pub number: u64,
-    /// When.
+    /// When the change was made.
     pub at: Moment,
-    /// Who, and on which node.
+    /// The user who made the change, and on which node.
     pub by: String,
-    /// What was typed.
+    /// The command or a description of the change.
     pub sentence: String,
-    /// What holds since.
+    /// The complete configuration after the change.
     pub configuration: Configuration,
 }
 
-/// Everything.
+/// The complete replicated state of the cluster, which is the same on every member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
     /// The cluster's name.
     pub name: String,
-    /// The history of the voter set.
+    /// The current voter-set epoch.
     pub charter: Charter,
     /// Members by name.
     pub members: BTreeMap<String, Member>,
-    /// Members that are about to leave: they have a vote until the others have agreed to do without it.
+    /// Members that are about to leave. They keep their vote until the removal is committed.
     pub leaving: BTreeSet<String>,
-    /// How many votes those members are to have that have more than one.
+    /// The configured votes of members that have more than one.
     #[serde(default)]
     pub votes: BTreeMap<String, usize>,
-    /// The highest number that a member ever had.
+    /// The highest member number ever assigned.
     pub last_number: u64,
-    /// The configuration and what it was before, the latest last. A state is copied for everybody who looks at it while it goes on;
-    /// these are the bulk of it, and never change.
+    /// The recent configuration revisions, oldest first. They are large and immutable, so the copies of the state that
+    /// readers get share them.
     #[serde(with = "super::shared")]
     pub revisions: Vec<Arc<Revision>>,
-    /// What became of every operation.
+    /// The status of the nodes, with their operation history.
     pub status: Status,
-    /// Who may write.
+    /// The grant record of each replicated resource.
     pub grants: grants::Ledger,
-    /// Of two voters without a third: the start of each daemon in which both have agreed that one may go on without the other. Every
-    /// later start ends that.
+    /// For two-node failover, the incarnations of both voters that agreed that either may continue alone. Cleared when
+    /// a daemon restarts.
     pub armed: BTreeMap<String, Incarnation>,
-    /// What has happened, for people.
+    /// The recent cluster events, for display.
     #[serde(default)]
     pub timeline: Timeline,
 }
 
-/// A change, as it stands in the log.
+/// An entry of the cluster log: one change to the cluster state.
 #[expect(clippy::large_enum_variant, reason = "a few thousand are in memory at most")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The first entry of all.
+    /// Creates the cluster. This is the first entry.
     Found {
         /// The cluster's name.
         name: String,
-        /// The history that begins.
+        /// The first voter-set epoch.
         charter: Charter,
     },
-    /// A member is taken in, or has another address or certificate.
+    /// Adds a member, or updates its addresses or certificate.
     Admit {
-        /// Its name.
+        /// The member's name.
         node: String,
-        /// What it is.
+        /// The member's number, kind, addresses and certificate.
         member: Member,
     },
-    /// A member is to leave for good. Whoever leads takes its vote away, and then dismisses it.
+    /// Starts the permanent removal of a member. The leader removes its vote, and then proposes `Dismiss`.
     Leave {
-        /// Its name.
+        /// The member's name.
         node: String,
     },
-    /// A member that was to leave has no vote any more, and is forgotten.
+    /// Completes the removal of a member that no longer has a vote.
     Dismiss {
-        /// Its name.
+        /// The member's name.
         node: String,
     },
-    /// A member is to have so many votes. Whoever leads sees to it.
+    /// Sets a member's number of votes. The leader then changes the voter set to match.
     Votes {
-        /// Its name.
+        /// The member's name.
         node: String,
-        /// From 1 to [`VOTES_MAX`].
+        /// The number of votes, from 1 to [`VOTES_MAX`].
         votes: usize,
     },
-    /// A daemon has started.
+    /// Records that a member's daemon has started.
     Start {
-        /// Where.
+        /// The member's name.
         node: String,
-        /// Which start.
+        /// The daemon's new incarnation.
         incarnation: Incarnation,
     },
-    /// There is a new configuration.
+    /// Replaces the configuration with a new revision.
     Configure {
-        /// The revision that it was made from.
+        /// The revision that the change is based on.
         from: u64,
-        /// What holds from now on; its number is given here.
+        /// The new revision. Its number is assigned when the entry is applied.
         revision: Revision,
     },
-    /// Something happened to a node or a service.
+    /// Updates the status of a node or a service.
     Report(Report),
-    /// Somebody cuts a node off. Only people care, until it is [`Report::Fenced`].
+    /// Records the progress of fencing for the timeline. Only [`Report::Fenced`] changes the status.
     Fencing(Fencing),
-    /// Two voters agree that one may go on alone once the other's run has been ended.
+    /// Arms two-node failover: both voters agree that either may continue alone after it has fenced the other.
     Arm {
-        /// The latest start of each one's daemon.
+        /// The latest incarnation of each voter.
         starts: BTreeMap<String, Incarnation>,
     },
-    /// A voter goes on alone: the history of the voter set begins anew.
+    /// Records that one voter continues alone, in a new voter-set epoch.
     Rewrite {
-        /// The new one.
+        /// The new voter-set epoch.
         charter: Charter,
-        /// The other one, if its run was ended for that. Else it may live, and is lost like any other node.
+        /// The other voter, if it was confirmed dead. Otherwise it may be alive, and is treated like any lost node.
         #[serde(default, alias = "lost")]
         dead: Option<String>,
     },
-    /// Who may write.
+    /// Changes the grant record of a resource.
     Grant {
-        /// To which resource.
+        /// The resource's name.
         resource: String,
-        /// What changes.
+        /// The change to the record.
         entry: grants::Entry,
     },
 }
 
-/// Why an entry has changed nothing.
+/// Why an entry of the cluster log is refused and has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The log has begun.
+    /// The cluster was already created.
     #[error("this cluster is already named {0:?}")]
     Founded(String),
-    /// Nobody has that name.
+    /// There is no member of that name.
     #[error("there is no member {0:?}")]
     Unknown(String),
-    /// Nobody would be left.
+    /// The last remaining member cannot leave.
     #[error("{0} is the last remaining member; use `shimai cluster destroy` instead")]
     Last(String),
-    /// It may still have a vote.
+    /// The member was not asked to leave, so it may still have a vote.
     #[error("{0} has not been asked to leave")]
     Staying(String),
-    /// The number was another member's.
+    /// The member number was already used.
     #[error("the member number {0} has already been used")]
     Number(u64),
-    /// A later start is known.
+    /// The entry names an incarnation other than the node's latest.
     #[error("{node} has restarted: its incarnation is {latest} instead of {found}")]
     OldStart {
-        /// Which node.
+        /// The node's name.
         node: String,
-        /// The latest start.
+        /// The node's latest incarnation.
         latest: Incarnation,
-        /// The one that spoke.
+        /// The incarnation in the entry.
         found: Incarnation,
     },
-    /// Somebody else has changed the configuration meanwhile.
+    /// The configuration has changed since the entry was proposed.
     #[error(
         "the configuration changed in the meantime: this change is based on revision {from}, but the latest is \
          {latest}"
     )]
     Revision {
-        /// What the change was made from.
+        /// The revision that the change is based on.
         from: u64,
-        /// What there is.
+        /// The current revision.
         latest: u64,
     },
     /// The voter set was rewritten meanwhile.
     #[error("the membership epoch is {latest}, so {found} is not the next one")]
     Charter {
-        /// The number that holds.
+        /// The number of the current voter-set epoch.
         latest: u64,
-        /// The number that was to follow.
+        /// The number of the voter-set epoch in the entry.
         found: u64,
     },
-    /// A result from a node that was fenced or has left: what it ran does not run any more.
+    /// The result comes from a node that was fenced or has left, so its services no longer run.
     #[error("{0} is not an active member")]
     Absent(String),
-    /// The same result was reported before: it may have been proposed to two leaders.
+    /// The result is a duplicate, for example because it was proposed to two leaders.
     #[error("the entry was already applied")]
     Known,
-    /// Who may write is another matter.
+    /// The grant record refused the entry.
     #[error(transparent)]
     Grant(#[from] grants::Refusal),
 }
 
 impl ClusterState {
-    /// The configuration that holds.
+    /// The current configuration; `None` before the first revision.
     #[must_use]
     pub fn configuration(&self) -> Option<&Configuration> {
         self.revisions.last().map(|revision| &revision.configuration)
     }
 
-    /// The number of the configuration that holds; 0 before the first.
+    /// The number of the current configuration revision; 0 before the first.
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revisions.last().map_or(0, |revision| revision.number)
     }
 
-    /// How many votes a member is to have.
+    /// The configured number of votes of a member; 1 by default.
     #[must_use]
     pub fn votes_of(&self, node: &str) -> usize {
         self.votes.get(node).copied().unwrap_or(1)
     }
 
-    /// The latest start of a member's daemon that is known.
+    /// The latest known incarnation of a member's daemon.
     #[must_use]
     pub fn start_of(&self, node: &str) -> Option<Incarnation> {
         self.members.get(node)?.incarnation
     }
 
-    /// How often a node has joined, if this start of its daemon takes part.
+    /// How often a node has joined; `None` unless it is currently online with the incarnation `start`.
     #[must_use]
     pub fn joins_of(&self, node: &str, start: Incarnation) -> Option<u64> {
         let status = self.status.nodes.get(node)?;
         (status.is_member && status.daemon == Some(start)).then_some(status.joins)
     }
 
-    /// What is said about a node until it leaves.
+    /// The value of a transient node attribute.
     #[must_use]
     pub fn attribute(&self, node: &str, name: &str) -> Option<&str> {
         self.status.nodes.get(node)?.attributes.get(name).map(String::as_str)
     }
 
-    /// Follows an entry of the log; `by` is the leader that wrote it.
+    /// Validates and applies an entry of the log. `by` is the leader that wrote it.
     ///
     /// # Errors
-    /// If it does not fit what holds now; then nothing has changed.
+    /// If a precondition of the entry fails. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         match entry {
             Entry::Found { name, charter } => self.found(name, *charter),
@@ -323,7 +323,7 @@ impl ClusterState {
         if known.is_none() && member.number <= self.last_number {
             return Err(Refusal::Number(member.number));
         }
-        // Whoever only moves has not started anew; what the entry says of that may be old.
+        // A member that only changes its address has not restarted, and the entry's incarnation may be outdated.
         let incarnation = known.map_or(member.incarnation, |known| known.incarnation);
         if known.is_none() {
             self.leaving.remove(node);
@@ -397,12 +397,13 @@ impl ClusterState {
         }
         self.charter = charter;
         self.armed.clear();
-        // Whoever plans next knows at once that it need not be fenced any more.
+        // Clear the dead node's status, so that the next plan does not fence it again.
         self.status.nodes.extend(dead.map(|node| (node.to_owned(), NodeStatus::default())));
         Ok(())
     }
 
-    /// Results count once, and those of a daemon that has been started anew not at all. Nor does its end say anything about the next.
+    /// Refuses duplicate results, results from an old incarnation or an absent node, and the fencing of an incarnation
+    /// whose successor has joined.
     fn judge(&self, report: &Report) -> Result<(), Refusal> {
         if let Report::Fenced { node, daemon: Some(found), .. } = report
             && let Some(latest) = self.start_of(node).filter(|latest| latest != found)

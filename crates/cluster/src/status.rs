@@ -1,4 +1,4 @@
-//! What is known about a cluster: which nodes are there, and what became of every operation on them.
+//! The cluster status: the membership of the nodes, and the history of operations on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,142 +8,142 @@ use serde::{Deserialize, Serialize};
 use super::score::Score;
 use super::state::Incarnation;
 
-/// Everything that is known.
+/// The status of the cluster, which is the scheduler's input along with the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Whether this partition may decide for all.
+    /// Whether this partition has quorum.
     pub has_quorum: bool,
-    /// Whether it could do so before: only then may it end itself for having lost that.
+    /// Whether this partition had quorum before. Only then may it fence itself for losing it.
     pub had_quorum: bool,
-    /// By name. A node that is missing here was never seen.
+    /// The status of each node, by name. A node without an entry was never seen.
     pub nodes: BTreeMap<String, NodeStatus>,
 }
 
-/// Seconds since 1970, as the nodes' calendars say.
+/// A wall-clock time, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Moment(pub u64);
 
-/// What is known about a node.
+/// The status of one node: membership, transient attributes, failures and operation history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The start of its daemon that takes part.
+    /// The incarnation of the daemon that joined.
     pub daemon: Option<Incarnation>,
-    /// How often it has begun to take part.
+    /// How often the node has joined.
     #[serde(default)]
     pub joins: u64,
-    /// The start of its daemon that has ended in order: it does not take part again.
+    /// The incarnation that shut down gracefully. It is not admitted again.
     #[serde(default)]
     pub ended: Option<Incarnation>,
-    /// Whether it is in the membership.
+    /// Whether the node is in the current membership.
     pub is_member: bool,
-    /// Whether its manager answers.
+    /// Whether the node's cluster manager responds.
     pub has_manager: bool,
-    /// How far its manager has come in joining.
+    /// The join state of the node's cluster manager.
     pub join: Join,
-    /// Whether it is meant to be there; one that left in order is not.
+    /// Whether the node is expected to be up. False after it has left cleanly.
     pub is_expected: bool,
-    /// What was said about it until it leaves.
+    /// The transient node attributes, which last until the node leaves.
     pub attributes: BTreeMap<String, String>,
-    /// Failures that count against services there.
+    /// The fail counts of services on the node.
     pub failures: Vec<FailureCount>,
-    /// Of services that may be restarted only so often in a time: when they have failed within it.
+    /// For services with a restart limit, the times of their failures within the window.
     #[serde(default)]
     pub restarts: BTreeMap<String, Vec<Moment>>,
-    /// By the name of the service. A service that is missing here was never asked for.
+    /// The operation history, by service name. A service without an entry has not been probed.
     pub history: BTreeMap<String, Vec<Record>>,
-    /// Of a lost node: services that it may still run. None of them starts elsewhere.
+    /// For a lost node, the services that it may still run. They are not started elsewhere.
     #[serde(default)]
     pub doubtful: BTreeSet<String>,
-    /// Why the last failure of a service came about, as its agent said.
+    /// The agent's exit reason for the last failure of each service.
     pub reasons: BTreeMap<String, String>,
-    /// The last call of each service whose result is known, and the daemon that did it: a result may be reported twice.
+    /// Per service, the incarnation and call number of the last result, used to detect duplicate reports.
     pub calls: BTreeMap<String, (Incarnation, i64)>,
 }
 
-/// How far a node's manager has come in joining the others.
+/// The join state of a node's cluster manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Join {
-    /// Not there.
+    /// The manager is not in the cluster.
     #[default]
     Down,
-    /// On its way.
+    /// The manager is joining.
     Pending,
-    /// Takes part.
+    /// The manager has joined.
     Member,
 }
 
 /// How often an operation has failed on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureCount {
-    /// Of which service.
+    /// The service's name.
     pub service: String,
-    /// Which operation.
+    /// The operation that failed.
     pub operation: String,
-    /// Its interval.
+    /// The operation's interval.
     pub interval: Duration,
-    /// How often; a failed start counts like infinitely many failures.
+    /// The fail count. A failed stop, or a fatal start failure, makes it `INFINITY`.
     pub count: Score,
-    /// When last.
+    /// When the operation last failed.
     pub last: Option<Moment>,
 }
 
-/// What became of an operation.
+/// The result of one operation, as kept in a node's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// In which order a node has begun its operations.
+    /// The call number, which gives the order in which the node started its operations.
     pub call: i64,
     /// `monitor`, `start`, `stop` and so on.
     pub operation: String,
-    /// Zero for what was done once.
+    /// The interval of a recurring operation, or zero for a one-off operation.
     pub interval: Duration,
-    /// Whether the agent has answered at all.
+    /// Whether the agent returned an exit code. False after a timeout, for example.
     pub is_answered: bool,
-    /// What it said.
+    /// The agent's exit code.
     pub code: u8,
-    /// What was expected.
+    /// The expected exit code.
     pub expected: u8,
-    /// When that was first so.
+    /// When the operation first had this result.
     pub at: Option<Moment>,
-    /// What the agent was told; `None` is taken as what the configuration says now.
+    /// The digests of the call's parameters. If `None`, they are assumed to match the current configuration.
     pub told: Option<Told>,
-    /// Of a service that moves while it runs, the other node.
+    /// For a live migration, the other node.
     pub peer: Option<String>,
 }
 
-/// What an agent was told, so that a change can be noticed.
+/// The digests of the parameters that an agent was called with, used to detect configuration changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
     /// Digest of all parameters; see [`super::digest`].
     pub digest: String,
-    /// The parameters that cannot change while it runs, and their digest. With others changed it need not be stopped. `None`: none
-    /// can change.
+    /// The names and digest of the parameters whose change needs a restart. The others can be reloaded; `None` means
+    /// that none can.
     pub fixed: Option<(BTreeSet<String>, String)>,
 }
 
-/// What agents answer.
+/// The OCF exit codes of resource agents.
 pub mod code {
-    /// It runs, or it is done.
+    /// The operation succeeded, or the service is running.
     pub const OK: u8 = 0;
-    /// Something went wrong.
+    /// A generic error.
     pub const FAILED: u8 = 1;
-    /// The parameters make no sense there.
+    /// The parameters are invalid on this node.
     pub const BAD_ARGUMENTS: u8 = 2;
-    /// The agent does not know the operation.
+    /// The agent does not implement the operation.
     pub const UNIMPLEMENTED: u8 = 3;
-    /// No right to do it.
+    /// The agent has insufficient privileges.
     pub const NO_PERMISSION: u8 = 4;
-    /// What it needs is not installed there.
+    /// Required software is not installed on this node.
     pub const NOT_INSTALLED: u8 = 5;
-    /// The parameters make no sense anywhere.
+    /// The parameters are invalid on every node.
     pub const NOT_CONFIGURED: u8 = 6;
-    /// It does not run.
+    /// The service is cleanly stopped.
     pub const NOT_RUNNING: u8 = 7;
-    /// It runs, and is promoted.
+    /// The service is running and promoted.
     pub const PROMOTED: u8 = 8;
-    /// It is promoted, and has failed.
+    /// The service has failed in the Promoted role.
     pub const FAILED_PROMOTED: u8 = 9;
-    /// It runs, and worse than it should.
+    /// The service is running but degraded.
     pub const DEGRADED: u8 = 190;
-    /// It is promoted, and runs worse than it should.
+    /// The service is promoted but degraded.
     pub const DEGRADED_PROMOTED: u8 = 191;
 }

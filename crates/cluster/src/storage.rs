@@ -88,7 +88,7 @@ impl Condition {
 pub struct Event {
     /// What happened.
     pub kind: StorageKind,
-    /// When.
+    /// When the event occurred.
     pub at: Moment,
     /// The resource, or `RESOURCE/VOLUME`.
     pub subject: String,

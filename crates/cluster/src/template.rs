@@ -1,32 +1,32 @@
-//! Templates: what several primitives have in common, said once.
+//! Resource templates: settings that several primitives share.
 //!
-//! A primitive that names one has all that the template says and it does not, as if it said it itself: so that counts more than
-//! what its group, its clone or the defaults say. The rules are Pacemaker's. The configuration keeps the two apart, and
-//! `domain::compile` puts them together; who reads one that is not compiled asks here.
+//! A primitive inherits from its template everything that it does not set. Inherited values count as its own, so they
+//! override those of its group, its clone and the defaults, as in Pacemaker. The configuration stores both separately,
+//! and `domain::compile` merges them. Code that reads an uncompiled configuration uses this module.
 //!
-//! Invariants (`words::check`): a primitive has the agent of its template, which never changes; a template names no other one, and is
-//! no fencing device. So what only asks for agents, or for devices, need not know of templates.
+//! Invariants (`words::check`): a primitive has the agent of its template, which never changes. A template does not use
+//! another template, and is not a fence device. So code that looks only at agents or devices can ignore templates.
 //!
-//! Not here: the commands (`words::template`), and templates of a CIB that is only asked for its plan (`cib::templates`).
+//! The commands are in `words::template`. `cib::templates` handles the templates of a CIB that is only simulated.
 
 use serde::{Deserialize, Serialize};
 
 use super::configuration::{Configuration, Meta, Operation, Primitive, Role, Service, ServiceKind};
 use super::words::draft::all;
 
-/// What several primitives have in common. Nothing runs for it.
+/// A resource template: settings that several primitives inherit. It is never run itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// Its name, which no service has.
+    /// The template's name, which no service may have.
     pub id: String,
-    /// How they are to be treated.
+    /// The inherited meta attributes.
     pub meta: Meta,
-    /// Their agent, parameters, operations and needs.
+    /// The inherited agent, parameters, operations and utilization.
     pub primitive: Primitive,
 }
 
 impl Template {
-    /// Those of its parameters, operations and needs that a primitive does not say itself.
+    /// The template's parameters, operations and utilization that `own` does not override.
     #[must_use]
     pub fn beyond(&self, own: &Primitive) -> Primitive {
         let mut rest = self.primitive.clone();
@@ -36,7 +36,7 @@ impl Template {
         rest
     }
 
-    /// A primitive with all that it inherits; it names no template any more.
+    /// Merges this template into `own`. The result no longer refers to a template.
     #[must_use]
     pub fn complete(&self, own: &Primitive) -> Primitive {
         let mut whole = self.beyond(own);
@@ -47,7 +47,8 @@ impl Template {
     }
 }
 
-/// Whether an operation of a primitive takes the place of one of its template. The interval has no say: it is what is changed most.
+/// Whether a primitive's operation overrides one from its template: both have the same name and role. The interval is
+/// ignored, because it is changed most often.
 #[must_use]
 pub fn replaces(own: &Operation, inherited: &Operation) -> bool {
     let role = |operation: &Operation| operation.role.filter(|role| *role != Role::Unpromoted);
@@ -55,40 +56,40 @@ pub fn replaces(own: &Operation, inherited: &Operation) -> bool {
 }
 
 impl Configuration {
-    /// The template of that name.
+    /// Finds a template by name.
     #[must_use]
     pub fn template(&self, id: &str) -> Option<&Template> {
         self.templates.iter().find(|template| template.id == id)
     }
 
-    /// The template that a service names, if it is a primitive and does.
+    /// The template that a service uses, if it is a primitive with one.
     #[must_use]
     pub fn template_of(&self, service: &Service) -> Option<&Template> {
         let ServiceKind::Primitive(primitive) = &service.kind else { return None };
         self.template(primitive.template.as_ref()?)
     }
 
-    /// The names of the primitives that name a template.
+    /// The names of the primitives that use the named template.
     #[must_use]
     pub fn heirs(&self, template: &str) -> Vec<&str> {
         let is_heir = |service: &&Service| self.template_of(service).is_some_and(|it| it.id == template);
         all(&self.services).into_iter().filter(is_heir).map(|service| service.id.as_str()).collect()
     }
 
-    /// A primitive with all that it inherits.
+    /// Returns the primitive with its template merged in.
     #[must_use]
     pub fn whole(&self, primitive: &Primitive) -> Primitive {
         let template = primitive.template.as_ref().and_then(|id| self.template(id));
         template.map_or_else(|| primitive.clone(), |template| template.complete(primitive))
     }
 
-    /// The options of a service with those of its template; not those of what it is in.
+    /// The meta attributes of a service, including those from its template but not those of enclosing groups or clones.
     #[must_use]
     pub fn meta_of(&self, service: &Service) -> Meta {
         self.template_of(service).map_or_else(|| service.meta.clone(), |template| service.meta.or(&template.meta))
     }
 
-    /// Says the same without templates.
+    /// Returns an equivalent configuration with all templates expanded.
     #[must_use]
     pub fn written_out(&self) -> Self {
         let mut result = Self { templates: Vec::new(), ..self.clone() };
@@ -96,7 +97,7 @@ impl Configuration {
         result
     }
 
-    /// Puts into a service, and into all that is in it, what templates say about them.
+    /// Expands the templates in a service and in all its members.
     pub(super) fn write_out(&self, service: &mut Service) {
         service.meta = self.meta_of(service);
         match &mut service.kind {
@@ -127,7 +128,7 @@ mod tests {
             ("b=3 c=4", format!("a=1 b=3 c=4 {monitors} {promoted} {stop} {meta}")),
             ("meta priority=7", format!("a=1 b=2 {monitors} {promoted} {stop} meta priority=7 critical=false")),
             ("op stop", format!("a=1 b=2 op stop {monitors} {promoted} {meta}")),
-            // All of that name and role go, whatever their intervals are.
+            // All inherited operations with that name and role are replaced, whatever their intervals.
             ("op monitor interval=5s", format!("a=1 b=2 op monitor interval=5s {promoted} {stop} {meta}")),
             (
                 "op monitor interval=5s role=Unpromoted",
@@ -140,7 +141,7 @@ mod tests {
         }
     }
 
-    /// So a change of a template does to them what the same change of their own would.
+    /// Changing a template therefore has the same effect as changing each of its primitives.
     #[test]
     fn plans_are_made_as_if_each_resource_said_it_itself() {
         let said = "Dummy a=1 op monitor interval=3s meta resource-stickiness=5";

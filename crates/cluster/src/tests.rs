@@ -1,4 +1,4 @@
-//! Short stories that one can read; how the rules play together is compared with Pacemaker in `tests/scheduler`.
+//! Short, readable scheduler scenarios. `tests/scheduler` compares combinations of rules with Pacemaker.
 
 use super::cib::Cib;
 use super::schedule;

@@ -1,4 +1,4 @@
-//! The seeds of the fuzz targets, damaged at random: no decoder panics.
+//! Randomly corrupts the seeds of the fuzz targets, and checks that no decoder panics.
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -12,11 +12,11 @@ const WORDS: &str = include_str!("../../../tests/golden/data/cluster/shop.words"
 const CIB: &str = include_str!("../../../tests/golden/data/cluster/shop.cib");
 const AGENT: &str = include_str!("../../../tests/golden/data/cluster/gate.agent");
 
-/// What parsers stumble over.
+/// Fragments that often break parsers.
 const SPLINTERS: &[&str] =
     &["", " ", "\n", "'", "\"", "\\", "=", ":", "-", "<", "&", "(", "\u{e4}", "999999999", "999999999999999999"];
 
-/// Which of the decoders take a text.
+/// Whether each of the four decoders accepts `text`.
 fn taken(text: &str) -> [bool; 4] {
     let nodes = words::load(&Configuration::default(), "node add a\nnode add b").unwrap().configuration;
     [

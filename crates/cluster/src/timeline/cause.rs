@@ -1,18 +1,18 @@
-//! What has led to a happening: from what was noticed, by what was decided, to what was done.
+//! Finds the earlier event that caused a timeline event, linking detection, decision and action.
 //!
 //! ```text
 //! node lost ─▶ fail-over begins ─▶ started, promoted, fail-over succeeded        failed ─▶ demoted, stopped, started
 //! node lost, or a stop failed ─▶ fencing begins ─▶ it succeeded or failed, node lost
 //! ```
 //!
-//! Plans are not in the log, so this is read from the story itself. Where that does not show a cause, none is made up.
+//! Plans are not in the log, so causes are inferred from the timeline itself. If it shows no cause, none is recorded.
 
 use super::{Happening, Kind, Timeline};
 
 impl Timeline {
-    /// The number of what has led to something that is about to be told.
+    /// The number of the event that caused `new`, which is about to be added.
     pub(super) fn cause(&self, new: &Happening) -> Option<u64> {
-        // What was before a node joined is about another run of it.
+        // Events from before the node's latest join belong to an earlier incarnation.
         let of_node =
             || self.after(0).rev().filter(|old| old.node == new.node).take_while(|old| old.kind != Kind::NodeJoined);
         let latest = |kinds: &[Kind]| of_node().find(|old| kinds.contains(&old.kind) && old.storage().is_none());
@@ -39,14 +39,15 @@ impl Timeline {
         self.after(0).rfind(|old| old.kind == kind && old.node == node)
     }
 
-    /// The fail-over that waits for this service.
+    /// The number of the `FailoverBegun` event whose failover is waiting for the service of `new`.
     fn failover_of(&self, new: &Happening) -> Option<u64> {
         let service = new.services.first()?;
         let (lost, _) = self.failovers.iter().find(|(_, failover)| failover.awaited.contains_key(service))?;
         Some(self.last_of(Kind::FailoverBegun, lost)?.number)
     }
 
-    /// The failure from which this service has not recovered yet. After another configuration that may be the reason as well.
+    /// The number of the failure from which the service has not recovered yet. `None` after a configuration change,
+    /// which could be the cause instead.
     fn failure_of(&self, new: &Happening) -> Option<u64> {
         let last = self.after(0).rfind(|old| old.services == new.services || old.kind == Kind::Configured)?;
         match last.kind {

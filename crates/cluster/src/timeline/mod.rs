@@ -1,13 +1,13 @@
-//! What has happened to the cluster, as people tell it: one story of all nodes, in one order.
+//! The cluster timeline: one ordered list of the events on all nodes, for operators.
 //!
-//! It is told from the entries of the replicated log, so every member has the same story, and none is missing because the node that
-//! saw it is gone. Of each entry the state before it is known here, so what only repeats what was known is not told.
+//! It is derived from the cluster log, so every member has the same timeline, and no event is lost with the node that
+//! saw it. Each entry is compared with the state before it, so a repeated report adds no event.
 //!
 //! ```text
 //! Lost alpha ─▶ "Node alpha is lost", and what ran only there: "Start to fail-over" ─▶ (all of it runs again) ─▶ "Fail-over succeeded"
 //! ```
 //!
-//! Not here: words (`phrases`), programs that are told (`alert`).
+//! `phrases` has the text of events, and `alert` runs alert agents for them.
 
 mod cause;
 mod phrases;
@@ -26,113 +26,113 @@ use super::status::{Moment, Record, Status, code};
 pub use phrases::{Language, Wording, tell, tell_with_causes, words};
 pub use storage::StorageKind;
 
-/// Happenings that are kept: weeks of a calm cluster, and days of one that fails all the time. A state is copied for everybody who
-/// looks at it while it goes on, and these with it.
+/// The number of events that are kept: weeks for a stable cluster, and days for a failing one. The list is copied with
+/// the state for each reader.
 const HAPPENINGS_MAX: usize = 300;
 
 /// Characters that are kept of a command. A longer one ends with `…`; `config history` has all of it.
 const SENTENCE_MAX: usize = 2000;
 
-/// What kind of thing has happened. `phrases` says it in words.
+/// The kind of a timeline event. `phrases` has the text for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// A node takes part.
+    /// A node has joined.
     NodeJoined,
-    /// Nothing is heard of a node any more.
+    /// A node was declared lost.
     NodeLost,
-    /// A node has ended all that it ran.
+    /// A node has stopped its services and left cleanly.
     NodeLeft,
-    /// Somebody cuts a node off.
+    /// The fencing of a node has started.
     FencingBegun,
-    /// A node does nothing any more.
+    /// A node is confirmed as fenced.
     FencingSucceeded,
-    /// Nothing has helped.
+    /// The fencing of a node has failed.
     FencingFailed,
-    /// What ran on a lost node only is about to be started elsewhere.
+    /// Services that ran only on a lost node are about to start elsewhere.
     FailoverBegun,
-    /// All of that runs again.
+    /// All services of a failover are running again.
     FailoverSucceeded,
     /// A service was started.
     Started,
     /// A service was stopped.
     Stopped,
-    /// A service has the leading role.
+    /// A service was promoted.
     Promoted,
-    /// A service has it no more.
+    /// A service was demoted.
     Demoted,
-    /// A service has moved while it ran.
+    /// A service was live-migrated.
     Moved,
     /// An operation on a service has failed.
     Failed,
-    /// Somebody has changed the configuration.
+    /// The configuration was changed.
     Configured,
 }
 
-/// Something that has happened.
+/// One event in the cluster timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Happening {
-    /// Its number; later ones have higher numbers.
+    /// The event's sequence number.
     pub number: u64,
-    /// The number of what has led to it, where the story shows that.
+    /// The number of the event that caused this one, if the timeline shows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<u64>,
-    /// When, as the calendar of whoever saw it said.
+    /// When the event occurred, by the wall clock of the reporting member.
     pub at: Moment,
-    /// What.
+    /// The kind of event.
     pub kind: Kind,
-    /// Where, or to which node; who, if the configuration was changed.
+    /// The affected node or, for a configuration change, its author.
     pub node: String,
-    /// To which services; none if it is about a node.
+    /// The affected services; empty for an event about a node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
-    /// Who did it, from where or why, as the phrase has it.
+    /// The actor, source node or reason, depending on the kind's phrase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
-/// A node is being cut off: what others should hear of that besides its end.
+/// A progress report about the fencing of a node, for the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fencing {
-    /// Which node.
+    /// The node that is being fenced.
     pub node: String,
-    /// Who does it.
+    /// The member that performs the fencing.
     pub by: String,
-    /// When.
+    /// When the stage was reached.
     pub at: Moment,
-    /// How far it is.
+    /// The stage that was reached.
     pub stage: Stage,
 }
 
-/// How far the fencing of a node is.
+/// The progress of the fencing of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It begins.
+    /// Fencing has started.
     Begun,
-    /// The node does nothing any more, as somebody says.
+    /// The node is fenced, as confirmed by the named devices or operator.
     Succeeded(String),
-    /// Nothing has helped, and why.
+    /// Fencing has failed, for this reason.
     Failed(String),
 }
 
-/// The story, as far back as it is kept.
+/// The most recent cluster events, in log order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
     last: u64,
     #[serde(with = "super::shared")]
     happenings: Vec<Arc<Happening>>,
-    /// Fail-overs that have not ended, by the node that was lost.
+    /// The unfinished failovers, by lost node.
     failovers: BTreeMap<String, Failover>,
 }
 
-/// What ran on a lost node, and nowhere else.
+/// An unfinished failover of the services that ran only on a lost node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Failover {
     services: Vec<String>,
-    /// What does not run again yet, and as what it ran.
+    /// The services that are not recovered yet, each with its former role.
     awaited: BTreeMap<String, Standing>,
 }
 
-/// As what a service runs.
+/// The role of a running service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Standing {
     Started,
@@ -140,18 +140,18 @@ enum Standing {
 }
 
 impl Timeline {
-    /// The number of what has happened last; 0 if nothing has.
+    /// The number of the latest event; 0 if there is none.
     #[must_use]
     pub const fn last(&self) -> u64 {
         self.last
     }
 
-    /// What has happened after the one with this number, as far as it is kept.
+    /// The kept events after the one with this number, oldest first.
     pub fn after(&self, number: u64) -> impl DoubleEndedIterator<Item = &Happening> {
         self.happenings.iter().map(Arc::as_ref).filter(move |happening| happening.number > number)
     }
 
-    /// Follows a report; `status` is what was known before it.
+    /// Adds the events for a report. `status` is the status before the report is applied.
     pub(super) fn on_report(&mut self, status: &Status, report: &Report) {
         match report {
             Report::Joined { node, daemon, at } => {
@@ -162,7 +162,7 @@ impl Timeline {
             }
             Report::Lost { node, at } => self.lose(status, node, *at),
             Report::Left { node, at } if is_member(status, node) => self.add(*at, Kind::NodeLeft, node, [], ""),
-            // A node may be cut off before anybody misses it.
+            // A node may be fenced before it is declared lost.
             Report::Fenced { node, at, .. } => self.lose(status, node, Some(*at)),
             Report::Attribute { node, name, value: Some(value) } => {
                 self.on_differences(status, node, name, value);
@@ -185,7 +185,7 @@ impl Timeline {
         }
     }
 
-    /// Follows what is said about the fencing of a node. It may be said twice.
+    /// Adds the event for a fencing progress report, unless it is a duplicate.
     pub(super) fn on_fencing(&mut self, fencing: &Fencing) {
         let Fencing { node, by, at, stage } = fencing;
         let (kind, detail) = match stage {
@@ -195,13 +195,13 @@ impl Timeline {
         };
         let is_fencing = |kind: Kind| matches!(kind, Kind::FencingBegun | Kind::FencingSucceeded | Kind::FencingFailed);
         let last = self.after(0).rfind(|told| told.node == *node && is_fencing(told.kind));
-        // Plans are made anew while a node is being fenced, and each of them wants it.
+        // New plans are computed while a node is being fenced, and each requests the fencing again.
         if last.is_none_or(|last| last.kind != kind || (kind != Kind::FencingBegun && last.at != *at)) {
             self.add(Some(*at), kind, node, [], &detail);
         }
     }
 
-    /// Follows a change of the configuration.
+    /// Adds the event for a configuration change.
     pub(super) fn on_revision(&mut self, revision: &Revision) {
         let mut sentence: String = revision.sentence.chars().take(SENTENCE_MAX).collect();
         sentence.extend((sentence.len() < revision.sentence.len()).then_some('…'));
@@ -217,7 +217,7 @@ impl Timeline {
         detail: &str,
     ) {
         self.last += 1;
-        // An entry of an older version may not say when; it was hardly before the one in front of it.
+        // An entry from an older version may have no time. Use that of the previous event.
         let at = at.or_else(|| Some(self.happenings.last()?.at)).unwrap_or_default();
         let (node, services, detail) = (node.to_owned(), services.into_iter().cloned().collect(), detail.to_owned());
         let happening = Happening { number: self.last, cause: None, at, kind, node, services, detail };
@@ -273,7 +273,7 @@ impl Timeline {
         }
     }
 
-    /// A service runs: that may have been the last one of a fail-over.
+    /// Notes that a service is running, and ends each failover that was waiting only for it.
     fn settle(&mut self, service: &str, standing: Standing, at: Option<Moment>) {
         for failover in self.failovers.values_mut() {
             failover.awaited.retain(|awaited, wanted| awaited != service || *wanted > standing);
@@ -291,22 +291,22 @@ fn is_member(status: &Status, node: &str) -> bool {
     status.nodes.get(node).is_some_and(|known| known.is_member)
 }
 
-/// Whether another node does as much for a service as the one that is lost.
+/// Whether another online node runs the service in at least the role `wanted`.
 fn runs_elsewhere(status: &Status, lost: &str, service: &str, wanted: Standing) -> bool {
     let others = status.nodes.iter().filter(|(name, known)| *name != lost && known.is_member);
     let mut found = others.filter_map(|(_, known)| standing(known.history.get(service)?));
     found.any(|standing| standing >= wanted)
 }
 
-/// As what a service runs, by what is remembered of it; `None`: it does not.
+/// The role of a service according to its operation history; `None` if it is stopped.
 fn standing(records: &[Record]) -> Option<Standing> {
     records.iter().fold(None, follow)
 }
 
-/// The same after one more result. A failure leaves open what has become of it, so it counts as it was.
+/// The role after one more result. A failure leaves the actual state unknown, so the role stays as it was.
 fn follow(before: Option<Standing>, record: &Record) -> Option<Standing> {
     if history::is_failure(record) {
-        // A stop that has failed takes the place of the start in what is remembered.
+        // A failed stop replaces the start in the history.
         return before.or((record.operation == "stop").then_some(Standing::Started));
     }
     match (record.operation.as_str(), record.code) {

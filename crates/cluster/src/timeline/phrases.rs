@@ -1,15 +1,15 @@
-//! The words of the story. Other languages have theirs in the catalogue of the command line.
+//! The English text of timeline events. Translations are in the command line tool's message catalogue.
 //!
-//! Programs look for these phrases in what is printed (`Node .* is lost`), so they are a promise: a phrase stays as it is once a
-//! version has had it, and what is new gets a new one. The test below has them all.
+//! Programs search the output for these phrases (`Node .* is lost`), so they are a stable interface: a released phrase
+//! never changes, and a new event gets a new one. The test below lists them all.
 
 use super::{Happening, Kind};
 use crate::status::Moment;
 
-/// Services that are named in one line; the others are counted.
+/// The maximum number of services named in one line. The rest are only counted.
 const SERVICES_MAX: usize = 8;
 
-/// What the story can be told in.
+/// A language in which the timeline can be shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Language {
     /// English.
@@ -20,14 +20,14 @@ pub enum Language {
 }
 
 impl Language {
-    /// By its code: `ja`, or as an environment says it, `ja_JP.UTF-8`. Who speaks something else is told in English.
+    /// Selects the language from a code such as `ja`, or a locale such as `ja_JP.UTF-8`. Anything else gives English.
     #[must_use]
     pub fn of(code: &str) -> Self {
         if code == "ja" || code.starts_with("ja_") { Self::Japanese } else { Self::English }
     }
 }
 
-/// `{node}`, `{services}` and `{detail}` stand for what a happening says.
+/// The phrase for an event kind, with the placeholders `{node}`, `{services}` and `{detail}`.
 const fn phrase(kind: Kind) -> &'static str {
     match kind {
         Kind::NodeJoined => "Node {node} has joined",
@@ -48,10 +48,11 @@ const fn phrase(kind: Kind) -> &'static str {
     }
 }
 
-/// Makes of an English phrase that of another language, with the same holes.
+/// A function that translates an English phrase and keeps its placeholders.
 pub type Wording<'a> = &'a dyn Fn(&str) -> String;
 
-/// What has happened, in words and with its time. What happened to several services one after the other is one line.
+/// Formats events as lines, each with its time. Consecutive identical role changes of several services on one node
+/// share a line.
 #[must_use]
 pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, wording: Wording<'_>) -> Vec<(Moment, String)> {
     let mut told: Vec<Happening> = Vec::new();
@@ -69,7 +70,7 @@ pub fn tell<'a>(happenings: impl IntoIterator<Item = &'a Happening>, wording: Wo
     told.iter().map(|happening| (happening.at, worded(happening, wording))).collect()
 }
 
-/// A line for each happening, with its number and that of its cause: `#8 <- #7  web started on b`.
+/// Formats one line per event, with its number and that of its cause: `#8 <- #7  web started on b`.
 #[must_use]
 pub fn tell_with_causes<'a>(
     happenings: impl IntoIterator<Item = &'a Happening>,
@@ -82,7 +83,7 @@ pub fn tell_with_causes<'a>(
     happenings.into_iter().map(line).collect()
 }
 
-/// One happening, in English.
+/// Formats one event in English.
 #[must_use]
 pub fn words(happening: &Happening) -> String {
     worded(happening, &str::to_owned)
@@ -103,7 +104,7 @@ fn worded(happening: &Happening, wording: Wording<'_>) -> String {
 
 fn filled(mut rest: &str, node: &str, services: &str, detail: &str) -> String {
     let mut said = String::new();
-    // What is filled in may have braces of its own.
+    // Substitute in one pass, because the values may contain braces.
     while let Some((before, (name, after))) = rest.split_once('{').and_then(|(a, b)| Some((a, b.split_once('}')?))) {
         said += before;
         said += match name {
@@ -146,7 +147,7 @@ mod tests {
         Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
     }
 
-    /// Somebody's monitoring looks for these: a line may be added, and none may change.
+    /// Monitoring systems match these phrases: lines may be added, but never changed.
     #[test]
     fn phrases_stay_as_they_are() {
         let english = "\

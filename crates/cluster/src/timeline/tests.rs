@@ -1,4 +1,4 @@
-//! Stories: what was reported, and how it is told.
+//! Tests of the timeline events that reports produce.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ struct Story {
 }
 
 impl Story {
-    /// A cluster in which these nodes take part.
+    /// A cluster in which these nodes have joined.
     fn of(nodes: &[&str]) -> Self {
         let mut story = Self::default();
         nodes.iter().for_each(|node| story.report(joined(node)));
@@ -29,7 +29,7 @@ impl Story {
         self.state.apply(LeaderId::default(), entry).unwrap();
     }
 
-    /// `start web on a`, `monitor web on a: 7`.
+    /// Reports an operation result written like `start web on a` or `monitor web on a: 7`.
     fn ends(&mut self, text: &str) {
         let (words, found) = text.split_once(": ").unwrap_or((text, "0"));
         let [operation, service, _, node] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
@@ -55,7 +55,7 @@ impl Story {
         self.report(Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took });
     }
 
-    /// What is told since the last time.
+    /// The timeline lines added since the last call.
     fn told(&mut self) -> Vec<String> {
         let told = tell(self.state.timeline.after(self.seen), &str::to_owned);
         self.seen = self.state.timeline.last();
@@ -80,7 +80,7 @@ fn a_fail_over_is_a_story_with_an_end() {
     let begun = ["data started on a", "data started on b", "data promoted on a", "shop started on a"];
     assert_eq!(story.told(), begun);
     story.report(lost("a"));
-    // It may be written twice.
+    // The report may be committed twice.
     story.report(lost("a"));
     assert_eq!(story.told(), ["Node a is lost", "Start to fail-over from a: data, shop"]);
     let fencing =
@@ -145,7 +145,7 @@ fn a_node_without_services_is_only_lost() {
     story.told();
     story.report(lost("a"));
     assert_eq!(story.told(), ["Node a is lost"]);
-    // Cut off before anybody has missed it.
+    // The node is fenced before it is declared lost.
     story.report(Report::Fenced { node: "b".into(), daemon: None, at: Moment(4) });
     assert_eq!(story.told(), ["Node b is lost", "Start to fail-over from b: clone"]);
 }
@@ -162,7 +162,7 @@ fn the_story_is_bounded_and_survives_a_snapshot() {
     assert_eq!(timeline.last(), 2 * HAPPENINGS_MAX as u64 + 1);
     let text = serde_json::to_string(&story.state).unwrap();
     assert_eq!(serde_json::from_str::<ClusterState>(&text).unwrap(), story.state);
-    // Of a version that told no story.
+    // A snapshot from a version without a timeline.
     let mut older: serde_json::Value = serde_json::from_str(&text).unwrap();
     older.as_object_mut().unwrap().remove("timeline").unwrap();
     assert_eq!(serde_json::from_value::<ClusterState>(older).unwrap().timeline, Timeline::default());
