@@ -1,4 +1,4 @@
-//! The configuration of a CIB.
+//! Parses the `<configuration>` section of a CIB.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::fencing::topology::{Level, LevelError};
 use crate::rule::Rule;
 use crate::score::Score;
 
-/// How long an operation may take where nobody says it.
+/// The timeout of an operation that has none configured.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
-/// Parts of a configuration that have no say in what is decided.
+/// Configuration sections that do not affect scheduling.
 const WITHOUT_A_SAY: &[&str] = &["acls", "alerts", "tags"];
 
 /// Cluster options that only affect timing, or in which the cluster records a fact. Separated by spaces.
@@ -27,7 +27,7 @@ pub(super) const TIMING_PROPERTIES: &str = "batch-limit cluster-delay cluster-in
     last-lrm-refresh load-threshold migration-limit node-action-limit pe-error-series-max pe-input-series-max \
     pe-warn-series-max shutdown-escalation stonith-max-attempts stonith-timeout transition-delay";
 
-/// The options of a set, and when they count.
+/// The options of a set, and the rule under which they apply.
 type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
 
 /// One option of a set.
@@ -49,7 +49,7 @@ impl Pair<'_> {
     }
 }
 
-/// The options of a set that always counts.
+/// The options of an unconditional set. A set with a rule is refused.
 fn pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
     match set.child("rule") {
         Some(rule) => Err(rule.refused()),
@@ -57,17 +57,17 @@ fn pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
     }
 }
 
-/// The options of a set, whenever it counts.
+/// The options of a set, ignoring its rule.
 fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
     set.has_only(&["id", "score"])?;
     let read = |child| read_pair(set, child);
-    // An option without a value says nothing.
+    // Skip options that have no value.
     let is_empty =
         |child: &Element| child.name == "nvpair" && child.attribute("value").is_none_or(|value| value == "#default");
     set.children.iter().filter(|child| child.name != "rule" && !is_empty(child)).map(read).collect()
 }
 
-/// The sets of an element, those that count more first; each with its rule, if it has one.
+/// The child sets with the tag `name`, highest score first, each with its optional rule.
 fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> {
     let mut found: Vec<(Score, &Element)> = Vec::new();
     for set in element.children.iter().filter(|child| child.name == name) {
@@ -75,7 +75,7 @@ fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> 
     }
     found.sort_by_key(|(score, _)| std::cmp::Reverse(*score));
     let mut sets = Vec::new();
-    // What a set says that always counts, no later one can change.
+    // A later set cannot override an option from an unconditional set.
     let mut settled = BTreeSet::new();
     for (_, set) in found {
         let rule = set.child("rule").map(rules::read).transpose()?;
@@ -87,7 +87,7 @@ fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> 
     Ok(sets)
 }
 
-/// What is read besides the services.
+/// State for parsing services: the templates, and the conditional meta attributes and parameters found so far.
 struct Reader<'a> {
     templates: Templates<'a>,
     metas: Vec<MetaRule>,
@@ -102,12 +102,12 @@ fn read_pair<'a>(set: &'a Element, child: &'a Element) -> Result<Pair<'a>, CibEr
     Ok(Pair { set, line: child.line, name: child.required("name")?, value: child.required("value")? })
 }
 
-/// Name and value of all options of a set, whatever they mean.
+/// All options of a set as names and values, without interpreting them.
 pub(super) fn attributes(set: &Element) -> Result<BTreeMap<String, String>, CibError> {
     pairs(set).map(named_values)
 }
 
-/// Of two options with one name the first one counts.
+/// Collects options into a map. If a name occurs twice, the first value wins.
 fn named_values(pairs: Vec<Pair<'_>>) -> BTreeMap<String, String> {
     pairs.into_iter().rev().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect()
 }
@@ -146,7 +146,7 @@ pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
     Ok(configuration)
 }
 
-/// A level of fencing, as people type it.
+/// Parses a `<fencing-level>` by converting it to its command-line form.
 fn read_level(element: &Element) -> Result<Level, CibError> {
     element.has_only(&["id", "index", "target", "target-pattern", "target-attribute", "target-value", "devices"])?;
     let target = match (element.attribute("target-pattern"), element.attribute("target-attribute")) {
@@ -175,7 +175,7 @@ fn limit_operations(service: &mut Service, timeout: Duration) {
     }
 }
 
-/// The names of all services.
+/// The ids of all services, including nested ones. Fails on a duplicate.
 fn names(element: &Element, services: &[Service]) -> Result<BTreeSet<String>, CibError> {
     let mut known = BTreeSet::new();
     let mut left: Vec<&Service> = services.iter().collect();
@@ -239,7 +239,7 @@ fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
         }
         "start-failure-is-fatal" => options.is_start_failure_fatal = flag()?,
         "concurrent-fencing" => options.fences_at_once = flag()?,
-        // What holds anyway.
+        // These values match the built-in behaviour.
         "remove-after-stop" | "shutdown-lock" if !flag()? => {}
         // A fact, and details of features that another option turns on.
         "have-watchdog" | "shutdown-lock-limit" => {}
@@ -272,7 +272,7 @@ fn read_node(element: &Element) -> Result<Node, CibError> {
     Ok(Node { name: element.required("uname")?.into(), id: element.required("id")?.into(), attributes, capacity })
 }
 
-/// How much there is of something, or how much is needed.
+/// Parses a `<utilization>` set: a node's capacity or a primitive's requirements.
 fn amounts(set: &Element) -> Result<BTreeMap<String, i64>, CibError> {
     let read = |pair: &Pair<'_>| Ok((pair.name.to_owned(), pair.value.parse().map_err(|_| pair.refused())?));
     pairs(set)?.iter().map(read).collect()
@@ -320,7 +320,7 @@ fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, C
     Ok(Service { id, meta, kind })
 }
 
-/// Parameters of a group or clone are those of everything in it that does not say otherwise.
+/// Copies the parameters of a group or clone to its children, whose own values take precedence.
 fn hand_down(service: &mut Element) {
     let sets: Vec<Element> =
         service.children.iter().filter(|child| child.name == "instance_attributes").cloned().collect();
@@ -374,7 +374,7 @@ fn read_defaults(section: &Element, rules: &mut Vec<MetaRule>) -> Result<Meta, C
     }
 }
 
-/// Everything that the sets of an element say; what is said twice counts as it was said first.
+/// Merges the unconditional `meta_attributes` sets of an element; the first value wins. Sets with a rule go to `rules`.
 fn read_metas(element: &Element, service: Option<&str>, rules: &mut Vec<MetaRule>) -> Result<Meta, CibError> {
     let mut all = Meta::default();
     for (pairs, rule) in sets(element, "meta_attributes")? {
@@ -428,7 +428,7 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
         match child.name.as_str() {
             "meta_attributes" => {}
             "instance_attributes" => {}
-            // The first set that says something counts, which is the primitive's own and not its template's.
+            // The first value wins, so the primitive overrides its template.
             "utilization" => primitive.needs = amounts(child)?.into_iter().chain(primitive.needs).collect(),
             "operations" => {
                 for operation in &child.children {

@@ -1,4 +1,4 @@
-//! The constraints of a CIB.
+//! Parses the `<constraints>` section of a CIB.
 
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ fn score(element: &Element) -> Result<Score, CibError> {
     text.parse().ok().or_else(number).ok_or_else(|| element.refuses_attribute("score"))
 }
 
-/// Yes or no; `default` where nothing is said.
+/// Parses a boolean attribute, or returns `default` if it is absent.
 fn flag(element: &Element, name: &str, default: bool) -> Result<bool, CibError> {
     match element.attribute(name) {
         Some(text) => boolean(text).ok_or_else(|| element.refuses_attribute(name)),
@@ -56,7 +56,7 @@ fn flag(element: &Element, name: &str, default: bool) -> Result<bool, CibError> 
     }
 }
 
-/// The role that a constraint names. "Started" is said of everything that runs, so it says nothing.
+/// The role that a constraint is limited to. `Started` matches every running service, so it gives `None`.
 fn constrained_role(element: &Element, name: &str) -> Result<Option<Role>, CibError> {
     match element.attribute(name).map(role) {
         None | Some(Some(Role::Started)) => Ok(None),
@@ -65,8 +65,8 @@ fn constrained_role(element: &Element, name: &str) -> Result<Option<Role>, CibEr
     }
 }
 
-/// Whether a location is about being promoted. Whatever runs was unpromoted before, so that role says nothing either; and where
-/// something is stopped, it is no matter how much it likes to be there, which is `None`.
+/// Whether a location constraint applies only to the Promoted role. Every running instance starts as Unpromoted, so
+/// that role is no restriction. Returns `None` for Stopped, where a location score has no effect.
 fn is_for_promoted(element: &Element) -> Result<Option<bool>, CibError> {
     Ok(match constrained_role(element, "role")? {
         None | Some(Role::Started | Role::Unpromoted) => Some(false),
@@ -230,7 +230,7 @@ fn read_order(element: &Element, known: &BTreeSet<String>, into: &mut Configurat
     let first_action = ordered_action(element, "first-action", OrderedAction::Start)?;
     let then_action = ordered_action(element, "then-action", first_action)?;
     let (kind, is_symmetric) = (order_kind(element)?, flag(element, "symmetrical", true)?);
-    // Of what is no clone there is one, which is all.
+    // `require-all` only matters for clones, because other services have a single instance.
     let is_clone = |service: &Service| service.id == first && matches!(service.kind, ServiceKind::Clone(_));
     let needs_all = flag(element, "require-all", true)? || !into.services.iter().any(is_clone);
     if needs_all && kind != OrderKind::Serialize {

@@ -40,14 +40,14 @@ use simulation::Features;
 use thiserror::Error;
 use warning::Warning;
 
-/// What stands in a CIB.
+/// The parsed contents of a CIB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cib {
-    /// What the cluster is meant to do.
+    /// The desired state of the cluster.
     pub configuration: Configuration,
-    /// What is known about it.
+    /// The observed state of the cluster.
     pub status: Status,
-    /// When it was taken, if it says so; what depends on the time is decided for that moment.
+    /// The CIB's `execution-date`, if any. Time-dependent decisions are made for this time.
     pub taken: Option<Moment>,
 }
 
@@ -61,90 +61,90 @@ pub struct Reading {
     pub warnings: Vec<String>,
 }
 
-/// Why a CIB is not taken.
+/// The reason why a CIB is refused.
 #[derive(Debug, Error)]
 pub enum CibError {
-    /// The text is no XML.
+    /// The text is not valid XML.
     #[error("line {line}: invalid XML: {source}")]
     Xml {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// What the reader says.
+        /// The XML parser's error.
         source: Box<quick_xml::Error>,
     },
-    /// Too many elements within each other.
+    /// Elements are nested too deeply, or references expand to too many elements.
     #[error("line {line}: elements are nested too deeply")]
     Depth {
-        /// Where.
+        /// The line number.
         line: usize,
     },
-    /// Nothing, or several documents.
+    /// The document does not have exactly one root element, `<cib>`.
     #[error("expected exactly one root element `cib`")]
     NoRoot,
-    /// Without it every node would count as lost.
+    /// The `<status>` section is missing. Without it, every node would count as lost.
     #[error("the CIB has no <status> section; get it from a running cluster with cibadmin --query")]
     NoStatus,
     /// An element that is not supported.
     #[error("line {line}: <{element}>{id} is not supported")]
     Element {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// Its tag.
+        /// The element's tag.
         element: String,
-        /// Its name, if it has one.
+        /// The element's id, formatted for the message, or empty.
         id: String,
     },
     /// An attribute that is not supported, or not with this value.
     #[error("line {line}: {attribute}={value:?} of <{element}> is not supported")]
     Attribute {
-        /// Where.
+        /// The line number.
         line: usize,
         /// The tag.
         element: String,
         /// The attribute.
         attribute: String,
-        /// What it says.
+        /// The attribute's value.
         value: String,
     },
     /// An option that is not supported, or not with this value.
     #[error("line {line}: the option {name}={value:?} is not supported in <{set}>")]
     Option {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// The tag of the set it stands in.
+        /// The tag of the enclosing set.
         set: String,
         /// The option.
         name: String,
-        /// What it says.
+        /// The option's value.
         value: String,
     },
     /// An attribute is missing.
     #[error("line {line}: <{element}> has no {attribute}")]
     Missing {
-        /// Where.
+        /// The line number.
         line: usize,
         /// The tag.
         element: String,
         /// The attribute.
         attribute: String,
     },
-    /// Fencing without anything that fences.
+    /// Fencing is enabled, but there is no fence device.
     #[error("stonith-enabled is true and no resource has the class stonith, so no resource can start")]
     NoDevice,
-    /// A name that nothing has.
+    /// A reference to a name that is not defined.
     #[error("line {line}: there is no {what} {name:?}")]
     Unknown {
-        /// Where.
+        /// The line number.
         line: usize,
-        /// What was looked for.
+        /// The kind of object that was expected, such as `service`.
         what: &'static str,
         /// The name.
         name: String,
     },
-    /// Two things with one name.
+    /// A name is defined twice.
     #[error("line {line}: {name:?} is defined twice")]
     Twice {
-        /// Where the second is.
+        /// The line number to report.
         line: usize,
         /// The name.
         name: String,

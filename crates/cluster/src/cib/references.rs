@@ -1,19 +1,21 @@
-//! What is said once and meant in several places: an element with `id-ref` is read as the one that has that `id`.
+//! Resolves `id-ref`: an element with that attribute is replaced by a copy of the element with that `id`.
 
 use std::collections::BTreeMap;
 
 use super::{CibError, Element};
 
-/// References within references: a set may name a rule that names a rule. More than this is a circle.
+/// The longest chain of references, such as a set that refers to a rule that refers to a rule. A longer one is treated
+/// as a cycle.
 const DEPTH_MAX: usize = 8;
 
-/// Elements of a configuration with all copies, so that a small file cannot fill the memory; a thousand services have a tenth.
+/// The maximum number of elements after expansion, so that a small file cannot exhaust memory. A thousand services need
+/// a tenth of it.
 const ELEMENTS_MAX: usize = 200_000;
 
-/// An element counts once more for so many bytes of its name and attributes.
+/// The bytes of name and attributes that count as one extra element towards `ELEMENTS_MAX`.
 const ELEMENT_BYTES: usize = 256;
 
-/// The element with every reference replaced.
+/// Returns a copy of `root` with every reference replaced by its target.
 pub(super) fn resolve(root: &Element) -> Result<Element, CibError> {
     let mut known = BTreeMap::new();
     let mut left = vec![root];
@@ -25,7 +27,7 @@ pub(super) fn resolve(root: &Element) -> Result<Element, CibError> {
 }
 
 struct Copier<'a> {
-    /// By tag and name.
+    /// The possible reference targets, by tag and id.
     known: BTreeMap<(&'a str, &'a str), &'a Element>,
     count: usize,
 }
@@ -45,7 +47,7 @@ impl<'a> Copier<'a> {
         let unknown = || CibError::Unknown { line: *line, what: "element of that kind with the id", name: id.into() };
         let meant = *self.known.get(&(name.as_str(), id)).ok_or_else(unknown)?;
         let mut copy = self.copy(meant, depth + 1)?;
-        // An option may take the value of another one under a name of its own.
+        // An option may reuse another option's value under its own name.
         copy.attributes.extend(element.attribute("name").map(|name| ("name".into(), name.into())));
         Ok(copy)
     }

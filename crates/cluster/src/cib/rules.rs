@@ -1,11 +1,11 @@
-//! Rules of a CIB.
+//! Parses the `<rule>` elements of a CIB.
 
 use super::{CibError, Element};
 use crate::date::Date;
 use crate::rule::{Field, Range, Relation, Rule, ValueKind};
 use crate::status::Moment;
 
-/// Fields of a date, as a rule names them.
+/// The names of date fields in a `<date_spec>`.
 pub(crate) const FIELDS: &[(&str, Field)] = &[
     ("seconds", Field::Seconds),
     ("minutes", Field::Minutes),
@@ -20,7 +20,7 @@ pub(crate) const FIELDS: &[(&str, Field)] = &[
     ("weekyears", Field::WeekYears),
 ];
 
-/// Comparisons, as a rule names them.
+/// The names of comparison operators in a rule.
 pub(crate) const RELATIONS: &[(&str, Relation)] = &[
     ("lt", Relation::Less),
     ("lte", Relation::LessOrEqual),
@@ -30,7 +30,7 @@ pub(crate) const RELATIONS: &[(&str, Relation)] = &[
     ("gt", Relation::Greater),
 ];
 
-/// Kinds of values, as a rule names them.
+/// The names of value types in a rule.
 pub(crate) const KINDS: &[(&str, ValueKind)] = &[
     ("string", ValueKind::Text),
     ("integer", ValueKind::Integer),
@@ -38,7 +38,7 @@ pub(crate) const KINDS: &[(&str, ValueKind)] = &[
     ("version", ValueKind::Version),
 ];
 
-/// How values are compared where nobody says it.
+/// The value type of a comparison that has no `type` attribute.
 pub(crate) fn usual_kind(relation: Relation, value: &str) -> ValueKind {
     match relation {
         Relation::Equal | Relation::Different => ValueKind::Text,
@@ -47,11 +47,12 @@ pub(crate) fn usual_kind(relation: Relation, value: &str) -> ValueKind {
     }
 }
 
-/// Seconds in what a duration can be made of; months and years depend on where they begin.
+/// The length of each duration unit in seconds. Months and years are omitted because their length depends on the start
+/// date.
 const LENGTHS: &[(&str, i64)] =
     &[("weeks", 604_800), ("days", 86_400), ("hours", 3600), ("minutes", 60), ("seconds", 1)];
 
-/// Reads a rule with all that is in it. What it is worth is not looked at.
+/// Parses a rule and its nested expressions. Ignores the rule's score.
 pub(super) fn read(element: &Element) -> Result<Rule, CibError> {
     match element.name.as_str() {
         "rule" => {
@@ -100,7 +101,7 @@ fn read_date(element: &Element) -> Result<Rule, CibError> {
     };
     let (start, end) = (moment("start")?, moment("end")?);
     match element.attribute("operation") {
-        // "After" and "before" leave the moment itself out.
+        // `gt` and `lt` exclude the boundary.
         Some("gt") => Ok(Rule::Between(start.map(|start| Moment(start.0.saturating_add(1))), None)),
         Some("lt") => Ok(Rule::Between(None, end.map(|end| Moment(end.0.saturating_sub(1))))),
         None | Some("in_range") => match element.child("duration") {
@@ -118,11 +119,11 @@ fn read_date(element: &Element) -> Result<Rule, CibError> {
     }
 }
 
-/// The end of what begins at `start` and lasts as long as an element says.
+/// Adds a `<duration>` element to `start`.
 pub(crate) fn after(start: Moment, duration: &Element) -> Result<Moment, CibError> {
     let mut date = Date::from(start);
     for (name, text) in duration.attributes.iter().filter(|(name, _)| *name != "id") {
-        // Even so many years, in seconds, are far from what overflows.
+        // Even `i32::MAX` years, in seconds, do not overflow an `i64`.
         let number = i64::from(text.parse::<i32>().map_err(|_| duration.refuses_attribute(name))?);
         match (name.as_str(), LENGTHS.iter().find(|(known, _)| known == name)) {
             ("years", _) => date.year += number,

@@ -1,17 +1,18 @@
-//! Names that stand for several services in a constraint (tags, templates, `rsc-pattern`) are written out as sets.
+//! Expands tags, templates and `rsc-pattern` in constraints into resource sets.
 
 use std::collections::BTreeMap;
 
 use super::{CibError, Element};
 use crate::fencing::pattern::Pattern;
 
-/// Names in all sets that are written out, so that a small file cannot fill the memory.
+/// The maximum total number of members in expanded sets, so that a small file cannot exhaust memory.
 const NAMES_MAX: usize = 200_000;
 
-/// An attribute that names a service, the one that says something about it, and what a set calls the latter.
+/// One side of a constraint: the attribute that names the service, the attribute for its role or action, and the name
+/// of the latter in a `<resource_set>`.
 type Side = (&'static str, &'static str, &'static str);
 
-/// The same `<configuration>` without such names. A constraint on nothing is left out.
+/// Returns the `<configuration>` with all shorthands expanded. Drops constraints whose sets are all empty.
 pub(super) fn write_out(mut configuration: Element) -> Result<Element, CibError> {
     let mut names = Names::of(&configuration);
     for section in configuration.children.iter_mut().filter(|section| section.name == "constraints") {
@@ -27,9 +28,9 @@ pub(super) fn write_out(mut configuration: Element) -> Result<Element, CibError>
 }
 
 struct Names {
-    /// By tag or template.
+    /// The services that each tag or template stands for.
     members: BTreeMap<String, Vec<String>>,
-    /// Services that stand in no other, which is what patterns are about.
+    /// The top-level services. Patterns match only these.
     outermost: Vec<String>,
     count: usize,
 }
@@ -82,7 +83,7 @@ impl Names {
     }
 }
 
-/// Whether a rule has `%1` and its like, which stand for parts of what the pattern has matched.
+/// Whether a rule uses back-references such as `%1` to the pattern's submatches.
 fn uses_matches(element: &Element) -> bool {
     element.attributes.values().any(|value| value.contains('%')) || element.children.iter().any(uses_matches)
 }
@@ -95,7 +96,7 @@ fn make_set(constraint: &mut Element, (service, detail, detail_in_set): Side) ->
     Ok(())
 }
 
-/// Its services have nothing to do with each other.
+/// Builds a non-sequential `<resource_set>`, whose services are independent of each other.
 fn set_of<'a>(services: impl IntoIterator<Item = &'a String>, line: usize) -> Element {
     let element = |name: &str, (attribute, value): (&str, &str), children| {
         let attributes = BTreeMap::from([(attribute.to_owned(), value.to_owned())]);

@@ -187,7 +187,7 @@ impl Reader<'_> {
     }
 }
 
-/// Service, operation and interval of `SERVICE#OPERATION_MILLISECONDS`.
+/// Splits `SERVICE#OPERATION_MILLISECONDS` into service, operation and interval.
 fn failed_operation(name: &str) -> Option<(&str, &str, Duration)> {
     let (service, operation) = name.split_once('#')?;
     let (operation, interval) = operation.rsplit_once('_')?;

@@ -1,6 +1,6 @@
-//! Templates: what several primitives have in common. Each primitive that names one is read as if it said all of it itself.
+//! Resource templates: settings shared by several primitives. Each template is merged into the primitives that use it.
 //!
-//! That is all a scheduler needs. For a cluster that runs, [`keep`] takes them apart again.
+//! The scheduler needs only the merged form. For a running cluster, [`keep`] restores the templates.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,19 @@ use crate::words::draft::find_mut;
 pub(super) struct Templates<'a>(BTreeMap<&'a str, &'a Element>);
 
 impl<'a> Templates<'a> {
-    /// Those among the resources of a CIB.
+    /// Collects the templates in a `<resources>` section.
     pub(super) fn of(resources: Option<&'a Element>) -> Self {
         let children = resources.into_iter().flat_map(|resources| &resources.children);
         let templates = children.filter(|child| child.name == "template");
         Self(templates.filter_map(|template| Some((template.attribute("id")?, template))).collect())
     }
 
-    /// The primitive with everything that its template says and it does not; of a group or a clone, those that are in it.
+    /// Returns the primitive merged with its template; its own settings win. For a group or clone, merges each
+    /// primitive inside.
     pub(super) fn complete(&self, primitive: &Element) -> Result<Element, CibError> {
         let mut whole = primitive.clone();
-        // Before parameters are handed down to them: those of a template count more.
+        // Merge before the children inherit parameters, because a template's parameters take precedence over inherited
+        // ones.
         for inner in whole.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
             *inner = self.complete(inner)?;
         }
@@ -38,14 +40,14 @@ impl<'a> Templates<'a> {
         for child in &template.children {
             match own.filter(|_| child.name == "operations") {
                 Some(place) => add_operations(&mut whole.children[place], child),
-                // Of sets that say the same the first one counts, which is the primitive's own.
+                // The first set wins, so the primitive overrides its template.
                 None => whole.children.push(child.clone()),
             }
         }
         Ok(whole)
     }
 
-    /// Templates become primitives, and those who name one have its agent and nothing else of it.
+    /// Turns templates into primitives, and gives each primitive that uses a template only that template's agent.
     fn set_apart(&self, element: &mut Element) {
         if element.name == "template" {
             element.name = "primitive".into();
@@ -59,7 +61,8 @@ impl<'a> Templates<'a> {
     }
 }
 
-/// An operation of the primitive's own replaces those of that name and role, as `template::replaces` has it.
+/// Adds the template's operations, except where the primitive has one with the same name and role, as in
+/// `template::replaces`.
 fn add_operations(own: &mut Element, template: &Element) {
     let key = |operation: &Element| {
         let role =
@@ -70,11 +73,11 @@ fn add_operations(own: &mut Element, template: &Element) {
     own.children.extend(template.children.iter().filter(|operation| !known.contains(&key(operation))).cloned());
 }
 
-/// Makes templates again of what is written out in `whole`, which was read from this `<configuration>`. That is done only where it
-/// comes to the same: a cluster's templates have no rules, and are no fencing devices.
+/// Restores templates in `whole`, the merged configuration that was parsed from `element`. A template is restored only
+/// where the result is equivalent: a running cluster's templates cannot have rules or be fence devices.
 pub(super) fn keep(element: &Element, whole: &mut Configuration) -> Result<(), CibError> {
     let templates = Templates::of(element.child("resources"));
-    // Each for itself, and templates as if they were primitives.
+    // Parse again without merging, treating templates as primitives.
     let mut apart = element.clone();
     apart.children.retain(|section| section.name != "constraints");
     apart.children.iter_mut().filter(|section| section.name == "resources").for_each(|it| templates.set_apart(it));

@@ -1,4 +1,4 @@
-//! What is taken and what is refused.
+//! Tests of which CIBs are accepted and which are refused.
 
 use super::*;
 use crate::configuration::ServiceKind;
@@ -82,7 +82,7 @@ fn a_template_says_what_a_primitive_does_not() {
     assert_eq!(operations.collect::<Vec<_>>(), [("monitor", 30), ("stop", 90)]);
 }
 
-/// As `crm_simulate` has it.
+/// The expected precedence is that of `crm_simulate`.
 #[test]
 fn a_template_counts_less_than_a_primitive_and_more_than_its_group() {
     let set =

@@ -1,10 +1,10 @@
-//! Spellings of values.
+//! Parsers for option values in Pacemaker's syntax.
 
 use std::time::Duration;
 
 use crate::configuration::{MultipleActive, OnFail, OrderedAction, Requirement, Role};
 
-/// Yes or no.
+/// Parses a boolean in any of Pacemaker's spellings.
 pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "y" | "1" => Some(true),
@@ -56,7 +56,7 @@ fn iso_duration(text: &str) -> Option<Duration> {
     seconds.map(Duration::from_secs)
 }
 
-/// A role, also under its old name.
+/// Parses a role, including the old names `master` and `slave`.
 pub(crate) fn role(text: &str) -> Option<Role> {
     match text.to_ascii_lowercase().as_str() {
         "stopped" => Some(Role::Stopped),
@@ -67,7 +67,7 @@ pub(crate) fn role(text: &str) -> Option<Role> {
     }
 }
 
-/// What follows from a failure.
+/// Parses `on-fail`, the reaction to a failed operation.
 pub(crate) fn on_fail(text: &str) -> Option<OnFail> {
     match text {
         "ignore" => Some(OnFail::Ignore),
@@ -82,7 +82,7 @@ pub(crate) fn on_fail(text: &str) -> Option<OnFail> {
     }
 }
 
-/// What happens to a service that is found on several nodes.
+/// Parses `multiple-active`, the reaction to a service that is active on several nodes.
 pub(crate) fn multiple_active(text: &str) -> Option<MultipleActive> {
     match text {
         "stop_start" => Some(MultipleActive::Restart),
@@ -93,7 +93,7 @@ pub(crate) fn multiple_active(text: &str) -> Option<MultipleActive> {
     }
 }
 
-/// What must be sure before a service may start.
+/// Parses `requires`, the precondition for starting a service.
 pub(crate) fn requirement(text: &str) -> Option<Requirement> {
     match text {
         "nothing" => Some(Requirement::Nothing),
@@ -103,7 +103,7 @@ pub(crate) fn requirement(text: &str) -> Option<Requirement> {
     }
 }
 
-/// An action of an order.
+/// Parses the action of an ordering constraint.
 pub(crate) fn action(text: &str) -> Option<OrderedAction> {
     match text {
         "start" => Some(OrderedAction::Start),

@@ -1,7 +1,7 @@
-//! Export of a configuration as Pacemaker's CIB, so that its tools can look at it, and clusters move there.
+//! Exports a configuration as a Pacemaker CIB, for use with Pacemaker's tools or for migrating a cluster to Pacemaker.
 //!
-//! What a CIB cannot say is said by what it comes to: domains and recovery become scores, thresholds and `on-fail`. A resource
-//! that is changed by this no longer names its template, and says all of it itself. There is no status in it; it is a configuration.
+//! A CIB cannot express domains and recovery policies, so they are compiled into scores, thresholds and `on-fail`. A
+//! resource that this changes is written in full, without its template. The status section is empty.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ use crate::words::rule::{field_name, relation_name, shown_moment, shown_range};
 use crate::words::spelling::{Spelled, action, on_fail};
 use crate::words::{META, PROPERTIES, options};
 
-/// The newest form that Pacemaker 2.1.5 knows.
+/// The newest schema that Pacemaker 2.1.5 supports.
 const SCHEMA: &str = "pacemaker-3.9";
 
-/// Options that only this manager has.
+/// Cluster options that exist only in shimai, and are not exported.
 const OURS: &[&str] = &["service-lock", "quorum-disk", "quorum-ping", "quorum-exec", "policy-exec"];
 
-/// The whole document.
+/// Renders a configuration as a complete CIB document.
 #[must_use]
 pub fn write(configuration: &Configuration) -> String {
     document(configuration, 1).holding([Tag::new("status")]).to_string()
@@ -73,7 +73,7 @@ pub(crate) fn document(configuration: &Configuration, epoch: u64) -> Tag {
         .holding([Tag::new("configuration").holding(sections).holding(levels).holding(alerts)])
 }
 
-/// Resources name their templates again, where nothing but these was compiled into them.
+/// Restores the template reference of each resource that compilation changed only by merging its template.
 fn with_templates(mut compiled: Configuration, written: &Configuration) -> Configuration {
     for own in all(&written.services).into_iter().filter(|service| written.template_of(service).is_some()) {
         let mut whole = own.clone();
@@ -85,12 +85,12 @@ fn with_templates(mut compiled: Configuration, written: &Configuration) -> Confi
     Configuration { templates: written.templates.clone(), ..compiled }
 }
 
-/// Names are identifiers of the document, too, and cannot have every letter.
+/// Makes a name usable as an XML id by replacing disallowed characters with `_`.
 fn identifier(text: &str) -> String {
     text.chars().map(|c| if c.is_ascii_alphanumeric() || "_.-".contains(c) { c } else { '_' }).collect()
 }
 
-/// A set of options; none, if there are none.
+/// Builds a set of `<nvpair>` options, or `None` if there are no pairs.
 pub(crate) fn set(
     element: &'static str,
     id: &str,
@@ -108,7 +108,7 @@ fn attributes(element: &'static str, owner: &str, all: &BTreeMap<String, String>
     set(element, &format!("{owner}-{element}"), all.iter().map(|(name, value)| (name.clone(), value.clone())))
 }
 
-/// How much there is, or how much is needed.
+/// Builds a `<utilization>` set: a node's capacity or a primitive's requirements.
 fn amounts(owner: &str, amounts: &BTreeMap<String, i64>) -> Option<Tag> {
     let pairs = amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string()));
     set("utilization", &format!("{owner}-utilization"), pairs)
@@ -121,7 +121,8 @@ fn node(node: &Node) -> Tag {
     Tag::new("node").with("id", &node.id).with("uname", &node.name).holding(attributes).holding(capacity)
 }
 
-/// Sets that count as long as a rule holds; they stand before what always counts.
+/// Adds a rule to an option set, so that the set applies only while the rule holds. Such sets precede unconditional
+/// ones.
 fn when(tag: Option<Tag>, condition: &Rule, id: &str) -> Option<Tag> {
     let mut tag = tag?;
     let mut rule = rule(condition, &format!("{id}-rule"));
@@ -290,7 +291,7 @@ fn rule(rule: &Rule, id: &str) -> Tag {
             let kind = KINDS.iter().find(|(_, known)| known == kind && !is_default).map(|(name, _)| *name);
             expression(attribute, relation_name(*relation)).with_some("type", kind).with("value", value)
         }
-        // What has no end is after the moment before its beginning.
+        // `gt` excludes its boundary, so an open-ended range starts one second earlier.
         Rule::Between(start, None) => {
             let before = Moment(start.unwrap_or_default().0.saturating_sub(1));
             date("gt").with("start", shown_moment(before))

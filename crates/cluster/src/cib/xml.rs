@@ -1,4 +1,4 @@
-//! XML as a tree that knows its lines, and that can be asked whether it has more than it should.
+//! An XML tree with line numbers and checks for unsupported content.
 
 use std::collections::BTreeMap;
 
@@ -7,31 +7,31 @@ use quick_xml::{Reader, XmlVersion};
 
 use super::CibError;
 
-/// An element with everything in it but text, which a CIB does not have.
+/// An XML element with its attributes and children. Text is dropped, because a CIB has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Element {
-    /// As its tag says.
+    /// The tag name.
     pub name: String,
-    /// Where it begins, from 1.
+    /// The line of the start tag, counted from 1.
     pub line: usize,
-    /// By name.
+    /// The attribute values by name.
     pub attributes: BTreeMap<String, String>,
-    /// In order.
+    /// The child elements in document order.
     pub children: Vec<Element>,
 }
 
-/// Elements within elements, so that no input can exhaust the stack when the tree is walked.
+/// The maximum nesting depth, so that no input can overflow the stack when the tree is walked.
 const DEPTH_MAX: usize = 64;
 
 impl Element {
-    /// Reads a document.
+    /// Parses an XML document and returns its root.
     ///
     /// # Errors
-    /// If it is no XML, or too deep.
+    /// If the text is not valid XML or is nested too deeply.
     pub fn parse(text: &str) -> Result<Self, CibError> {
         let mut reader = Reader::from_str(text);
         let mut lines = Lines { text, offset: 0, line: 1 };
-        // The last one is open; the first one is where the root goes.
+        // The stack of open elements. The first entry is a placeholder that receives the root.
         let mut open = vec![Self::default()];
         loop {
             let line = lines.at(reader.buffer_position());
@@ -79,13 +79,13 @@ impl Element {
         self.attribute(name).ok_or_else(missing)
     }
 
-    /// The first child of that name.
+    /// The first child with this tag.
     #[must_use]
     pub fn child(&self, name: &str) -> Option<&Self> {
         self.children.iter().find(|child| child.name == name)
     }
 
-    /// All elements of that name, however deep.
+    /// All descendants with this tag, at any depth.
     #[must_use]
     pub fn descendants(&self, name: &str) -> Vec<&Self> {
         let mut found = Vec::new();
@@ -157,7 +157,7 @@ impl Element {
         value
     }
 
-    /// Refuses attributes that nobody would look at.
+    /// Fails if the element has an attribute that is not in `known`.
     pub(super) fn has_only(&self, known: &[&str]) -> Result<(), CibError> {
         match self.attributes.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(()),
@@ -165,13 +165,13 @@ impl Element {
         }
     }
 
-    /// This element is not supported.
+    /// The error that reports this element as unsupported.
     pub(super) fn refused(&self) -> CibError {
         let id = self.attribute("id").map(|id| format!(" {id:?}")).unwrap_or_default();
         CibError::Element { line: self.line, element: self.name.clone(), id }
     }
 
-    /// The value of this attribute is not supported.
+    /// The error that reports an attribute or its value as unsupported.
     pub(super) fn refuses_attribute(&self, name: &str) -> CibError {
         let value = self.attribute(name).unwrap_or_default().into();
         CibError::Attribute { line: self.line, element: self.name.clone(), attribute: name.into(), value }
@@ -186,7 +186,7 @@ fn name_of(name: quick_xml::name::QName<'_>) -> String {
     String::from(name.as_ref())
 }
 
-/// Counts lines while the reader goes on.
+/// Converts the parser's byte offsets to line numbers incrementally.
 struct Lines<'a> {
     text: &'a str,
     offset: usize,
@@ -194,7 +194,7 @@ struct Lines<'a> {
 }
 
 impl Lines<'_> {
-    /// The line of the next thing that is not blank from `offset` on.
+    /// The line of the first non-whitespace byte at or after `offset`.
     fn at(&mut self, offset: u64) -> usize {
         let bytes = self.text.as_bytes();
         let mut end = usize::try_from(offset).unwrap_or(usize::MAX).clamp(self.offset, bytes.len());

@@ -1,7 +1,7 @@
-//! Why a service is where it is: what speaks for and against each node, and whom it goes by.
+//! Explains the placement of a service: its score on each node, the reasons, and its colocations.
 //!
-//! The scores are those of the round itself. The reasons beside them are the rules that say something about that node; a wish that came
-//! from another service is in the score, and named below.
+//! The scores are the scheduler's own. The reasons list the rules that affect that node. A preference that came from
+//! another service is included in the score, and its colocation is listed below the nodes.
 
 use std::fmt::Write;
 
@@ -13,11 +13,11 @@ use crate::configuration::{LocationRule, Worth};
 use crate::effective;
 use crate::score::Score;
 
-/// Lines about nodes, and about other services; a person reads no more.
+/// The maximum number of node and colocation lines in an explanation, to keep it readable.
 const LINES_MAX: usize = 16;
 
 impl Round<'_> {
-    /// In words; `None` if there is no such service.
+    /// Explains in text where `service` is placed and why. Returns `None` if there is no such service.
     pub(crate) fn account(mut self, service: &str) -> Option<String> {
         let part = self.named(service)?;
         self.learn();
@@ -28,7 +28,7 @@ impl Round<'_> {
         for root in self.roots_by_priority() {
             self.assign(root, None);
         }
-        // Instances of a clone share the nodes among them: what each of them may not use says nothing about the clone.
+        // Placing one instance bans nodes for the others, so for a clone show the scores from before placement.
         let is_cloned = self.instance(leaf).is_some();
         let scores = if is_cloned { beforehand } else { self[leaf].scores.clone() };
         let mut lines: Vec<String> = self.nodes().map(|node| self.about(part, leaf, node, &scores)).collect();
@@ -127,7 +127,8 @@ impl Round<'_> {
         format!("it cannot be promoted there: {obstacle}")
     }
 
-    /// The names by which rules mean a part: its own, and those of all that it stands in or that stand in it alone.
+    /// The names under which a constraint can affect a part: its own, its ancestors', and those along its chain of
+    /// first children.
     fn family(&self, part: PartIndex) -> Vec<&str> {
         let mut names = vec![self[part].name()];
         let mut outer = self[part].parent;

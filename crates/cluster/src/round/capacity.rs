@@ -1,7 +1,7 @@
-//! What nodes have and services need: memory, processors, or whatever somebody counts.
+//! Utilization-based placement: node capacities and service requirements, such as memory or CPUs.
 //!
-//! A node that has no room for a service and all that must be with it is out of the question. Where no node has room for all of
-//! them, it is enough that there is room for the service itself.
+//! A node is banned if it cannot fit a service together with everything that must be colocated with it. If no node fits
+//! them all, only the service itself has to fit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use crate::configuration::{Balance, ServiceKind};
 use crate::plan::Task;
 use crate::score::Score;
 
-/// Amounts by name.
+/// Utilization amounts by attribute name.
 type Amounts = BTreeMap<String, i64>;
 
 impl Round<'_> {
-    /// Keeps a service from nodes that have no room for it. If none has room for all that must be together, the one that has most
-    /// is to be preferred.
+    /// Bans a service from nodes that lack capacity for it. If no node fits all services that must be colocated,
+    /// returns the node with the most free capacity as the preferred one.
     pub(super) fn heed_capacity(&mut self, part: PartIndex) -> Option<NodeIndex> {
         if self.configuration.options.balance == Balance::Number {
             return None;
@@ -44,11 +44,11 @@ impl Round<'_> {
         widest.filter(|_| !has_any)
     }
 
-    /// All nodes, in the order in which somebody without wishes would take them.
+    /// All nodes, available ones first, in the order that a service without location scores would choose them.
     pub(super) fn nodes_by_room(&self) -> Vec<NodeIndex> {
         let is_by_room = self.configuration.options.balance == Balance::Free;
         let mut nodes: Vec<NodeIndex> = Vec::new();
-        // With several counts "has more" can go round in a circle, which a sort does not bear.
+        // With several attributes the comparison is not transitive, so `sort` cannot be used.
         for node in self.nodes() {
             let place = nodes.iter().position(|other| is_by_room && self.compare_capacity(*other, node) > 0);
             nodes.insert(place.unwrap_or(nodes.len()), node);
@@ -57,7 +57,7 @@ impl Round<'_> {
         nodes
     }
 
-    /// Whoever comes waits until those have gone that leave.
+    /// Orders each start after the stops of other services on the same node, which free capacity.
     pub(super) fn bind_room(&mut self) {
         if self.configuration.options.balance == Balance::Number {
             return;
@@ -76,7 +76,7 @@ impl Round<'_> {
         }
     }
 
-    /// A service and all that must be where it is and have no node yet. Of a clone one instance counts.
+    /// The unassigned parts that must share a node with `part`, including itself. Only one instance of a clone counts.
     fn inseparable(&self, part: PartIndex) -> BTreeSet<PartIndex> {
         let mut found = BTreeSet::new();
         let mut left = vec![part];
@@ -90,12 +90,12 @@ impl Round<'_> {
             for tie in self.ties_of(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
                 left.extend(self.has_roles(next, tie.primary, tie).then_some(tie.primary));
             }
-            // Those who go by a group that is spread over nodes need not meet.
+            // The dependents of a group that spans several nodes need not share a node.
             if self[next].kind == Kind::Group && !self[next].keeps_together() && self[next].is_done() {
                 continue;
             }
             for tie in self.ties_on(next).into_iter().filter(|tie| tie.score == Score::ALWAYS) {
-                // Who goes by a clone may choose another instance.
+                // A dependent of a clone may choose another instance.
                 let is_sure = self[next].kind != Kind::Clone || self[tie.dependent].kind == Kind::Clone;
                 left.extend((is_sure && self.has_roles(tie.dependent, next, tie)).then_some(tie.dependent));
             }
@@ -122,7 +122,7 @@ impl Round<'_> {
         needed.iter().all(|(name, amount)| free.get(name).copied().unwrap_or(0) >= *amount)
     }
 
-    /// Notes down that a service takes its room, or leaves it.
+    /// Subtracts a service's requirements from a node's free capacity, or adds them back if `is_leaving`.
     pub(super) fn take_room(&mut self, part: PartIndex, node: NodeIndex, is_leaving: bool) {
         for (name, amount) in self.needs(part).clone() {
             if let Some(free) = self[node].capacity.get_mut(&name) {
@@ -131,7 +131,7 @@ impl Round<'_> {
         }
     }
 
-    /// On how many counts the second node has more than the first one, less those on which it has not.
+    /// The number of attributes in which `other` has more free capacity than `one`, minus those in which it has less.
     pub(super) fn compare_capacity(&self, one: NodeIndex, other: NodeIndex) -> i64 {
         let (one, other) = (&self[one].capacity, &self[other].capacity);
         let names: BTreeSet<&String> = one.keys().chain(other.keys()).collect();

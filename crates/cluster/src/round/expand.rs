@@ -1,4 +1,4 @@
-//! From services to parts: every instance of a clone gets its own.
+//! Expands the configured services into parts, with separate parts for each clone instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::configuration::{Colocation, ColocationSet, Meta, Role, Service, Servi
 use crate::score::Score;
 
 impl<'a> Round<'a> {
-    /// Makes all parts and ties.
+    /// Creates all parts and their colocations.
     pub(super) fn expand(&mut self) {
         let configuration = self.configuration;
         for service in &configuration.services {
@@ -63,7 +63,8 @@ impl<'a> Round<'a> {
         self.ties.push(Tie { dependent, dependent_role, primary, primary_role, score, reach, has_say, is_internal });
     }
 
-    /// Inside a set each goes where the one before it is, and a set as a whole goes where the one after it is.
+    /// Expands a colocation of sets. In a sequential set each member depends on the previous one, and each set depends
+    /// on the next set.
     fn add_tie_set(&mut self, colocation: &'a ColocationSet) {
         let ColocationSet { score, sets, .. } = colocation;
         if *score == Score::ZERO {
@@ -72,11 +73,11 @@ impl<'a> Round<'a> {
         let parts = |round: &Self, set: &ServiceSet| -> Vec<PartIndex> {
             set.services.iter().filter_map(|name| round.named(name)).collect()
         };
-        // The order counts: of several ties to the same service the latest is looked at first.
+        // Order matters: of several colocations with the same service, the latest is processed first.
         for (turn, (set, role)) in sets.iter().enumerate() {
             let members = parts(self, set);
             for (place, member) in members.iter().enumerate().skip(1).filter(|_| set.is_sequential) {
-                // To be apart from the one before is not to be apart from all.
+                // Anti-colocation is not transitive, so it is needed with every earlier member.
                 let first = if *score > Score::ZERO { place - 1 } else { 0 };
                 for other in &members[first..place] {
                     self.tie((*member, *role), (*other, *role), *score, false);
@@ -99,7 +100,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// The first part of that name: the only one, unless it is inside a clone.
+    /// The first part with this name. Only parts inside a clone share a name.
     pub(super) fn named(&self, id: &str) -> Option<PartIndex> {
         self.alike(id).first().copied()
     }
@@ -120,7 +121,7 @@ impl<'a> Round<'a> {
             ServiceKind::Primitive(_) => Kind::Primitive,
             ServiceKind::Group(_) => Kind::Group,
             ServiceKind::Clone(_) => {
-                // Instances stay where they are if nothing speaks against it.
+                // By default, instances prefer their current node.
                 meta.stickiness = meta.stickiness.or(Some(Score::LEAST));
                 Kind::Clone
             }
@@ -152,7 +153,7 @@ impl<'a> Round<'a> {
         self[clone].meta.clone_max.unwrap_or(self.machines.len())
     }
 
-    /// An instance more than there should be, for one that runs nevertheless.
+    /// Adds a surplus (orphan) instance to a clone, to represent an active instance beyond `clone-max`.
     pub(super) fn add_surplus(&mut self, clone: PartIndex) -> Option<PartIndex> {
         let ServiceKind::Clone(inner) = &self[clone].source.kind else { return None };
         let first = self.parts.len();
@@ -169,9 +170,9 @@ impl<'a> Round<'a> {
         let options = &self.configuration.options;
         let is_maintained = options.is_maintained || meta.is_maintained.unwrap_or(false);
         let nodes = self.nodes().filter(|_| options.is_symmetric);
-        // As much as possible is what is done anyway.
+        // Started and Promoted impose no limit, so treat them as unset.
         let target = meta.target_role.filter(|role| matches!(role, Role::Stopped | Role::Unpromoted));
-        // An instance joins its clone when all of it is there.
+        // An instance is added to `children` only when it is complete, so their count is its number.
         let clone = parent.map(|parent| &self[self.root(parent)]).filter(|root| root.is_unique());
         Part {
             source,
@@ -207,7 +208,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// In each group from the part `first` on, members go where the one before them is.
+    /// Colocates each group member with the previous one, for all groups from part index `first` on.
     fn tie_members(&mut self, first: usize) {
         for group in
             (first..self.parts.len()).map(PartIndex).filter(|part| self[*part].keeps_together()).collect::<Vec<_>>()
@@ -219,23 +220,23 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// The outermost part that it is in.
+    /// The top-level part that contains `part`, or `part` itself.
     pub(super) fn root(&self, part: PartIndex) -> PartIndex {
         self[part].parent.map_or(part, |parent| self.root(parent))
     }
 
-    /// The instance of a clone that it is in, if it is in one.
+    /// The clone instance that is or contains `part`, if any.
     pub(super) fn instance(&self, part: PartIndex) -> Option<PartIndex> {
         let parent = self[part].parent?;
         if self[parent].kind == Kind::Clone { Some(part) } else { self.instance(parent) }
     }
 
-    /// Whom a failure of it is held against: the whole clone, where instances are all the same.
+    /// The part to ban when `part` fails: the whole clone if that is anonymous, otherwise `part` itself.
     pub(super) fn culprit(&self, part: PartIndex) -> PartIndex {
         if self.instance(part).is_some() && self[part].numbered.is_none() { self.root(part) } else { part }
     }
 
-    /// All primitives in it, in order; itself, if it is one.
+    /// All primitives in `part`, in order, or `part` itself if it is a primitive.
     pub(super) fn leaves(&self, part: PartIndex) -> Vec<PartIndex> {
         if self[part].is_primitive() {
             return vec![part];
@@ -243,7 +244,7 @@ impl<'a> Round<'a> {
         self[part].children.iter().flat_map(|child| self.leaves(*child)).collect()
     }
 
-    /// Whether it is in something of which instances are promoted.
+    /// Whether `part` belongs to a promotable clone.
     pub(super) fn can_be_promoted(&self, part: PartIndex) -> bool {
         let root = &self[self.root(part)];
         root.kind == Kind::Clone && root.meta.is_promotable.unwrap_or(false)

@@ -1,6 +1,7 @@
-//! Nodes that may still be doing something, and nobody can ask them.
+//! Schedules the fencing of unclean nodes, which may still run services but cannot be controlled.
 //!
-//! What ran there counts as stopped when the node is fenced, and nothing that might run twice starts before that.
+//! Services on such a node count as stopped once it is fenced. A service that could run twice does not start before
+//! that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use crate::plan::Task;
 use crate::score::Score;
 
 impl Round<'_> {
-    /// Without quorum only nodes of the own partition can be fenced: the others may have the quorum.
+    /// Marks the nodes to fence. Without quorum only nodes in this partition can be fenced, because the others may have
+    /// quorum.
     pub(super) fn choose_fenced(&mut self) {
         if !self.configuration.options.fences {
             return;
@@ -22,7 +24,7 @@ impl Round<'_> {
         if self.without_quorum() == NoQuorum::Suicide {
             self.machines.iter_mut().filter(|machine| machine.is_online).for_each(|machine| machine.is_unclean = true);
         }
-        // Where nothing is managed, there is nothing to be sure of.
+        // Fencing is unnecessary if no service is managed.
         let has_reason = self.parts.iter().any(|part| part.is_managed);
         let has_say = self.without_quorum() == NoQuorum::Ignore;
         for machine in &mut self.machines {
@@ -30,14 +32,15 @@ impl Round<'_> {
         }
     }
 
-    /// A step for each node that is fenced.
+    /// Adds a fence step for each node marked for fencing.
     pub(super) fn draft_fencing(&mut self) {
         for node in self.fenced() {
             self.steps.add_for_node(Task::Fence, node);
         }
     }
 
-    /// In a fight of equal halves the one with the more important services should win: whoever fences that waits.
+    /// The `priority-fencing-delay` by target node. In an even split, fencing the node with the highest-priority
+    /// services is delayed so that it wins.
     pub(super) fn fencing_delays(&self) -> BTreeMap<String, Duration> {
         let delay = self.configuration.options.priority_fencing_delay;
         let online = self.machines.iter().filter(|machine| machine.is_online).count();
@@ -50,7 +53,7 @@ impl Round<'_> {
         self.fenced().into_iter().filter(is_delayed).map(|node| (self[node].name.clone(), delay)).collect()
     }
 
-    /// The priorities of everything that runs there; who is promoted counts a little more.
+    /// The summed priorities of the healthy services on a node, with a small bonus for each promoted one.
     fn importance_of(&self, node: NodeIndex) -> Score {
         let here = self.primitives().into_iter().filter(|part| self[*part].running_on.contains(&node));
         let counts = here.filter(|part| self[*part].priority != Score::ZERO && !self[*part].is_failed);
@@ -64,7 +67,7 @@ impl Round<'_> {
         self.nodes().filter(|node| self[*node].is_fenced).collect()
     }
 
-    /// Stops are done by the fencing; starts wait for it.
+    /// Orders stops and starts after fencing, which implies the stops on the fenced node.
     pub(super) fn bind_fencing(&mut self) {
         let fences = self.steps.with(&[Task::Fence]);
         let ends = self.steps.with(&[Task::Stop, Task::Demote]);
@@ -74,7 +77,7 @@ impl Round<'_> {
         }
         for fence in fences {
             let target = self.steps.all[fence.0].node;
-            // Instances of a clone stop together, so those on other nodes wait, too.
+            // Instances of a clone stop together, so those on other nodes also wait.
             let is_there = |step: &StepIndex| self.steps.all[step.0].node == target;
             let root = |step: &StepIndex| self.steps.all[step.0].part.map(|part| self.root(part));
             let roots: BTreeSet<Option<PartIndex>> = ends.iter().filter(|end| is_there(end)).map(root).collect();
@@ -89,7 +92,7 @@ impl Round<'_> {
                 let is_known = target.is_some_and(|target| self[part].known_on.contains(&target));
                 match self.requirement(part) {
                     Requirement::Fencing => self.steps.bind(fence, *begin, Force::WAITS),
-                    // What may run there is not started a second time.
+                    // The service may be running on the target, so avoid starting a second copy.
                     Requirement::Quorum if !is_known => self.steps.bind(fence, *begin, Force::LOOSE),
                     Requirement::Quorum | Requirement::Nothing => {}
                 }

@@ -1,6 +1,6 @@
-//! Nodes for the instances of a clone.
+//! Assigns nodes to the instances of a clone.
 //!
-//! Whoever runs stays where it is, if that node has not more than its share; then the others take what has room.
+//! The first pass keeps active instances on their nodes, up to an even share per node. The second pass places the rest.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
@@ -12,11 +12,11 @@ use super::ties::Hearing;
 use crate::plan::Reason;
 use crate::score::Score;
 
-/// Instances that a clone has on each node so far.
+/// The number of a clone's instances assigned to each node so far.
 type Crowd = BTreeMap<NodeIndex, usize>;
 
 impl Round<'_> {
-    /// Places all instances, and says which are promoted.
+    /// Assigns nodes to all instances of a clone, and chooses the ones to promote.
     pub(super) fn assign_instances(&mut self, clone: PartIndex) {
         let is_promotable = self.can_be_promoted(clone);
         if is_promotable {
@@ -44,7 +44,7 @@ impl Round<'_> {
         let mut instances = self[clone].children.clone();
         let pulls = self.pulls(clone);
         instances.sort_by(|one, other| self.compare_instances(*one, *other, &pulls));
-        // Who asks them later asks them in this order.
+        // Later phases visit the instances in this order.
         self[clone].children.clone_from(&instances);
         let mut placed = 0;
         for instance in &instances {
@@ -71,7 +71,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether it got a node; with `only`, that one.
+    /// Tries to assign a node to an instance, and returns whether it got one. With `only`, no other node is accepted.
     fn place_instance(
         &mut self,
         clone: PartIndex,
@@ -97,7 +97,7 @@ impl Round<'_> {
         self.assign(instance, only);
         let node = self.instance_node(instance);
         if only.is_some() && node.is_some() && node != only {
-            // Another node is better; that is for the second pass.
+            // Another node is better, so leave this instance to the second pass.
             self.take_back(instance);
             for (part, saved) in before {
                 self[part] = saved;
@@ -116,7 +116,7 @@ impl Round<'_> {
         all
     }
 
-    /// By instance that runs: what others that the clone goes by, or that go by it, make of its node.
+    /// For each active instance, the score that the clone's colocations, in both directions, give its current node.
     pub(super) fn pulls(&mut self, clone: PartIndex) -> BTreeMap<PartIndex, Score> {
         let mut pulls = BTreeMap::new();
         for instance in self[clone].children.clone() {
@@ -136,7 +136,7 @@ impl Round<'_> {
         pulls
     }
 
-    /// Who is placed first: what runs well where it may, then what runs, then the rest.
+    /// Orders instances for placement: healthy ones on an allowed node first, then other active ones, then the rest.
     pub(super) fn compare_instances(
         &self,
         one: PartIndex,

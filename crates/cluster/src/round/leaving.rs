@@ -1,4 +1,4 @@
-//! What goes for good: nodes that end in order, and services that have left the configuration.
+//! Schedules the graceful shutdown of nodes, and the cleanup of services that were removed from the configuration.
 
 use super::Round;
 use super::machine::NodeIndex;
@@ -8,7 +8,7 @@ use crate::plan::Task;
 use crate::score::Score;
 
 impl Round<'_> {
-    /// Names the last steps, and what must come before them.
+    /// Adds the cleanup and shutdown steps, with their ordering.
     pub(super) fn draft_leaving(&mut self) {
         for part in self.all().filter(|part| self[*part].is_leftover()).collect::<Vec<_>>() {
             for node in self.nodes() {
@@ -46,12 +46,12 @@ impl Round<'_> {
         }
     }
 
-    /// Failures are forgotten before the service is stopped, so that a failure of that counts.
+    /// Adds a step that clears the fail count. It runs before the service's stop, so that a failed stop still counts.
     pub(super) fn forgive(&mut self, part: PartIndex, node: NodeIndex) {
         self.steps.add(part, Task::Forgive, Some(node), true);
     }
 
-    /// A node may end when everything has been stopped there that somebody manages.
+    /// Adds a node's shutdown step, which waits for the stops of all managed services on that node.
     fn shut_down(&mut self, node: NodeIndex) {
         let end = self.steps.add_for_node(Task::Shutdown, node);
         for stop in self.steps.with(&[Task::Stop]) {
@@ -65,7 +65,7 @@ impl Round<'_> {
         }
     }
 
-    /// What is stopped or demoted need not be reloaded.
+    /// Drops the reload of any service that will be stopped or demoted.
     pub(super) fn settle_leaving(&mut self) {
         for reload in self.steps.with(&[Task::Reload]) {
             let Some(part) = self.steps.all[reload.0].part else { continue };

@@ -1,7 +1,7 @@
-//! Orders as pairs: which action of one part comes before which action of another one, and how strictly.
+//! Expands ordering constraints into links: pairs of actions with the strength of their ordering.
 //!
-//! A set says less than one thinks: inside it each action comes after the one before it, if it is sequential; and all actions of a
-//! set come after all of the set before it.
+//! Within a sequential set, each action follows the previous one. All actions of a set follow all actions of the
+//! previous set.
 
 use super::Round;
 use super::part::{Kind, PartIndex};
@@ -9,32 +9,32 @@ use super::steps::Force;
 use crate::configuration::{Order, OrderKind, OrderSet, OrderedAction, OrderedSet};
 use crate::plan::Task;
 
-/// "`begin` of `first` comes before `end` of `then`".
+/// An ordering between two actions: task `begin` of `first` precedes task `end` of `then`.
 #[derive(Clone, Debug)]
 pub(super) struct Link {
-    /// Several of them only if any few are enough.
+    /// The parts that act first. There are several only if `least` is set.
     pub(super) first: Vec<PartIndex>,
     pub(super) begin: Task,
     pub(super) then: PartIndex,
     pub(super) end: Task,
     pub(super) force: Force,
-    /// So many of the parts that `first` consists of are enough.
+    /// If set, `then` needs only this many of the parts or clone instances in `first`.
     pub(super) least: Option<usize>,
 }
 
-/// Which way an order is read.
+/// The direction of an ordering constraint that a link represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
-    /// As it was written, and there is no other way.
+    /// The written direction of an asymmetric constraint.
     Only,
-    /// As it was written.
+    /// The written direction of a symmetric constraint.
     Forth,
-    /// Opposite actions in the opposite order.
+    /// The implied reverse direction: opposite actions in the opposite order.
     Back,
 }
 
 impl Round<'_> {
-    /// All orders of the configuration.
+    /// The links of all ordering constraints in the configuration.
     pub(super) fn links(&self) -> Vec<Link> {
         let mut links = Vec::new();
         for order in &self.configuration.orders {
@@ -50,7 +50,7 @@ impl Round<'_> {
         let (Some(first), Some(then)) = (self.named(&order.first), self.named(&order.then)) else { return };
         let kind = if order.is_mandatory { OrderKind::Mandatory } else { OrderKind::Optional };
         let (one, other) = ((first, order.first_action), (then, order.then_action));
-        // Sets do not ask for this.
+        // `clone-min` does not apply to ordered sets.
         let least = self[first].meta.clone_min.filter(|least| *least > 0 && self[first].kind == Kind::Clone);
         if least.is_none() {
             return self.link(one, other, kind, order.is_symmetric, links);
@@ -66,7 +66,7 @@ impl Round<'_> {
         links.extend(order.is_symmetric.then(|| back(one, other, kind)));
     }
 
-    /// One order both ways, if there are two.
+    /// Adds the link for one ordering, and its reverse if it is symmetric.
     fn link(
         &self,
         (first, begin): (PartIndex, OrderedAction),
@@ -108,14 +108,15 @@ impl Round<'_> {
                 }
                 for first in &firsts {
                     if !any_is_enough {
-                        // Sequential sets hold on to each other by their ends.
+                        // Between sequential sets, only the link from the last member to the first keeps the
+                        // constraint's kind.
                         let is_inside = (pair[0].set.is_sequential && firsts.last() != Some(first))
                             || (pair[1].set.is_sequential && place > 0);
                         let kind = if is_inside { OrderKind::Optional } else { order.kind };
                         self.link((*first, begin), (then, end), kind, is_symmetric, links);
                     } else if is_symmetric {
-                        // Of a clone one instance is enough to start, but all of them stop after what came then. Of several
-                        // services each may go alone.
+                        // One clone instance is enough for the start, but all instances stop after `then`. Of several
+                        // services, each may stop on its own.
                         let kind = if firsts.len() == 1 { order.kind } else { OrderKind::Optional };
                         links.push(back((*first, begin), (then, end), kind));
                     }
@@ -129,7 +130,7 @@ impl Round<'_> {
     }
 }
 
-/// The opposite actions in the opposite order.
+/// The reverse link of a symmetric ordering: opposite actions in the opposite order.
 fn back((first, begin): (PartIndex, OrderedAction), (then, end): (PartIndex, OrderedAction), kind: OrderKind) -> Link {
     let (begin, end) = (end.opposite(), begin.opposite());
     let force = force(kind, begin, Direction::Back);

@@ -1,4 +1,4 @@
-//! The nodes: which are there, and which may run something.
+//! The scheduler's view of the nodes: which are online, and which may run services.
 
 use std::collections::BTreeMap;
 
@@ -12,30 +12,30 @@ pub(crate) const IS_DC: &str = "#is_dc";
 /// and the lower number wins a tie.
 pub(crate) const STATUS_POSITION: &str = "#status-position";
 
-/// A node of this round.
+/// The index of a node in `Round::machines`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeIndex(pub(super) usize);
 
-/// What is known about a node.
+/// The scheduler's state for one node.
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
     pub(super) name: String,
     pub(super) is_online: bool,
-    /// It may still be doing something, and nobody can ask it.
+    /// The node may still run services, and cannot be relied on to stop them.
     pub(super) is_unclean: bool,
-    /// It is unclean, and will be fenced.
+    /// The node is unclean, and this plan fences it.
     pub(super) is_fenced: bool,
-    /// It is there and does not take part yet.
+    /// The node is a member but has not finished joining.
     pub(super) is_pending: bool,
-    /// It wants to end in order, and waits for its services to leave.
+    /// The node is shutting down gracefully, and waits for its services to leave.
     pub(super) is_leaving: bool,
     pub(super) is_standby: bool,
     pub(super) is_maintained: bool,
-    /// Permanent ones, and over them those that last until it leaves.
+    /// The node's permanent attributes, overridden by its transient ones.
     pub(super) attributes: BTreeMap<String, String>,
-    /// What is left of what it has.
+    /// The node's remaining utilization capacity.
     pub(super) capacity: BTreeMap<String, i64>,
-    /// Services that were given to it in this round; who has fewer gets the next one.
+    /// The number of services assigned to the node in this run. On equal scores, the node with fewer wins.
     pub(super) load: usize,
 }
 
@@ -53,7 +53,7 @@ impl Machine {
         let mut machine = Self {
             name: node.name.clone(),
             is_online: false,
-            // One that was never seen may be running anything.
+            // A node that was never seen may be running anything.
             is_unclean: fences && options.fences_unseen && status.is_none(),
             is_fenced: false,
             is_pending: false,
@@ -68,7 +68,7 @@ impl Machine {
             let is_there = status.is_member && status.has_manager;
             machine.is_online = is_there && status.join == Join::Member;
             machine.is_pending = is_there && status.join == Join::Pending;
-            // Who has said that it would go is not missed.
+            // A node that announced its shutdown is not lost.
             let is_lost = !is_there && status.is_expected && !machine.is_leaving;
             let is_sentenced = is_there && !machine.is_leaving && is_set("terminate");
             machine.is_unclean = fences && (is_lost || is_sentenced);
@@ -77,12 +77,13 @@ impl Machine {
         machine
     }
 
-    /// Whether what runs there is compared with the configuration. Where everything has to leave, that is no matter.
+    /// Whether services on this node are checked for configuration changes. That is unnecessary if they must leave it
+    /// anyway.
     pub(super) const fn is_compared(&self) -> bool {
         self.is_available() || (self.is_maintained && self.is_online && !self.is_unclean)
     }
 
-    /// Whether something may be placed there.
+    /// Whether services may be placed on this node.
     pub(super) const fn is_available(&self) -> bool {
         self.is_online
             && !self.is_unclean
@@ -97,7 +98,7 @@ fn is_true(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "true" | "on" | "yes" | "y" | "1")
 }
 
-/// All nodes by name.
+/// Builds the state of all configured nodes, sorted by name.
 pub(super) fn all(configuration: &Configuration, status: &Status) -> Vec<Machine> {
     let mut machines: Vec<Machine> = configuration
         .nodes

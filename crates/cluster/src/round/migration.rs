@@ -1,11 +1,11 @@
-//! Services that move while they run.
+//! Schedules live migration.
 //!
 //! ```text
 //! migrate_to on the old node ▶ migrate_from on the new one ▶ stop on the old one
 //! ```
 //!
-//! Whoever depends on such a service does not notice. So its stop and its start are *live*: the bonds do not carry them on to
-//! others. If something that it needs has to stop, it cannot move like that, and the two are what they are elsewhere.
+//! Dependents of a migrating service keep running. Its stop and start are therefore marked *live*, and ordering edges
+//! do not propagate them. If a service that it needs must stop, it cannot migrate, and gets an ordinary stop and start.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::configuration::{Balance, Role};
 use crate::plan::Task;
 use crate::status::{Record, code};
 
-/// The four steps of a service that moves.
+/// The four steps of a live migration.
 #[derive(Clone, Copy, Debug)]
 struct Migration {
     to: Option<StepIndex>,
@@ -27,7 +27,7 @@ struct Migration {
 }
 
 impl Round<'_> {
-    /// Names what a service has to do to move from `source` to `target` while it runs, if it can.
+    /// Adds the steps that live-migrate a service from `source` to `target`, if it can migrate.
     pub(super) fn draft_migration(&mut self, part: PartIndex, source: NodeIndex, target: NodeIndex) {
         if !self.can_migrate(part, source, target) {
             return;
@@ -49,14 +49,15 @@ impl Round<'_> {
         may && !self[source].is_unclean && !self[target].is_unclean
     }
 
-    /// When all is settled: whoever can still move while it runs does so. `roots` is the order in which services were placed.
+    /// Enables and orders the migrations that are still possible after propagation. `roots` is the order in which
+    /// services were placed.
     pub(super) fn settle_migrations(&mut self, roots: &[PartIndex]) {
         let mut all: Vec<Migration> = Vec::new();
         for from in self.steps.with(&[Task::MigrateFrom]) {
             let Some(part) = self.steps.all[from.0].part else { continue };
             let one = |task| self.steps.of(part, task).into_iter().find(|step| self.steps.all[step.0].is_live);
             let (Some(stop), Some(start)) = (one(Task::Stop), one(Task::Start)) else {
-                // It may have come half-way.
+                // The migration may be half done, so stop the service everywhere.
                 for stop in self.steps.of(part, Task::Stop) {
                     self.steps.all[stop.0].is_wanted = true;
                 }
@@ -66,7 +67,7 @@ impl Round<'_> {
                 all.push(Migration { to: self.steps.of(part, Task::MigrateTo).first().copied(), from, stop, start });
             }
         }
-        // What merely likes to stop later does not wait for a journey, which may wait for its start.
+        // An optional stop ordering must not wait for a migration, which may itself wait for that service's start.
         let stops: BTreeSet<StepIndex> = all.iter().map(|migration| migration.stop).collect();
         let Steps { all: steps, bonds, .. } = &mut self.steps;
         bonds.retain(|bond| !(bond.force.yields && stops.contains(&bond.first)));
@@ -84,12 +85,12 @@ impl Round<'_> {
             for step in to.into_iter().chain([from]) {
                 self.steps.all[step.0].is_wanted = true;
             }
-            // It runs already when it has come.
+            // The service is already running after `migrate_from`.
             self.steps.all[start.0].is_pretended = true;
         }
     }
 
-    /// A journey waits for those that leave its new node. Of two that change places only one can.
+    /// Orders a migration after those that leave its target node. If two services swap nodes, only one can wait.
     fn wait_for_room(&mut self, migration: &Migration, stops: &BTreeSet<StepIndex>) {
         let (begin, target) = (migration.to.unwrap_or(migration.from), self.steps.all[migration.from.0].node);
         let leaving: BTreeSet<StepIndex> =
@@ -106,19 +107,19 @@ impl Round<'_> {
         let Migration { to, from, stop, start } = *migration;
         let begin = to.unwrap_or(from);
         let root = |round: &Self, step: StepIndex| round.steps.all[step.0].part.map(|part| round.root(part));
-        // Who goes down after the whole group cannot be up again before a member leaves.
+        // A service that stops after the whole group cannot be started again before a member migrates.
         let later = bonds.iter().filter(|bond| self.is_after_group(bond, stop) && self.steps.is_done(bond.then));
         let waiting: BTreeSet<_> = later.map(|bond| root(self, bond.then)).collect();
         for bond in bonds.iter().filter(|bond| bond.then == start || bond.then == stop) {
             for first in self.steps.parts_of(bond.first) {
-                // A group has started when its members have left their old node, too.
+                // A group counts as started only when its members have also left their old node.
                 let arrival = all.iter().find(|other| other.start == bond.first).map(|other| other.from);
                 let step = &self.steps.all[first.0];
                 let counts = match step.task {
                     Task::Start | Task::Promote if waiting.contains(&root(self, first)) => false,
                     Task::Fence | Task::Probe | Task::Start | Task::Promote => bond.then == start,
                     Task::Stop if self.is_after_group(bond, first) && self.is_alone(stop) => true,
-                    // On the new node it is about the room that it needs.
+                    // A stop on the target node matters because it frees capacity.
                     Task::Stop | Task::Demote => {
                         !step.is_live && (bond.then == stop || step.node == self.steps.all[start.0].node)
                     }
@@ -137,7 +138,7 @@ impl Round<'_> {
         self.steps.bind(from, start, Force::LOOSE);
     }
 
-    /// Whether the bond has something go down after the whole group of which `member` is a step.
+    /// Whether `bond` orders a stop or demotion after a whole group that includes the step `member`.
     fn is_after_group(&self, bond: &Bond, member: StepIndex) -> bool {
         let is_whole = self.steps.all[bond.first.0].milestone.is_some();
         is_whole && self.steps.all[bond.then.0].task != Task::Start && self.steps.parts_of(bond.first).contains(&member)
@@ -147,7 +148,8 @@ impl Round<'_> {
         self.steps.all[step.0].part.is_some_and(|part| self[part].parent.is_none())
     }
 
-    /// What an operation of a service that was to move while it runs says about the other node, and its role on this one.
+    /// Applies a `migrate_to` or `migrate_from` record: notes what it implies for the other node, and returns the
+    /// service's role on `node` if the record determines it.
     pub(super) fn follow_journey(
         &mut self,
         part: PartIndex,
@@ -170,7 +172,7 @@ impl Round<'_> {
             }
             ("migrate_from", false) => {
                 let departure = self.leg(part, other, "migrate_to", node).filter(|departure| is_fine(departure));
-                // Where it came from, its departure is the operation to compare with.
+                // On the source node, compare later operations with its `migrate_to`.
                 let is_over = match departure {
                     Some(departure) => self.has_moved_on(part, other, record, Some(departure)),
                     None => self.has_moved_on(part, other, record, None),
@@ -184,7 +186,8 @@ impl Round<'_> {
         }
     }
 
-    /// It was sent from `node` to `target`, and has left.
+    /// Applies a successful `migrate_to` from `node` to `target`. Returns the role on `node`, or `None` if the record
+    /// is obsolete.
     fn heed_departure(&mut self, part: PartIndex, node: NodeIndex, target: NodeIndex, sent: &Record) -> Option<Role> {
         let has_acted_since = self.has_acted_since(part, node, sent, true);
         let arrival = self.leg(part, target, "migrate_from", node);
@@ -198,7 +201,7 @@ impl Round<'_> {
         let may_be_there = !is_over && self[target].is_online;
         match arrival {
             Some(arrival) if is_fine(arrival) => {
-                // Only the stop is missing.
+                // Only the stop on the source is missing (a dangling migration).
                 self[part].dangling.insert(node);
                 return Some(Role::Stopped);
             }
@@ -209,7 +212,7 @@ impl Round<'_> {
                     self.give_up_journey(part);
                 }
             }
-            // Nobody knows what runs there; a probe will tell.
+            // The state on the target is unknown until it is probed.
             _ if self[target].is_online && !self.is_heard_of(part, target) => {}
             _ if may_be_there => {
                 self.may_run_on(part, target);
@@ -221,7 +224,7 @@ impl Round<'_> {
         Some(Role::Started)
     }
 
-    /// It is started anew, wherever it is.
+    /// Abandons a live migration: marks the service as failed, so that it is stopped and started.
     fn give_up_journey(&mut self, part: PartIndex) {
         self[part].is_failed = true;
         self[part].cannot_migrate = true;
@@ -245,18 +248,19 @@ impl Round<'_> {
         history.map_or(&[], Vec::as_slice)
     }
 
-    /// Whether any operation there has ended.
+    /// Whether any operation of the service has completed on `node`.
     fn is_heard_of(&self, part: PartIndex, node: NodeIndex) -> bool {
         self.records(part, node).iter().any(|record| record.is_answered)
     }
 
-    /// The other half of a journey: the operation on `node` that names `peer`.
+    /// The record of one half of a migration: the `operation` on `node` that names `peer`.
     fn leg(&self, part: PartIndex, node: NodeIndex, operation: &str, peer: NodeIndex) -> Option<&'_ Record> {
         let fits = |record: &&Record| record.operation == operation && record.peer.as_ref() == Some(&self[peer].name);
         self.records(part, node).iter().find(fits)
     }
 
-    /// Whether anything but a question was done on `node` after `event`. Only on the same node it is known in which order.
+    /// Whether the service was started, stopped or migrated on `node` after `event`. If `event` is from the same node
+    /// (`is_there`), the order is exact; otherwise timestamps are compared.
     fn has_acted_since(&self, part: PartIndex, node: NodeIndex, event: &Record, is_there: bool) -> bool {
         let acts = ["start", "stop", "migrate_to", "migrate_from"];
         let is_later =
@@ -264,7 +268,8 @@ impl Round<'_> {
         self.records(part, node).iter().any(|record| is_later(&record))
     }
 
-    /// Whether `node` has something newer to say than that journey: its own half of it, if there is one, or else the other node's.
+    /// Whether `node` has a state newer than the migration. Compares with `own_half`, its half of the migration, or
+    /// else with `event` from the other node.
     fn has_moved_on(&self, part: PartIndex, node: NodeIndex, event: &Record, own_half: Option<&Record>) -> bool {
         let (event, is_there) = own_half.map_or((event, false), |half| (half, true));
         let asked = self.records(part, node).iter().find(|record| record.operation == "monitor");

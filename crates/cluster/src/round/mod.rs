@@ -1,12 +1,12 @@
-//! One round of decisions: all that is known and decided so far, and the phases in their order.
+//! The scheduler: the state of one run, and its phases in order.
 //!
 //! ```text
 //! configuration → parts        one for each primitive, group, clone and instance (`part`, `expand`)
-//! history       → roles        where everything is, and what has failed (`present`)
-//! rules         → scores       which part likes which node (`wishes`)
+//! history       → roles        where each service runs, and what has failed (`present`)
+//! rules         → scores       the location scores of each part (`wishes`)
 //! scores        → assignments  a node for each part, or none (`placement`, `ties`, `instances`, `promotion`)
-//! assignments   → steps        what each part has to do (`transitions`, `monitors`)
-//! orders        → bonds        which step needs or forces which (`orders`), until nothing changes (`steps`)
+//! assignments   → steps        the actions of each part (`transitions`, `monitors`)
+//! orders        → bonds        ordering edges between steps (`orders`), propagated to a fixed point (`steps`)
 //! ```
 
 mod account;
@@ -43,29 +43,29 @@ use steps::Steps;
 use ties::Ties;
 use wishes::Liking;
 
-/// Everything that is known and decided so far.
+/// The inputs and working state of one scheduler run.
 pub(super) struct Round<'a> {
     configuration: &'a Configuration,
-    /// Services that may have left the configuration, and may still run.
+    /// Possible orphans: services that have a history but may no longer be configured, and may still run.
     leftovers: &'a [Service],
     status: &'a Status,
     now: Moment,
-    /// By name, so that the lowest index is the lowest name.
+    /// The nodes, sorted by name so that the lowest index has the lowest name.
     machines: Vec<Machine>,
     parts: Vec<Part<'a>>,
-    /// All parts of a name; those inside a clone share it.
+    /// The parts by name. Instances of an anonymous clone share a name.
     names: BTreeMap<String, Vec<PartIndex>>,
-    /// Who goes where another one is.
+    /// The colocations.
     ties: Ties,
-    /// Who likes which node, as rules say.
+    /// The scores from location constraints.
     likings: Vec<Liking<'a>>,
-    /// Failures that are forgotten since what failed was told something else then.
+    /// Fail counts to clear because the service's configuration has changed since it failed.
     forgiven: Vec<(PartIndex, NodeIndex)>,
     steps: Steps,
 }
 
 impl<'a> Round<'a> {
-    /// Nothing is decided yet.
+    /// Prepares a scheduler run: builds the nodes and parts, but decides nothing yet.
     pub(super) fn new(
         configuration: &'a Configuration,
         leftovers: &'a [Service],
@@ -81,7 +81,7 @@ impl<'a> Round<'a> {
         round
     }
 
-    /// Everything, in its order.
+    /// Runs all phases and returns the plan.
     pub(super) fn decide(mut self) -> Plan {
         self.learn();
         self.choose_fenced();
@@ -107,12 +107,12 @@ impl<'a> Round<'a> {
         self.outcome()
     }
 
-    /// Services that stand in nothing else, the most important first.
+    /// The top-level services, highest priority first.
     fn roots_by_priority(&mut self) -> Vec<PartIndex> {
         let mut roots: Vec<PartIndex> = self.all().filter(|part| self[*part].parent.is_none()).collect();
         roots.sort_by_key(|part| std::cmp::Reverse(self[*part].priority));
         if self.configuration.options.balance != Balance::Number {
-            // Where room is scarce, whoever cares most for a node comes first.
+            // Capacity is limited, so place the service with the strongest node preference first.
             let nodes = self.nodes_by_room();
             let eager: BTreeMap<PartIndex, _> =
                 roots.iter().map(|part| (*part, self.eagerness(*part, &nodes))).collect();
@@ -133,18 +133,18 @@ impl<'a> Round<'a> {
         (0..self.machines.len()).map(NodeIndex)
     }
 
-    /// What a partition without quorum does; `Ignore` where there is quorum.
+    /// The `no-quorum-policy` in effect, or `Ignore` if the partition has quorum.
     fn without_quorum(&self) -> NoQuorum {
         let options = &self.configuration.options;
         match options.no_quorum {
             _ if self.status.has_quorum => NoQuorum::Ignore,
-            // A node that comes up alone would never come up.
+            // Otherwise a node that boots alone would fence itself every time.
             NoQuorum::Suicide if !options.fences || !self.status.had_quorum => NoQuorum::Stop,
             policy => policy,
         }
     }
 
-    /// What that means for a service: whether it may start, may go on, or has to stop.
+    /// The no-quorum policy for one service: whether it may start (`Ignore`), keep running (`Freeze`) or must stop.
     fn without_quorum_for(&self, part: PartIndex) -> NoQuorum {
         match self.without_quorum() {
             NoQuorum::Demote if self[part].role >= Role::Unpromoted => NoQuorum::Ignore,
@@ -155,7 +155,8 @@ impl<'a> Round<'a> {
     }
 }
 
-/// What is known of services that the configuration may not have any more. Which names its clones have shows later.
+/// Placeholder services for names that have a history but are not configured at the top level. `expand` later skips
+/// those that turn out to be nested in a group or clone.
 pub(super) fn leftovers(configuration: &Configuration, status: &Status) -> Vec<Service> {
     let known: BTreeSet<&str> = configuration.services.iter().map(|service| service.id.as_str()).collect();
     let names: BTreeSet<&String> = status.nodes.values().flat_map(|node| node.history.keys()).collect();

@@ -1,4 +1,4 @@
-//! Questions to the agents: once where the state is not known, and again and again where something runs.
+//! Schedules probes where a service's state is unknown, and recurring monitors where it runs.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::configuration::{Discovery, Operation, Role};
 use crate::plan::Task;
 
 impl Round<'_> {
-    /// A probe for everything whose state is not known, on every node that can answer.
+    /// Adds a probe for each service whose state is unknown, on every clean online node.
     pub(super) fn draft_probes(&mut self) {
         if !self.configuration.options.probes {
             return;
@@ -35,7 +35,7 @@ impl Round<'_> {
                 }
             }
 
-            // Instances are all the same: one is asked for all, the one that is going to be there if there is one.
+            // An anonymous clone needs one probe per node. Prefer the instance assigned to that node.
             Kind::Clone if !self[part].is_unique() => {
                 children.sort();
                 let placed = children.iter().find(|child| self.instance_node(**child) == Some(node));
@@ -60,12 +60,12 @@ impl Round<'_> {
         if self.is_exclusive(part) { said == Discovery::Exclusive } else { said == Discovery::Always }
     }
 
-    /// Whether any instance was ever asked for there.
+    /// Whether the state of the service, or of any instance with its name, is known on `node`.
     fn is_known(&self, part: PartIndex, node: NodeIndex) -> bool {
         self.alike(self[part].name()).iter().any(|other| self[*other].known_on.contains(&node))
     }
 
-    /// The monitors that a primitive should have in its next role; those it has besides are ended.
+    /// Adds the recurring monitors that a primitive needs in its next role, and cancels its other monitors.
     pub(super) fn draft_monitors(&mut self, part: PartIndex, next: Role) {
         self.end_dropped_monitors(part);
         if self[part].is_blocked {
@@ -84,7 +84,7 @@ impl Round<'_> {
                 let is_new = !watched.contains(&(node, *interval));
                 let monitor = self.steps.add(part, Task::Monitor(*interval), Some(node), is_new);
                 if !self[part].is_managed {
-                    // Who could not start it does not ask for it either.
+                    // Do not monitor an unmanaged service where it could not be started.
                     self.steps.all[monitor.0].is_possible &= self.steps.all[start.0].is_possible;
                     continue;
                 }
@@ -98,9 +98,9 @@ impl Round<'_> {
                 }
             }
         }
-        // With a stop they end by themselves.
+        // A stop cancels the monitors implicitly.
         let restarts = self.steps.of(part, Task::Start).iter().any(|start| self.steps.all[start.0].is_wanted);
-        // What has left the configuration and may not be stopped is left as it is.
+        // Leave an orphan alone if it may not be stopped.
         let is_left_alone = self[part].is_surplus && !self[part].is_managed;
         for (node, interval) in watched.into_iter().filter(|_| !restarts && !is_left_alone) {
             let is_known = self.repeats(part, interval) && !self.is_maintained(part, node);
@@ -120,7 +120,7 @@ impl Round<'_> {
         }
     }
 
-    /// Monitors of the role Stopped run wherever the service is not meant to. Instances that are all the same have none.
+    /// Adds monitors with `role=Stopped` on the nodes where the service should not run. Anonymous clones have none.
     fn draft_absence(&mut self, part: PartIndex) {
         if self[part].is_maintained || self.culprit(part) != part {
             return;
@@ -154,14 +154,15 @@ impl Round<'_> {
         }
     }
 
-    /// Whether a service is not even watched there.
+    /// Whether the service or the node is in maintenance mode, in which even monitors do not run.
     pub(super) fn is_maintained(&self, part: PartIndex, node: NodeIndex) -> bool {
         self[part].is_maintained || self[node].is_maintained
     }
 
-    /// What the configuration has no more, or not for now, is ended wherever the service runs, even if it leaves that node.
+    /// Cancels monitors that were removed, disabled or suspended by maintenance mode, even on a node that the service
+    /// is leaving.
     fn end_dropped_monitors(&mut self, part: PartIndex) {
-        // What gets no node is not asked for anything any more.
+        // A service without a node gets no further monitor steps.
         if self[part].is_surplus || self[part].node().is_none() {
             return;
         }
@@ -176,7 +177,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether a monitor is configured, for whichever role.
+    /// Whether an enabled monitor with this interval is configured, for any role.
     pub(super) fn repeats(&self, part: PartIndex, interval: Duration) -> bool {
         self[part]
             .operations()
@@ -184,7 +185,8 @@ impl Round<'_> {
             .any(|operation| operation.is_enabled && operation.name == "monitor" && operation.interval == interval)
     }
 
-    /// A monitor without a role is for all that is not promoted.
+    /// The intervals of the recurring operations for the role `next`. One without a role applies to all roles except
+    /// Promoted.
     fn monitors_of(&self, part: PartIndex, next: Role) -> Vec<Duration> {
         let operations = self[part].operations().iter().filter(|operation| operation.is_enabled);
         let repeated = operations.filter(|operation| operation.interval > Duration::ZERO);

@@ -1,4 +1,4 @@
-//! Which step comes before which, and what follows if one of them cannot be done.
+//! Creates the ordering edges between steps, which also determine what an impossible step blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +11,15 @@ use crate::configuration::Role;
 use crate::plan::Task;
 use crate::score::Score;
 
-/// In a promotable clone, and for the most part in every other, each of these ends before the next one begins.
+/// The phases of a clone's transition, each of which ends before the next begins. Non-promotable clones only stop
+/// before they start.
 const TIDES: [Task; 4] = [Task::Demote, Task::Stop, Task::Start, Task::Promote];
 
-/// What waits until it is known where a service runs already.
+/// The tasks that wait for probes.
 const AFTER_PROBES: [Task; 5] = [Task::Demote, Task::Stop, Task::Start, Task::Promote, Task::Reload];
 
 impl Round<'_> {
-    /// Ties all steps together.
+    /// Creates the ordering edges between all steps.
     pub(super) fn bind(&mut self) {
         for part in self.primitives() {
             if self[part].is_managed {
@@ -40,10 +41,10 @@ impl Round<'_> {
         self.bind_probes();
     }
 
-    /// A service's own steps.
+    /// Orders a primitive's own steps: demote, stop, start, promote.
     fn bind_own(&mut self, part: PartIndex) {
         for stop in self.steps.of(part, Task::Stop) {
-            // Where it was left behind when it moved, it is stopped, and goes on elsewhere.
+            // The stop of a dangling migration must not restart the service on its new node.
             let is_left = self.steps.all[stop.0].node.is_some_and(|node| self[part].dangling.contains(&node));
             for start in self.steps.of(part, Task::Start) {
                 self.steps.bind(stop, start, if is_left { Force::LOOSE } else { Force::RESTART });
@@ -53,7 +54,7 @@ impl Round<'_> {
         self.bind_leaves(part, Task::Start, part, Task::Promote, Force::NEEDS);
     }
 
-    /// Each member after the one before it, and down in the opposite order.
+    /// Orders a group's members: they start in sequence, and stop in reverse.
     fn bind_members(&mut self, group: PartIndex) {
         let members = self[group].children.clone();
         let is_ordered = self[group].meta.is_ordered.unwrap_or(true);
@@ -105,10 +106,11 @@ impl Round<'_> {
         }
     }
 
-    /// Ties all of `first` to all of `then`, or instance to instance where these go node by node.
+    /// Orders task `begin` of all of `first` before task `end` of all of `then`. Interleaved clones are ordered
+    /// instance by instance.
     fn connect(&mut self, first: PartIndex, begin: Task, then: PartIndex, end: Task, force: Force) {
         let are_clones = self[first].kind == Kind::Clone && self[then].kind == Kind::Clone && first != then;
-        // Whoever depends on the other one says whether that is so node by node.
+        // The dependent clone's `interleave` setting decides.
         let dependent = if matches!(begin, Task::Stop | Task::Demote) { first } else { then };
         let mut force = force;
         if are_clones && self[dependent].meta.interleaves.unwrap_or(false) {
@@ -116,10 +118,11 @@ impl Round<'_> {
             force = Force::LOOSE;
         }
         if are_clones && (begin, end) == (Task::Start, Task::Start) {
-            // Even if no start comes of it, the stops before it count.
+            // Wait for the first clone's stops even if no start follows them.
             self.connect(first, Task::Stop, then, end, Force::LOOSE);
         }
-        // A clone is still there when one of its instances goes. Nobody moves on it while it runs if one of them starts anew.
+        // A clone stays available when one instance stops, so dependents may still migrate live, unless an instance
+        // restarts.
         let is_whole = self[then].kind == Kind::Clone && !self[then].children.iter().any(|one| self.is_reborn(*one));
         let force = if force.grounds && is_whole { Force::LOOSE } else { force };
         if self[first].is_primitive() && self.steps.of(first, begin).is_empty() {
@@ -129,7 +132,7 @@ impl Round<'_> {
             if is_moot || first == then {
                 return;
             }
-            // It cannot be done anywhere; whoever needs it shall know.
+            // Add an impossible step, so that it blocks its dependents.
             self.steps.add(first, begin, None, false);
         }
         let is_told = force.drags && self[first].kind == Kind::Clone && self.drag_by_instances(first, begin, then, end);
@@ -142,7 +145,7 @@ impl Round<'_> {
             }
         }
         if force.grounds && self[first].is_primitive() && self[then].kind == Kind::Group {
-            // As a whole a group does not move while it runs, even if all its members do.
+            // A group as a whole never counts as migrating live, even if all its members do.
             for down in self.reached(then, end) {
                 for one in self.steps.of(first, begin) {
                     self.steps.bind(one, down, force);
@@ -158,11 +161,12 @@ impl Round<'_> {
         }
     }
 
-    /// Ties `then` to those instances that it notices; `false` if that is all of them, and nothing was done.
+    /// Adds `DRAGS` edges to `then` from only those clone instances that affect it. Returns `false` and adds nothing if
+    /// all do.
     fn drag_by_instances(&mut self, clone: PartIndex, begin: Task, then: PartIndex, end: Task) -> bool {
         let mut noticed = self[clone].children.clone();
         noticed.retain(|instance| self.is_noticed(*instance, begin));
-        // Who is on one node lets instances elsewhere come and go.
+        // A service on one node is not affected by instances on other nodes.
         let nodes: BTreeSet<_> = self.leaves(then).into_iter().filter_map(|leaf| self[leaf].node()).collect();
         let is_local = self[then].kind != Kind::Clone && nodes.len() < 2;
         if !is_local && noticed == self[clone].children {
@@ -178,19 +182,20 @@ impl Round<'_> {
         true
     }
 
-    /// An instance that goes down a role is started for its stop, which others notice only beside other starts.
+    /// Whether an instance's `task` affects dependents. If the instance drops to a lower role, its start exists only
+    /// for its stop, and counts only if the clone performs that task anyway.
     fn is_noticed(&self, instance: PartIndex, task: Task) -> bool {
         let sinks =
             |leaf: &PartIndex| Some(self[*leaf].role) > self[*leaf].next_role && !self.steps.of(*leaf, task).is_empty();
         !self.leaves(instance).iter().any(sinks) || self.is_underway(self.root(instance), task)
     }
 
-    /// Whether an instance is stopped and started.
+    /// Whether an instance restarts: it is both stopped and started.
     fn is_reborn(&self, instance: PartIndex) -> bool {
         self.is_underway(instance, Task::Stop) && self.is_underway(instance, Task::Start)
     }
 
-    /// Whether anything in it does that for a reason of its own.
+    /// Whether any primitive in `part` already has a wanted and possible step for `task`, before propagation.
     fn is_underway(&self, part: PartIndex, task: Task) -> bool {
         self.leaves(part).iter().flat_map(|leaf| self.steps.of(*leaf, task)).any(|step| self.steps.is_done(step))
     }
@@ -204,7 +209,7 @@ impl Round<'_> {
         for other in &self[then].children {
             let Some(node) = place(*other, end) else { continue };
             let is_there = |one: &&PartIndex| place(**one, begin) == Some(node) && !self.is_stuck(**one);
-            // Of several on a node it is the one with the lowest number.
+            // Of several instances on a node, use the one with the lowest number.
             let partner = self[first].children.iter().filter(is_there).min();
             pairs.push((*other, partner.copied()));
         }
@@ -232,7 +237,7 @@ impl Round<'_> {
         }
     }
 
-    /// The steps after which a part has done its task: its own, or a milestone.
+    /// The steps that complete `task` for a part: a primitive's own steps, or a milestone for a group or clone.
     fn reached(&mut self, part: PartIndex, task: Task) -> Vec<StepIndex> {
         if self[part].is_primitive() {
             return self.steps.of(part, task);
@@ -250,7 +255,8 @@ impl Round<'_> {
         vec![self.steps.add_milestone(part, task, Milestone { steps, needs, is_incomplete, is_noticed })]
     }
 
-    /// Who may not be where another one is waits until that one has gone.
+    /// Orders anti-colocated services, so that one starts or is promoted only after the other has stopped or been
+    /// demoted.
     fn bind_rivals(&mut self) {
         for tie in self.ties.all() {
             if tie.score != Score::NEVER {
@@ -263,10 +269,10 @@ impl Round<'_> {
                 if self[leaves].is_primitive() && self[comes].is_primitive() {
                     self.bind_on_same_node(leaves, down, comes, up, Force::LOOSE);
                 } else {
-                    // Nobody knows which of its nodes a whole leaves first.
+                    // The order in which a group or clone leaves its nodes is unknown, so wait for all of it.
                     self.connect(leaves, down, comes, up, Force::LOOSE);
                 }
-                // It may turn out to be there.
+                // A probe may find the other service running there.
                 for leaf in self.leaves(leaves) {
                     for other in self.leaves(comes) {
                         self.bind_leaves(leaf, Task::Probe, other, up, Force::LOOSE);
@@ -286,8 +292,8 @@ impl Round<'_> {
         }
     }
 
-    /// Nothing starts before it is known where it runs already. What is found may have to be stopped first, so everything that
-    /// is ordered with it waits, too.
+    /// Orders starts after probes. A probe may find a service that must be stopped first, so all services connected to
+    /// it by ordering constraints also wait.
     fn bind_probes(&mut self) {
         let families = self.families();
         let numbered = families.iter().enumerate();
@@ -313,7 +319,7 @@ impl Round<'_> {
         }
     }
 
-    /// Services that are tied to each other by orders, over however many corners.
+    /// The sets of top-level services that are connected by ordering constraints, directly or transitively.
     fn families(&self) -> Vec<Vec<PartIndex>> {
         let mut families: Vec<Vec<PartIndex>> = Vec::new();
         let mut place: BTreeMap<PartIndex, usize> = BTreeMap::new();
@@ -340,13 +346,13 @@ impl Round<'_> {
         families
     }
 
-    /// Settles all steps; who must be with something that cannot start cannot start either.
+    /// Propagates step states to a fixed point. A service also cannot start if its mandatory colocation primary cannot.
     pub(super) fn settle(&mut self) {
         loop {
             self.steps.settle();
             let mut has_changed = false;
             for tie in self.ties.all() {
-                // Who goes by a group was told its node, and does not ask whether all of it can start.
+                // A dependent of a group only takes the group's node, whether or not every member can start.
                 let is_asked = self[self.root(tie.primary)].kind != Kind::Group;
                 if tie.score == Score::ALWAYS && !tie.is_internal && is_asked {
                     has_changed |= self.block_dependent(tie);

@@ -1,4 +1,4 @@
-//! From settled steps to a plan: what is done, in which order, and what has become of each service then.
+//! Turns the final steps into a plan: the actions, their order, and the resulting state of each service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::configuration::{NoQuorum, Role};
 use crate::plan::{Action, Fate, Place, Plan, Reason, Task};
 
 impl Round<'_> {
-    /// What has been decided.
+    /// Builds the plan from the final steps.
     pub(super) fn outcome(mut self) -> Plan {
         let before = self.predecessors();
         let done = in_order(&before);
@@ -27,7 +27,7 @@ impl Round<'_> {
         Plan { nodes, fates: self.fates(&done), actions, order, fencing_delays, next_change }
     }
 
-    /// For each step that is done, those that must have ended before it begins.
+    /// For each action in the plan, the actions that must finish before it begins.
     fn predecessors(&self) -> BTreeMap<StepIndex, BTreeSet<StepIndex>> {
         let mut direct: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
         for bond in &self.steps.bonds {
@@ -41,7 +41,7 @@ impl Round<'_> {
             while let Some(first) = left.pop() {
                 match &self.steps.all[first.0].milestone {
                     Some(milestone) => left.extend(&milestone.steps),
-                    // Nobody does it, but what comes before it still comes before what follows.
+                    // A pseudo-action is not executed, but it passes its ordering on.
                     None if self.steps.all[first.0].is_pretended && self.steps.is_done(first) => {
                         let earlier = direct.get(&first).filter(|_| passed.insert(first));
                         left.extend(earlier.into_iter().flatten());
@@ -57,7 +57,7 @@ impl Round<'_> {
         .collect()
     }
 
-    /// Whether somebody has to do something.
+    /// Whether a step needs execution: it is neither a milestone nor a pseudo-action.
     fn is_action(&self, StepIndex(index): StepIndex) -> bool {
         let step = &self.steps.all[index];
         step.milestone.is_none() && !step.is_pretended
@@ -74,7 +74,7 @@ impl Round<'_> {
         Action { service: service.into(), task: step.task, node }
     }
 
-    /// Notes for what is not started why not.
+    /// Records why each primitive that cannot start is blocked.
     fn explain(&mut self) {
         for part in self.primitives() {
             let starts = self.steps.of(part, Task::Start);
@@ -90,7 +90,8 @@ impl Round<'_> {
         }
     }
 
-    /// Of a clone, instances that run nowhere are told once, if none runs.
+    /// The state of each primitive before and after the plan. A clone's stopped instances are listed once, and only if
+    /// no instance is active.
     fn fates(&self, done: &[StepIndex]) -> Vec<Fate> {
         let mut steps: BTreeMap<PartIndex, Vec<StepIndex>> = BTreeMap::new();
         for step in done {
@@ -118,7 +119,7 @@ impl Round<'_> {
         fates
     }
 
-    /// Where a service is when all is done.
+    /// The nodes and role of a service after the steps in `done`.
     fn after(&self, part: PartIndex, done: &[StepIndex]) -> (Vec<NodeIndex>, Role) {
         let (mut nodes, mut role) = (self[part].places(), self[part].role);
         nodes.retain(|node| !self[*node].is_fenced);
@@ -147,8 +148,8 @@ impl Round<'_> {
     }
 }
 
-/// Steps so that each comes after those it waits for; of those that could be next, the first one named. A circle, which only
-/// contradicting rules can make, is broken where it was named first.
+/// Sorts steps topologically, lowest index first among those that are ready. A cycle, which only contradictory
+/// constraints can cause, is broken at the lowest remaining index.
 fn in_order(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex> {
     let mut after: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
     let mut waits: BTreeMap<StepIndex, usize> = BTreeMap::new();
@@ -176,7 +177,7 @@ fn in_order(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex>
     order
 }
 
-/// A node by name, with its state in words.
+/// A node's name, and its state as text.
 pub(super) fn described(machine: &Machine) -> (String, &'static str) {
     let state = match machine {
         Machine { is_unclean: true, is_online: true, .. } => "unclean (online)",

@@ -1,4 +1,4 @@
-//! A part: a primitive, a group, a clone, or an instance of what is cloned.
+//! A part is the scheduler's unit of placement: a primitive, a group, a clone, or a clone instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,14 +8,14 @@ use crate::configuration::{Discovery, Meta, Operation, Role, Service, ServiceKin
 use crate::plan::Reason;
 use crate::score::Score;
 
-/// A part of this round.
+/// The index of a part in `Round::parts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PartIndex(pub(super) usize);
 
-/// How much a part likes each node; a node that is missing is out of the question.
+/// A part's score for each node. It cannot run on a node that is missing.
 pub(super) type Scores = BTreeMap<NodeIndex, Score>;
 
-/// What a part is. In the order in which colocations look at them, the last first.
+/// The kind of a part. Colocations are processed in reverse order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Primitive,
@@ -23,80 +23,80 @@ pub(super) enum Kind {
     Clone,
 }
 
-/// Where a part is to run.
+/// The progress and result of choosing a node for a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Assignment {
-    /// Nobody has asked yet.
+    /// Assignment has not begun.
     Open,
-    /// It is being thought about; who asks now depends on itself.
+    /// Assignment is in progress. Reaching the part again means a dependency cycle.
     Underway,
-    /// There, or nowhere.
+    /// The part is assigned to this node, or to none.
     Done(Option<NodeIndex>),
 }
 
-/// What follows from parameters that have changed since a service was told them, the gravest last.
+/// The action required by parameters that changed since a service started, least disruptive first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Change {
-    /// The agent takes them while the service runs.
+    /// The agent can reload the parameters while the service runs.
     Reload,
-    /// It has to be stopped and started.
+    /// The service must be restarted.
     Restart,
 }
 
-/// Everything about a part.
+/// The scheduler's state for one primitive, group, clone or clone instance.
 #[derive(Clone, Debug)]
 pub(super) struct Part<'a> {
     pub(super) source: &'a Service,
-    /// In a clone whose instances differ: its name with the number of its instance.
+    /// The name with its instance number, inside a globally unique clone.
     pub(super) numbered: Option<String>,
     pub(super) kind: Kind,
     pub(super) parent: Option<PartIndex>,
     pub(super) children: Vec<PartIndex>,
-    /// Everything that it says or inherits.
+    /// The effective meta attributes, including inherited ones.
     pub(super) meta: Meta,
     pub(super) priority: Score,
-    /// An instance too many, or no part of the configuration any more: it is stopped where it runs.
+    /// The part is an orphan: an excess instance, or no longer configured. It is stopped wherever it runs.
     pub(super) is_surplus: bool,
 
     pub(super) role: Role,
     pub(super) running_on: Vec<NodeIndex>,
-    /// Whether it is looked for on some nodes alone, and runs on these alone.
+    /// Whether the part has `resource-discovery=exclusive`, and so is probed and runs only on those nodes.
     pub(super) is_exclusive: bool,
-    /// Whether it is looked for there; where nothing is said, it is.
+    /// The `resource-discovery` mode by node. The default is to probe.
     pub(super) discovery: BTreeMap<NodeIndex, Discovery>,
-    /// Where its state is known.
+    /// The nodes on which the part's state is known.
     pub(super) known_on: BTreeSet<NodeIndex>,
-    /// Monitors that run there.
+    /// The active recurring monitors, as node and interval.
     pub(super) watched: BTreeSet<(NodeIndex, Duration)>,
     pub(super) is_managed: bool,
-    /// Not managed, and not watched either.
+    /// The part is in maintenance mode: neither managed nor monitored.
     pub(super) is_maintained: bool,
-    /// It has failed and must be stopped before it is started again.
+    /// The part has failed, and must be stopped before it is started again.
     pub(super) is_failed: bool,
-    /// It has failed, and nobody minds.
+    /// The part has failed with `on-fail=ignore`.
     pub(super) is_forgiven: bool,
-    /// For its failure it is enough to demote it.
+    /// The part has failed with `on-fail=demote`, so a demotion recovers it.
     pub(super) is_demoted_for_failure: bool,
-    /// It cannot move while it runs.
+    /// The part cannot migrate live, because an earlier migration was abandoned.
     pub(super) cannot_migrate: bool,
-    /// It was sent there while it runs, and has not arrived.
+    /// The target of a partial migration: `migrate_to` succeeded, but `migrate_from` has not completed.
     pub(super) half_way: Option<NodeIndex>,
-    /// Where it has to be stopped although it runs elsewhere already.
+    /// The source nodes of dangling migrations, where the part still needs a stop although it runs elsewhere.
     pub(super) dangling: BTreeSet<NodeIndex>,
-    /// It was told something else than the configuration says now.
+    /// The reload or restart that changed parameters require, if any.
     pub(super) change: Option<Change>,
-    /// It has failed in a way that nobody but an operator may clear up.
+    /// The part has a failure that only an operator may clear.
     pub(super) is_blocked: bool,
 
     pub(super) scores: Scores,
     pub(super) assignment: Assignment,
-    /// What it is to become; `None` is whatever its assignment allows.
+    /// The role that the part should reach. `None` means whatever its assignment allows.
     pub(super) next_role: Option<Role>,
-    /// How much an instance wants to be the promoted one.
+    /// The instance's promotion priority.
     pub(super) promotion: Score,
-    /// Its wishes are being asked for; who asks again has come round in a circle.
+    /// The part's colocation scores are being collected. Used to detect cycles.
     pub(super) is_asked: bool,
-    /// Why it does not run.
+    /// The reason why the part does not run.
     pub(super) obstacle: Option<Reason>,
 }
 
@@ -105,7 +105,7 @@ impl Part<'_> {
         matches!(self.kind, Kind::Primitive)
     }
 
-    /// The name in histories and in plans; instances that are all the same share it.
+    /// The part's name in histories and plans. Instances of an anonymous clone share it.
     pub(super) fn name(&self) -> &str {
         self.numbered.as_ref().unwrap_or(&self.source.id)
     }
@@ -115,33 +115,34 @@ impl Part<'_> {
         self.kind == Kind::Group && self.meta.is_together.unwrap_or(true)
     }
 
-    /// Whether it is a clone whose instances differ.
+    /// Whether the part is a globally unique clone.
     pub(super) fn is_unique(&self) -> bool {
         self.kind == Kind::Clone && self.meta.is_unique.unwrap_or(false)
     }
 
-    /// How many instances of a clone a node may have. Nobody could tell two apart that are the same.
+    /// The maximum number of this clone's instances per node. At most one if they are anonymous, and so
+    /// indistinguishable.
     pub(super) fn crowd_max(&self) -> usize {
         let said = self.meta.clone_node_max.unwrap_or(1);
         if self.is_unique() { said } else { said.min(1) }
     }
 
-    /// Whether it has left the configuration.
+    /// Whether the part was removed from the configuration.
     pub(super) fn is_leftover(&self) -> bool {
         self.is_surplus && self.parent.is_none()
     }
 
-    /// Whether it is what fences nodes.
+    /// Whether the part is a fence device.
     pub(super) fn is_device(&self) -> bool {
         matches!(&self.source.kind, ServiceKind::Primitive(primitive) if primitive.is_device())
     }
 
-    /// Where it runs. One that is stopped may still be known to have been on its way somewhere.
+    /// The nodes on which the part runs. Empty if it is stopped, even if a migration left nodes in `running_on`.
     pub(super) fn places(&self) -> Vec<NodeIndex> {
         if self.role == Role::Stopped { Vec::new() } else { self.running_on.clone() }
     }
 
-    /// The node it was given.
+    /// The node assigned to the part, if any.
     pub(super) const fn node(&self) -> Option<NodeIndex> {
         match self.assignment {
             Assignment::Done(node) => node,
@@ -153,7 +154,7 @@ impl Part<'_> {
         matches!(self.assignment, Assignment::Done(_))
     }
 
-    /// What is said about its operations; nothing for what has members.
+    /// The configured operations of a primitive. Empty for a group or clone.
     pub(super) fn operations(&self) -> &[Operation] {
         match &self.source.kind {
             ServiceKind::Primitive(primitive) => &primitive.operations,

@@ -1,7 +1,7 @@
-//! A node for each part.
+//! Assigns a node to each part.
 //!
-//! Whoever is asked for its node first asks those it wants to be with, then listens to those that want to be with it, and
-//! takes the best node that is left.
+//! Assigning a part first assigns its colocation primaries, then adds the preferences of its dependents, and then picks
+//! the best remaining node.
 
 use std::cmp::Ordering;
 
@@ -13,7 +13,8 @@ use crate::plan::Reason;
 use crate::score::Score;
 
 impl Round<'_> {
-    /// Where a part is to run. Who depends on itself gets no answer.
+    /// Assigns a node to a part, or returns the one already assigned. Returns `None` for no node, a clone, or a
+    /// dependency cycle.
     pub(super) fn assign(&mut self, part: PartIndex, preferred: Option<NodeIndex>) -> Option<NodeIndex> {
         if let Some(parent) = self[part].parent
             && self[parent].assignment == Assignment::Open
@@ -82,7 +83,7 @@ impl Round<'_> {
         node
     }
 
-    /// Takes an assignment back.
+    /// Undoes a part's assignment, and releases the load and capacity that it took.
     pub(super) fn take_back(&mut self, part: PartIndex) {
         for leaf in self.leaves(part) {
             if let Some(node) = self[leaf].node() {
@@ -94,7 +95,7 @@ impl Round<'_> {
         self[part].assignment = Assignment::Open;
     }
 
-    /// The better node first: the highest score, then the most room, the fewest services, the present one, the name.
+    /// Orders nodes best first: highest score, most free capacity, fewest services, the current node, then by name.
     pub(super) fn compare_nodes(
         &self,
         part: PartIndex,
@@ -113,7 +114,7 @@ impl Round<'_> {
 
     fn best_node(&self, part: PartIndex, preferred: Option<NodeIndex>) -> Option<NodeIndex> {
         let scores = &self[part].scores;
-        // What is on its way is where it came from.
+        // During a partial migration, the source counts as the current node.
         let current = self[part].running_on.iter().copied().find(|node| Some(*node) != self[part].half_way);
         let best = scores.keys().copied().min_by(|one, other| self.compare_nodes(part, current, *one, *other))?;
         let is_as_good = |node: &NodeIndex| {
@@ -123,13 +124,13 @@ impl Round<'_> {
         if let Some(preferred) = preferred.filter(is_as_good) {
             return Some(preferred);
         }
-        // What runs does not move for the sake of balance, if anybody cares where it is. Instances that differ do.
+        // With a positive score, an active service does not move just to balance load. Unique clone instances do.
         let is_spread = self[part].parent.is_some_and(|parent| self[parent].is_unique());
         let stays = current.filter(|_| scores[&best] > Score::ZERO && !is_spread).filter(is_as_good);
         Some(stays.unwrap_or(best))
     }
 
-    /// Whether any node is left.
+    /// Whether `scores` allows at least one available node.
     pub(super) fn has_node(&self, scores: &super::part::Scores) -> bool {
         scores.iter().any(|(node, score)| score.may_run() && self[*node].is_available())
     }

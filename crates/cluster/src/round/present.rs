@@ -1,7 +1,7 @@
-//! From the history of operations to where everything is now, and what has failed.
+//! Derives the current roles, locations and failures of services from their operation histories.
 //!
-//! The records of a service on a node are replayed in the order in which they were begun. A later success clears an earlier
-//! failure, unless the failure asks for more than a restart.
+//! The records of a service on a node are replayed in the order in which the operations began. A later success clears
+//! an earlier failure, unless that failure requires more than a restart.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,28 +16,28 @@ use crate::plan::Reason;
 use crate::score::Score;
 use crate::status::{Record, code};
 
-/// What the replay of a history has come to.
+/// The state of a service on one node while its history is replayed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Replay {
     role: Role,
-    /// What the gravest failure that nothing has cleared asks for.
+    /// The most severe `on-fail` action among the uncleared failures.
     failure: Option<OnFail>,
-    /// It could not be promoted, and is not promoted again before it has been started anew.
+    /// A promotion failed, so the service is not promoted again until it has restarted.
     is_held_back: bool,
 }
 
-/// What an answer is worth.
+/// The classification of an operation's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// As good as this answer.
+    /// A success, equivalent to this exit code.
     Fine(u8),
     /// A probe found that the service is stopped and cannot run on this node.
     Unavailable,
     /// An ordinary failure.
     Failed,
-    /// It will not do better on this node.
+    /// A hard failure: retrying on this node will not help.
     Hopeless,
-    /// It will not do better on any node.
+    /// A fatal failure: retrying on any node will not help.
     HopelessEverywhere,
 }
 
@@ -49,7 +49,7 @@ impl Round<'_> {
         nodes.sort_by_key(|node| self[*node].attributes.get(STATUS_POSITION).and_then(|it| it.parse::<usize>().ok()));
         for node in nodes {
             let Some(status) = self.status.nodes.get(&self[node].name) else { continue };
-            // What a lost node ran is taken as stopped, unless somebody can make sure of it.
+            // Without fencing, services on a lost node are assumed stopped, except those in `doubtful`.
             if !self[node].is_online && !self.configuration.options.fences {
                 doubts.extend(status.doubtful.iter().map(|service| (node, service)));
                 continue;
@@ -57,7 +57,7 @@ impl Round<'_> {
             for (service, records) in &status.history {
                 match self.part_of_history(service, node, records) {
                     Some(part) => self.replay(part, node, records),
-                    // No instance is left over for it, and none runs there. That is known, too.
+                    // No instance is free and none is active there. Still record that the state is known.
                     None => {
                         if let Some(part) = self.named(service) {
                             self[part].known_on.insert(node);
@@ -75,7 +75,7 @@ impl Round<'_> {
         self.note_roles();
     }
 
-    /// Nobody starts what a lost node may still run. What runs elsewhere by now was waited for before.
+    /// Bans a service that a lost node may still run. If it already runs elsewhere, that wait has already happened.
     fn wait_for(&mut self, node: NodeIndex, service: &str) {
         let Some(part) = self.named(service).filter(|part| self[*part].running_on.is_empty()) else { return };
         self.ban(part);
@@ -84,7 +84,7 @@ impl Round<'_> {
         }
     }
 
-    /// What is found on several nodes is stopped and started, unless somebody wants it otherwise.
+    /// Applies `multiple-active` to a service that is active on several nodes. The default is a restart.
     fn heed_copies(&mut self, part: PartIndex) {
         match self[part].meta.multiple_active.unwrap_or_default() {
             MultipleActive::Restart | MultipleActive::StopUnexpected => {}
@@ -100,8 +100,8 @@ impl Round<'_> {
         }
     }
 
-    /// Whose history it is. Instances of a clone have no names of their own: it is the one that is active there, else any that
-    /// is not active anywhere, else one too many.
+    /// The part that a history belongs to. For an anonymous clone, that is the instance active on `node`, else an
+    /// inactive one, else a new surplus instance.
     fn part_of_history(&mut self, service: &str, node: NodeIndex, records: &[Record]) -> Option<PartIndex> {
         let parts = self.alike(service).to_vec();
         let first = *parts.first()?;
@@ -110,7 +110,7 @@ impl Round<'_> {
         };
         let host = |part: &PartIndex| self.instance(*part).map_or(&[][..], |instance| &self[instance].running_on);
         let active = parts.iter().find(|part| host(part).contains(&node));
-        // What does not wait for fencing spends none of its few instances on a lost node.
+        // A clone that does not require fencing does not use up one of its limited instances on a lost node.
         let is_spared = (self[node].is_unclean || !self[node].is_online)
             && self.requirement(first) < Requirement::Fencing
             && self.instances_wanted(self.root(first)) != self.machines.len();
@@ -165,7 +165,8 @@ impl Round<'_> {
         }
     }
 
-    /// Whether nobody cares any more for what a record says. Failures that do not count any more are forgotten for good.
+    /// Whether a record is a failure older than `failure-timeout`. Also schedules clearing the fail count if it has
+    /// expired or the parameters have changed.
     fn has_expired(
         &mut self,
         part: PartIndex,
@@ -177,7 +178,7 @@ impl Round<'_> {
         let timeout = self[part].meta.failure_timeout.unwrap_or_default().as_secs();
         let is_old = timeout > 0 && record.at.is_some_and(|at| self.now.0 >= at.0 + timeout);
         let has_failures = self.all_failures(part, node).0 > Score::ZERO;
-        // A result that is old while failures still count was none of them.
+        // An old record does not expire while the fail count is still in effect.
         let is_forgotten = is_old && !(has_failures && self.failures(part, node) > Score::ZERO);
         let is_changed = is_latest
             && matches!(record.operation.as_str(), "start" | "monitor")
@@ -185,7 +186,7 @@ impl Round<'_> {
         if (is_forgotten && has_failures) || is_changed {
             self.forgive(part, node);
         }
-        // Who cannot be asked again may still run what has failed to answer.
+        // If the monitor cannot be repeated on that node, the failed service may still be running.
         let can_be_asked = record.interval.is_zero() || (self[node].is_online && !self[node].is_unclean);
         is_forgotten && is_failure && can_be_asked
     }
@@ -223,7 +224,7 @@ impl Round<'_> {
         };
         match answer {
             answer if answer == record.expected => Verdict::Fine(answer),
-            // It was asked for, and found.
+            // The probe found the service active.
             code::OK | code::PROMOTED if is_probe => Verdict::Fine(answer),
             code::NOT_INSTALLED if is_probe => Verdict::Fine(code::NOT_RUNNING),
             code::NOT_RUNNING if is_probe || !self[part].is_managed => Verdict::Fine(answer),
@@ -265,7 +266,7 @@ impl Round<'_> {
         }
     }
 
-    /// What a failure of this operation asks for.
+    /// The effective `on-fail` action for the operation in `record`.
     pub(super) fn on_fail(&self, part: PartIndex, record: &Record) -> OnFail {
         let operations = self[part].operations();
         let said = |operation: &Operation| operation.name == record.operation && operation.interval == record.interval;
@@ -274,7 +275,7 @@ impl Round<'_> {
             |operation: &&Operation| operation.interval > Duration::ZERO && operation.role == Some(Role::Promoted);
         let of_promoted = operations.iter().filter(watches_promoted).find_map(|operation| operation.on_fail);
         let on_fail = match own.and_then(|operation| operation.on_fail) {
-            // A failed demotion is as bad as what would have made it necessary.
+            // A failed demotion inherits the `on-fail` of the Promoted monitor.
             None if record.operation == "demote" => of_promoted.filter(|on_fail| *on_fail != OnFail::Demote),
             on_fail => on_fail.or(self.configuration.operation_defaults.on_fail),
         };
@@ -291,7 +292,7 @@ impl Round<'_> {
         }
     }
 
-    /// Notes which monitors run since it was last started, and whether anything was told what does not hold any more.
+    /// Records which monitors are active since the last start, and whether any operation ran with outdated parameters.
     fn watch(&mut self, part: PartIndex, node: NodeIndex, records: &[Record], forgotten: &[&Record]) {
         let is_done = |record: &Record, name: &str| record.operation == name && record.is_answered;
         let stop = records.iter().rposition(|record| is_done(record, "stop"));
@@ -309,14 +310,14 @@ impl Round<'_> {
                 self[part].watched.insert((node, record.interval));
             }
             if (change.is_some() || is_dropped) && self.failures(part, node) > Score::ZERO {
-                // They count once more: where it was too often, it leaves.
+                // The failures still count in this run, so a service over its threshold moves.
                 self.forgiven.push((part, node));
             }
         }
         if self.is_maintained(part, node) {
             return;
         }
-        // A monitor that has said nothing but a failure that is forgotten begins anew, or the next failure would not be noticed.
+        // Restart a monitor whose only result is an expired failure. Otherwise the next failure would go unnoticed.
         let mut heard = BTreeSet::new();
         for record in &records[begin..] {
             let is_first = heard.insert(record.interval);
@@ -326,7 +327,8 @@ impl Round<'_> {
         }
     }
 
-    /// What an operation was told that the configuration does not say any more.
+    /// Compares an operation's parameter digest with the configuration, and returns the reload or restart that a
+    /// difference requires.
     fn change_since(&self, part: PartIndex, node: NodeIndex, record: &Record) -> Option<Change> {
         let ServiceKind::Primitive(primitive) = &self[part].source.kind else { return None };
         let told = record.told.as_ref().filter(|_| !self[part].is_leftover())?;
@@ -352,17 +354,17 @@ impl Round<'_> {
         Some(if told.fixed.as_ref().is_some_and(is_fixed) { Change::Reload } else { Change::Restart })
     }
 
-    /// Takes the result of a replay.
+    /// Applies the result of a replay to the part and the node.
     fn note(&mut self, part: PartIndex, node: NodeIndex, replay: Replay) {
         self[part].known_on.insert(node);
-        // What a failure says about the node outlasts the stop.
+        // A failure's effect on the node persists after the stop.
         match replay.failure {
             Some(OnFail::Migrate) => self.lean(part, node, Score::NEVER),
             Some(OnFail::Standby) => self[node].is_standby = true,
             _ => {}
         }
         if replay.role == Role::Stopped {
-            // A failed promotion is held against it until a later node says that all is well there.
+            // A failed promotion prevents promotion until a node replayed later reports the service stopped.
             if self[part].next_role == Some(Role::Unpromoted) && self[part].meta.target_role != Some(Role::Unpromoted) {
                 self[part].next_role = None;
             }
@@ -388,9 +390,9 @@ impl Round<'_> {
         if self[node].is_maintained {
             self[part].is_managed = false;
         }
-        // Whoever runs on a node that is not there makes it unclean.
+        // A managed service that is active on an offline node makes the node unclean.
         self[node].is_unclean |= !self[node].is_online && self[part].is_managed;
-        // What has failed on a lost node may be started again when that is fenced.
+        // A service that failed on a lost node may start again once that node is fenced.
         match replay.failure.filter(|_| !self[node].is_unclean) {
             None | Some(OnFail::Ignore | OnFail::Migrate) => {}
             Some(OnFail::Demote) => {
@@ -418,7 +420,8 @@ impl Round<'_> {
         }
     }
 
-    /// What runs in a promotable clone could be promoted; what has members is as far up as they are.
+    /// Maps Started to Unpromoted in promotable clones, and gives each group and clone the highest role of its
+    /// children.
     fn note_roles(&mut self) {
         for part in self.primitives() {
             if self[part].role == Role::Started && self.can_be_promoted(part) {
@@ -439,7 +442,7 @@ impl Replay {
         let is_same = |failure: &Record| failure.operation == record.operation && failure.interval == record.interval;
         let clears = match record.operation.as_str() {
             _ if answer == code::NOT_RUNNING => {
-                // Whatever a failure has asked for, it is over.
+                // The service is stopped, which ends any pending recovery.
                 *self = Self::default();
                 true
             }

@@ -1,7 +1,7 @@
-//! Which instances of a promotable clone are promoted.
+//! Chooses the instances of a promotable clone to promote.
 //!
-//! The agent says with an attribute of the node how good an instance is there; without it, and without a rule that names the
-//! role, nothing is ever promoted.
+//! The agent sets a promotion score in a node attribute. Without that score or a constraint on the Promoted role, no
+//! instance is promoted.
 
 use super::Round;
 use super::machine::NodeIndex;
@@ -11,7 +11,7 @@ use crate::configuration::{NoQuorum, Role};
 use crate::score::Score;
 
 impl Round<'_> {
-    /// An instance likes the nodes on which it could be promoted.
+    /// Adds positive promotion scores to the location scores of each instance.
     pub(super) fn add_promotion_wishes(&mut self, clone: PartIndex) {
         for instance in self[clone].children.clone() {
             let nodes: Vec<NodeIndex> = self[instance].scores.keys().copied().collect();
@@ -26,7 +26,7 @@ impl Round<'_> {
         }
     }
 
-    /// How good an instance would be there; the sum over its members.
+    /// The promotion score of an instance on `node`. For a group, the sum over its members.
     fn promotion_score(&self, part: PartIndex, node: NodeIndex) -> Option<Score> {
         if !self[part].is_primitive() {
             let scores = self[part].children.iter().filter_map(|child| self.promotion_score(*child, node));
@@ -36,14 +36,14 @@ impl Round<'_> {
             return None;
         }
         let attribute = format!("master-{}", self[part].name());
-        // Older clusters numbered instances that are all the same.
+        // Older clusters put an instance number in the attribute, even for anonymous clones.
         let is_numbered = |name: &str| name.strip_prefix(&attribute).is_some_and(|rest| rest.starts_with(':'));
         let said = self[node].attributes.iter().find(|(name, _)| **name == attribute || is_numbered(name));
         said.map(|(_, text)| Score::lenient(text))
     }
 
-    /// What was said about a node counts where the state is known, or if it is known nowhere yet. It belongs to the instance
-    /// that is active there, if there is one.
+    /// Whether the node's promotion score applies to this instance. It applies where the state is known, or if the
+    /// state is not known anywhere yet. If an instance is active on the node, the score belongs to that one.
     fn knows_promotion(&self, part: PartIndex, node: NodeIndex) -> bool {
         let alike = self.alike(self[part].name());
         let is_allowed = self[part].scores.get(&node).is_some_and(|score| score.may_run());
@@ -53,7 +53,7 @@ impl Round<'_> {
         is_allowed && (active == Some(&part) || (active.is_none() && is_known) || is_new)
     }
 
-    /// Chooses as many as may be promoted; the others are Unpromoted.
+    /// Sets the next role of the best instances to Promoted, up to the clone's limits, and of the others to Unpromoted.
     pub(super) fn promote_some(&mut self, clone: PartIndex) {
         for instance in self[clone].children.clone() {
             if let Some(node) = self.instance_node(instance) {
@@ -79,19 +79,19 @@ impl Round<'_> {
         }
     }
 
-    /// What speaks for promoting an instance where it is.
+    /// The promotion priority of an instance on `node`: the agent's score plus location and colocation scores.
     fn promotion_wish(&mut self, clone: PartIndex, instance: PartIndex, node: NodeIndex) -> Score {
         let mut wish = match self.next_role(instance) {
             Some(Role::Unpromoted | Role::Stopped) => Score::NEVER,
             _ => self.promotion_score(instance, node).unwrap_or(-Score::LEAST),
         };
-        // A rule about the cloned service itself is one about each instance.
+        // A constraint on the cloned service applies to each instance.
         let names = [self[clone].name(), self[instance].name()];
         let ours = self.likings.iter().filter(|liking| liking.is_for_promoted && names.contains(&liking.service));
         for liking in ours.filter(|liking| liking.node == node) {
             wish = wish + liking.score;
         }
-        // Of finite wishes of the clone, instances know only if there are fewer of them than nodes.
+        // Instances inherit the clone's finite positive colocations only if there are fewer instances than nodes.
         for tie in self.ties_of(instance) {
             if tie.dependent_role >= Some(Role::Unpromoted) {
                 wish = self.with_primary(wish, node, tie.primary, tie);
@@ -100,7 +100,7 @@ impl Round<'_> {
         wish
     }
 
-    /// "Promoted where the primary is": what an instance on `node` makes of that.
+    /// Adjusts `wish`, the promotion priority of an instance on `node`, for a colocation with `primary`.
     fn with_primary(&self, wish: Score, node: NodeIndex, primary: PartIndex, tie: Tie) -> Score {
         let is_rule = tie.score == Score::ALWAYS;
         let members = &self[primary].children;
@@ -132,7 +132,7 @@ impl Round<'_> {
                         None if is_rule => Score::NEVER,
                         None => wish,
                     },
-                    // That they run together was a matter of their nodes.
+                    // Node assignment has already enforced this colocation.
                     None if is_rule => wish,
                     None => members.iter().fold(wish, |wish, instance| self.with_primary(wish, node, *instance, tie)),
                 }
@@ -158,7 +158,7 @@ impl Round<'_> {
         self.leaves(part).iter().filter_map(|leaf| self[*leaf].next_role).max()
     }
 
-    /// Instances with what speaks for them in the end, the best candidate first.
+    /// The instances with their final promotion scores, best candidate first.
     fn by_promotion(&mut self, clone: PartIndex) -> Vec<(PartIndex, Score)> {
         let instances = self[clone].children.clone();
         let mut scores = self[clone].scores.clone();
@@ -180,12 +180,12 @@ impl Round<'_> {
             scores = self.heard(tie.dependent, scores, hearing);
         }
         self[clone].is_asked = false;
-        // Who goes by this clone hears from now on where it is best promoted.
+        // From here on, dependents of this clone see scores that include promotion.
         self[clone].scores.clone_from(&scores);
         let pulls = self.pulls(clone);
         let rank = |part: PartIndex| {
             let wish = self[part].promotion;
-            // What nobody may demote is counted first.
+            // Unmanaged promoted instances cannot be demoted, so they rank first.
             let is_fixed = self.leaves(part).iter().any(|leaf| !self[*leaf].is_managed);
             match self.instance_node(part) {
                 _ if is_fixed && self[part].role == Role::Promoted => Score::ALWAYS,

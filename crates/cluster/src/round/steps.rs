@@ -1,11 +1,11 @@
-//! Steps and the bonds between them.
+//! The action graph: steps, and the ordering edges (`Bond`) between them.
 //!
-//! A step is something that could be done. It is *wanted* or not, and *possible* or not; bonds carry both from one step to
-//! another until nothing changes. A step only ever becomes wanted, and only ever becomes impossible, so that ends. What is
-//! wanted and possible in the end is done.
+//! A step is a candidate action with two flags, *wanted* and *possible*. Edges propagate both until nothing changes. A
+//! step can only become wanted and only become impossible, so this terminates. Steps that end up wanted and possible
+//! are executed.
 //!
-//! A milestone is no action: it stands for "all instances have started" and the like, so that orders between services with
-//! many parts stay few.
+//! A milestone is a pseudo-action for a condition such as "all instances have started". It keeps the number of edges
+//! between groups and clones small.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,69 +13,69 @@ use super::machine::NodeIndex;
 use super::part::PartIndex;
 use crate::plan::Task;
 
-/// A step of this round.
+/// The index of a step in `Steps::all`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct StepIndex(pub(super) usize);
 
-/// Something that could be done.
+/// A candidate action, or a milestone.
 #[derive(Clone, Debug)]
 pub(super) struct Step {
-    /// `None` for what is done to a node.
+    /// The part to act on, or `None` for an action on a node.
     pub(super) part: Option<PartIndex>,
     pub(super) task: Task,
-    /// `None` where nobody knows where it could be done.
+    /// The node of the action, or `None` if no node can run it.
     pub(super) node: Option<NodeIndex>,
     pub(super) is_wanted: bool,
-    /// Nobody may want it later: its service is not managed.
+    /// Propagation cannot make the step wanted, for example because its service is unmanaged.
     pub(super) is_fixed: bool,
     pub(super) is_possible: bool,
-    /// Nobody has to do it: its node is fenced, or the service has come while it runs.
+    /// The step counts as done without being executed, because fencing or a live migration implies it.
     pub(super) is_pretended: bool,
-    /// Others do not notice it, since the service moves while it runs.
+    /// The step belongs to a live migration, so it does not affect dependents.
     pub(super) is_live: bool,
-    /// It cannot be done since nobody but an operator may touch the service. Who comes after it has to wait for that.
+    /// The step is impossible because its service is blocked until an operator acts. Dependent steps are blocked too.
     pub(super) is_stuck: bool,
-    /// Which step made it impossible.
+    /// The part that made this step impossible.
     pub(super) because_of: Option<PartIndex>,
     pub(super) milestone: Option<Milestone>,
 }
 
 impl Step {
-    /// What bonds look at.
+    /// The flags that edges propagate.
     const fn state(&self) -> (bool, bool, bool) {
         (self.is_wanted, self.is_possible, self.is_live)
     }
 }
 
-/// Something to look at again.
+/// A work-list entry: a milestone or edge to evaluate again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
     Milestone(usize),
     Bond(usize),
 }
 
-/// What a milestone stands for.
+/// A pseudo-action that stands for the completion of several steps.
 #[derive(Clone, Debug)]
 pub(super) struct Milestone {
     pub(super) steps: Vec<StepIndex>,
     /// How many steps must be possible.
     pub(super) needs: Needs,
-    /// A part of it has no such step, so not all can be done.
+    /// A member or instance has no such step, so `Needs::All` cannot be met.
     pub(super) is_incomplete: bool,
-    /// Others notice it even if all that is done is that services move while they run.
+    /// The milestone affects dependents even if all its steps belong to live migrations.
     pub(super) is_noticed: bool,
 }
 
 /// How many steps of a milestone must be possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// Every one.
+    /// All steps.
     All,
-    /// So many; it is reached when these are, whatever happens to others.
+    /// At least this many, whatever happens to the others.
     Least(usize),
 }
 
-/// `first` comes before `then`, if both are done.
+/// An ordering edge: `first` precedes `then` if both are executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Bond {
     pub(super) first: StepIndex,
@@ -83,24 +83,24 @@ pub(super) struct Bond {
     pub(super) force: Force,
 }
 
-/// What a bond carries besides the order.
+/// The implications of an ordering edge, besides the order itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Force {
-    /// If `first` is done, `then` is.
+    /// If `first` is wanted, so is `then`.
     pub(super) drags: bool,
-    /// If `first` cannot be done, `then` cannot.
+    /// If `first` is impossible, so is `then`.
     pub(super) gates: bool,
-    /// If `then` is done, `first` is.
+    /// If `then` is wanted, so is `first`.
     pub(super) demands: bool,
-    /// If `then` is done, `first` does not move while it runs, unless `then` does so, too.
+    /// If `then` is wanted, `first` cannot be part of a live migration, unless `then` is too.
     pub(super) grounds: bool,
-    /// If `then` cannot be done, `first` is: what cannot be started again is stopped.
+    /// If `then` is impossible, `first` is wanted: a service that cannot be started again is stopped.
     pub(super) gives_up: bool,
-    /// If `first` should be done and cannot, `then` cannot.
+    /// If `first` is wanted but impossible, `then` is impossible.
     pub(super) blocks: bool,
-    /// If `first` cannot be done, `then` cannot, unless it was done long ago.
+    /// If `first` is impossible, `then` is too, unless it has already happened.
     pub(super) holds_up: bool,
-    /// It does not hold if `first` is the stop of something that moves while it runs.
+    /// The edge is dropped if `first` is the stop of a live migration.
     pub(super) yields: bool,
 }
 
@@ -116,43 +116,45 @@ impl Force {
         holds_up: false,
         yields: false,
     };
-    /// An order that is no more than a wish.
+    /// An optional ordering constraint.
     pub(super) const OPTIONAL: Self = Self { yields: true, ..Self::LOOSE };
-    /// `then` waits for `first`, and then has nothing to do with it any more.
+    /// `then` waits for `first`, but does not depend on it afterwards.
     pub(super) const HOLDS_UP: Self = Self { holds_up: true, ..Self::LOOSE };
-    /// `then` has no sense without `first`, and is done again with it.
+    /// `then` requires `first`, and is repeated whenever `first` is.
     pub(super) const NEEDS: Self = Self { drags: true, gates: true, ..Self::LOOSE };
-    /// `then` can wait for ever.
+    /// `then` is blocked for as long as `first` is impossible.
     pub(super) const WAITS: Self = Self { gates: true, ..Self::LOOSE };
-    /// `then` is done again with `first`.
+    /// `then` is repeated whenever `first` is.
     pub(super) const DRAGS: Self = Self { drags: true, ..Self::LOOSE };
-    /// `first` must be out of the way of `then`.
+    /// Wanting `then` forces `first` to run before it.
     pub(super) const DEMANDS: Self = Self { demands: true, ..Self::LOOSE };
-    /// What stands on `then` goes down before it. That it does is a matter of its start, which needs that of the other.
+    /// A dependent stops (`first`) before the service that it needs (`then`). The edge between their starts forces that
+    /// stop.
     pub(super) const GROUNDS: Self = Self { grounds: true, ..Self::LOOSE };
-    /// Members of a group: as `DEMANDS`, and who cannot stop holds up the others.
+    /// The stop order of group members: like `DEMANDS`, and a member that cannot stop blocks the others.
     pub(super) const UNSTACKS: Self = Self { demands: true, blocks: true, ..Self::LOOSE };
-    /// A service's own stop and start.
+    /// The edge from a service's stop to its own start.
     pub(super) const RESTART: Self = Self { drags: true, demands: true, gives_up: true, blocks: true, ..Self::LOOSE };
 }
 
-/// All steps and bonds.
+/// The action graph: all steps and ordering edges.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Steps {
     pub(super) all: Vec<Step>,
     pub(super) bonds: Vec<Bond>,
-    /// By part, task and node.
+    /// The steps by part, task and node.
     index: BTreeMap<(Option<PartIndex>, Task, Option<NodeIndex>), StepIndex>,
     milestones: BTreeMap<(PartIndex, Task), StepIndex>,
 }
 
 impl Steps {
-    /// The step, made if it is not there; wanted if anybody wants it.
+    /// Returns the step for this part, task and node, creating it if needed. It is wanted if any caller passes
+    /// `is_wanted`.
     pub(super) fn add(&mut self, part: PartIndex, task: Task, node: Option<NodeIndex>, is_wanted: bool) -> StepIndex {
         self.insert(Some(part), task, node, is_wanted)
     }
 
-    /// Something that has to be done to a node.
+    /// Adds a wanted action on a node, such as fencing.
     pub(super) fn add_for_node(&mut self, task: Task, node: NodeIndex) -> StepIndex {
         self.insert(None, task, Some(node), true)
     }
@@ -188,7 +190,7 @@ impl Steps {
         StepIndex(self.all.len() - 1)
     }
 
-    /// The milestone of that part and task, made of `steps` if it is not there.
+    /// Returns the milestone for this part and task, creating it from `milestone` if needed.
     pub(super) fn add_milestone(&mut self, part: PartIndex, task: Task, milestone: Milestone) -> StepIndex {
         if let Some(index) = self.milestones.get(&(part, task)) {
             return *index;
@@ -198,7 +200,7 @@ impl Steps {
         index
     }
 
-    /// A milestone that nobody else will ask for.
+    /// Adds a milestone without indexing it, so it is never shared.
     pub(super) fn push_milestone(&mut self, part: PartIndex, task: Task, milestone: Milestone) -> StepIndex {
         let step = Step {
             part: Some(part),
@@ -216,7 +218,7 @@ impl Steps {
         self.push(step)
     }
 
-    /// Whether anybody has named that step.
+    /// Whether a step exists for this part, task and node.
     pub(super) fn has(&self, part: PartIndex, task: Task, node: NodeIndex) -> bool {
         self.index.contains_key(&(Some(part), task, Some(node)))
     }
@@ -228,7 +230,7 @@ impl Steps {
         own.map(|(_, index)| *index).collect()
     }
 
-    /// The step itself, or all that a milestone stands for.
+    /// The step itself or, for a milestone, all steps that it stands for.
     pub(super) fn parts_of(&self, step: StepIndex) -> Vec<StepIndex> {
         match &self.all[step.0].milestone {
             Some(milestone) => milestone.steps.iter().flat_map(|step| self.parts_of(*step)).collect(),
@@ -242,14 +244,14 @@ impl Steps {
         (0..self.all.len()).filter(|index| fits(&self.all[*index])).map(StepIndex).collect()
     }
 
-    /// Ties two steps together; a step is never tied to itself.
+    /// Adds an ordering edge, unless both ends are the same step.
     pub(super) fn bind(&mut self, first: StepIndex, then: StepIndex, force: Force) {
         if first != then {
             self.bonds.push(Bond { first, then, force });
         }
     }
 
-    /// Every step that is bound to come after this one, over however many others.
+    /// All steps ordered after this one, directly or transitively.
     pub(super) fn after(&self, step: StepIndex) -> BTreeSet<StepIndex> {
         let mut next = vec![Vec::new(); self.all.len()];
         for bond in &self.bonds {
@@ -262,7 +264,8 @@ impl Steps {
         found
     }
 
-    /// Carries wishes and obstacles along the bonds until nothing changes. What no change has reached is not looked at again.
+    /// Propagates the wanted and possible flags along the edges until nothing changes. Only edges and milestones next
+    /// to a changed step are evaluated again.
     pub(super) fn settle(&mut self) {
         let mut touching: Vec<Vec<Work>> = vec![Vec::new(); self.all.len()];
         let mut work = BTreeSet::new();
@@ -274,7 +277,7 @@ impl Steps {
                 work.insert(Work::Milestone(index));
             }
         }
-        // Most bonds are those of probes, which carry nothing.
+        // Most edges start at probes, and those propagate nothing.
         let carries = |bond: &Bond| self.all[bond.first.0].task != Task::Probe;
         for (index, bond) in self.bonds.iter().enumerate().filter(|(_, bond)| carries(bond)) {
             touching[bond.first.0].push(Work::Bond(index));
@@ -300,7 +303,7 @@ impl Steps {
         }
     }
 
-    /// What a milestone is follows from its steps.
+    /// Recomputes a milestone's flags from its steps, and returns whether they changed.
     fn sum_up(&mut self, index: usize) -> bool {
         let Some(milestone) = &self.all[index].milestone else { return false };
         let mut steps = milestone.steps.iter().map(|step| &self.all[step.0]);
@@ -315,7 +318,7 @@ impl Steps {
         has_changed
     }
 
-    /// Carries along a bond, and says which steps have changed.
+    /// Propagates flags along one edge, and returns the steps that changed.
     fn carry(&mut self, Bond { first: StepIndex(first), then: StepIndex(then), force }: Bond) -> [Option<usize>; 2] {
         let (one, other) = (&self.all[first], &self.all[then]);
         let before = (one.state(), other.state());
@@ -328,10 +331,10 @@ impl Steps {
                 || (force.holds_up && other.is_wanted)
                 || (holds && one.is_stuck));
         let wants_first = force.demands && other.is_wanted && !other.is_live;
-        // In a group even a journey is noticed by the members above.
+        // In a group, even a live migration affects the later members.
         let makes_way = force.blocks && other.is_wanted;
         let gives_up = force.gives_up && !other.is_possible && one.is_possible;
-        // A service moves while it runs only if nothing that it needs goes down, and if it can do all of it.
+        // Live migration requires that no needed service stops, and that all its own steps are possible.
         let is_own = force.gives_up;
         let ends_then = stops_then || !other.is_possible || (is_own && !one.is_live);
         let is_grounded = force.grounds && other.is_wanted && !other.is_live;
@@ -349,7 +352,7 @@ impl Steps {
         [(before.0 != after.0).then_some(first), (before.1 != after.1).then_some(then)]
     }
 
-    /// Whether a step is done in the end, or a milestone has something to wait for.
+    /// Whether a step is wanted and possible, and so in the plan. For a milestone, whether any of its steps is.
     pub(super) fn is_done(&self, StepIndex(index): StepIndex) -> bool {
         let step = &self.all[index];
         match &step.milestone {

@@ -1,7 +1,7 @@
-//! Who goes where another one is.
+//! Colocation.
 //!
-//! A dependent follows its primary (`follow`). The primary listens to what its dependents like (`listen`), as far as that
-//! leaves it a node: it may be moved by them, never kept from running.
+//! A dependent follows its primary (`follow`). The primary includes its dependents' preferences (`listen`) as long as a
+//! node remains for it: dependents can move a primary, but never stop it from running.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use crate::configuration::Role;
 use crate::plan::Reason;
 use crate::score::Score;
 
-/// "`dependent` goes where `primary` is".
+/// A colocation of `dependent` with `primary`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tie {
     pub(super) dependent: PartIndex,
@@ -22,25 +22,25 @@ pub(super) struct Tie {
     pub(super) primary_role: Option<Role>,
     pub(super) score: Score,
     pub(super) reach: Reach,
-    /// Whether the primary listens to the dependent even if that would make it move.
+    /// Pacemaker's `influence`: whether the dependent's preferences can move an active primary.
     pub(super) has_say: bool,
-    /// It holds the members of a group together.
+    /// The colocation is an implicit one between members of a group.
     pub(super) is_internal: bool,
 }
 
-/// What counts as the same place.
+/// Which nodes count as the same location for a colocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
     Node,
-    /// All nodes that agree in the attribute which this colocation of the configuration names.
+    /// All nodes with the same value of the `node-attribute` of the configured colocation at this index.
     AttributeOf(usize),
 }
 
-/// All ties.
+/// All colocations, indexed by both ends.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ties {
     all: Vec<Tie>,
-    /// Places in `all` by dependent, and by primary.
+    /// Indexes into `all`, by dependent (`of`) and by primary (`on`).
     of: BTreeMap<PartIndex, Vec<usize>>,
     on: BTreeMap<PartIndex, Vec<usize>>,
 }
@@ -56,56 +56,56 @@ impl Ties {
         self.all.clone()
     }
 
-    /// Those of a dependent, the latest first.
+    /// The colocations in which `part` is the dependent, latest first.
     fn of(&self, part: PartIndex) -> Vec<Tie> {
         self.of.get(&part).into_iter().flatten().rev().map(|place| self.all[*place]).collect()
     }
 
-    /// Those on a primary, the latest first.
+    /// The colocations in which `part` is the primary, latest first.
     fn on(&self, part: PartIndex) -> Vec<Tie> {
         self.on.get(&part).into_iter().flatten().rev().map(|place| self.all[*place]).collect()
     }
 }
 
-/// How the wishes of others are added.
+/// Options for merging the scores of colocated parts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hearing {
-    /// The part of the wishes that counts.
+    /// The factor applied to the merged scores.
     pub(super) weight: f32,
-    /// Whose wishes leave no node is not heard.
+    /// Ignore a part's scores if they would leave no allowed node.
     pub(super) may_be_dropped: bool,
-    /// A node that is liked is not spoilt by others.
+    /// Merged scores cannot ban a node that is allowed so far.
     pub(super) keeps_likes: bool,
-    /// Those that a part goes by are asked, not those that go by it.
+    /// Recurse into a part's primaries instead of its dependents.
     pub(super) looks_up: bool,
     pub(super) reach: Reach,
 }
 
 impl Hearing {
-    /// The usual one.
+    /// The default options for a colocation.
     pub(super) fn of(tie: Tie) -> Self {
         Self { weight: tie.score.weight(), may_be_dropped: true, keeps_likes: false, looks_up: false, reach: tie.reach }
     }
 }
 
-/// What has been said about nodes so far.
+/// The node scores accumulated during a merge.
 #[derive(Clone, Debug)]
 struct Poll {
     scores: Scores,
-    /// Nodes that were liked until somebody would not have them. Nobody is asked about them again, and they stay possible.
+    /// Nodes whose positive score would have turned negative. The merge skips them, and they stay allowed.
     spoilt: BTreeSet<NodeIndex>,
 }
 
 impl Round<'_> {
-    /// What a part goes by, in the order in which it looks at them.
+    /// The colocations in which `part` is the dependent, including inherited ones, in processing order.
     pub(super) fn ties_of(&self, part: PartIndex) -> Vec<Tie> {
         let mut ties = self.ties.of(part);
         if let Some(parent) = self[part].parent {
-            // What counts for the whole is handed on one by one, so that the first one is the latest again.
+            // Inherited colocations are added one by one, which reverses their order.
             let outer = self.ties_of(parent).into_iter().rev();
             match self[parent].kind {
                 Kind::Group if self[parent].children.first() == Some(&part) => ties.extend(outer),
-                // The others follow the first one, unless that is not theirs to move.
+                // Other members follow the first one, unless an earlier member is unmanaged.
                 Kind::Group if self.comes_after_unmanaged(part, parent) => {
                     ties.extend(outer.filter(|tie| tie.score == Score::ALWAYS));
                 }
@@ -126,20 +126,21 @@ impl Round<'_> {
         before.into_iter().any(|member| !self[*member].is_managed)
     }
 
-    /// Those of them to which it listens. What nobody would miss does not make it move.
+    /// The colocations whose dependents influence the placement of `part`. One without `influence` cannot move an
+    /// active primary.
     pub(super) fn listened(&self, part: PartIndex) -> Vec<Tie> {
         let mut ties = self.ties_on(part);
         ties.retain(|tie| tie.has_say || self[tie.primary].running_on.is_empty());
         ties
     }
 
-    /// Who goes by a part, the most important first.
+    /// The colocations in which `part` is the primary, including inherited ones, most important dependent first.
     pub(super) fn ties_on(&self, part: PartIndex) -> Vec<Tie> {
         let mut ties = self.ties.on(part);
         if let Some(parent) = self[part].parent {
             let outer = self.ties_on(parent).into_iter().rev();
             match self[parent].kind {
-                // Who goes by a group is heard of when it looks for its node.
+                // A group's dependents count only once the group's assignment has begun.
                 Kind::Group if self[parent].children.last() == Some(&part) => {
                     ties.extend(outer.filter(|_| self[parent].assignment != Assignment::Open));
                 }
@@ -154,7 +155,7 @@ impl Round<'_> {
         ties
     }
 
-    /// Whom a part looks at first. Of several ties to the same one the latest comes first.
+    /// The sort key for colocations with `part`. The sort is stable, so the latest of several stays first.
     fn importance(&self, part: PartIndex) -> impl Ord {
         let Part { priority, kind, .. } = &self[part];
         (Reverse(*priority), Reverse(*kind), !self.can_be_promoted(part), self[part].name())
@@ -166,7 +167,7 @@ impl Round<'_> {
         self.instances_wanted(clone) < available
     }
 
-    /// Whether two nodes count as one place. Those that lack the attribute agree in that.
+    /// Whether two nodes count as the same location. Nodes that both lack the attribute do.
     pub(super) fn is_near(&self, reach: Reach, one: NodeIndex, other: NodeIndex) -> bool {
         let Reach::AttributeOf(place) = reach else { return one == other };
         let name = self.configuration.colocations[place].attribute.as_ref();
@@ -174,7 +175,7 @@ impl Round<'_> {
         value(one) == value(other)
     }
 
-    /// Goes by a tie.
+    /// Assigns the primary of a colocation, then adjusts the scores of the dependent `part` to match.
     pub(super) fn follow(&mut self, part: PartIndex, tie: Tie) {
         let before = self[part].scores.clone();
         self.assign(tie.primary, None);
@@ -203,7 +204,7 @@ impl Round<'_> {
         }
         match self[primary].kind {
             Kind::Primitive => self.pull_to_primitive(part, primary, tie),
-            // Nobody can be with all members that are apart, and nobody has to.
+            // A service cannot be with all members of a non-colocated group, so a mandatory colocation is ignored.
             Kind::Group if !self[primary].keeps_together() => {
                 for member in self[primary].children.clone().into_iter().filter(|_| tie.score < Score::ALWAYS) {
                     self.pull(part, member, tie);
@@ -211,7 +212,7 @@ impl Round<'_> {
             }
             Kind::Group => {
                 let members = &self[primary].children;
-                // Who must be with a group needs all of it.
+                // A mandatory colocation needs the whole group, so use its last member.
                 let member = if tie.score == Score::ALWAYS { members.last() } else { members.first() };
                 if let Some(member) = member.copied() {
                     self.pull(part, member, tie);
@@ -247,7 +248,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether the roles that a tie names are those that the parts are going to have.
+    /// Whether the colocation applies, given the next roles of both parts.
     pub(super) fn has_roles(&self, part: PartIndex, primary: PartIndex, tie: Tie) -> bool {
         let fits = |named: Option<Role>, next: Option<Role>| match named {
             None => true,
@@ -295,7 +296,7 @@ impl Round<'_> {
         }
     }
 
-    /// An instance goes with the one on a node that it may use.
+    /// Colocates an interleaved instance with the primary's instance on its best allowed node.
     fn pair(&mut self, part: PartIndex, instances: &[PartIndex], tie: Tie) {
         let usable = instances.iter().filter(|instance| !self.is_stuck(**instance));
         let placed = usable.filter_map(|instance| Some((*instance, self.instance_node(*instance)?)));
@@ -315,24 +316,24 @@ impl Round<'_> {
         }
     }
 
-    /// Whether anything in it waits for an operator.
+    /// Whether any primitive in `part` is blocked until an operator acts.
     pub(super) fn is_stuck(&self, part: PartIndex) -> bool {
         self.leaves(part).iter().any(|leaf| self[*leaf].is_blocked)
     }
 
-    /// Where an instance of a clone is going to be.
+    /// The node assigned to a clone instance.
     pub(super) fn instance_node(&self, instance: PartIndex) -> Option<NodeIndex> {
         self.leaves(instance).into_iter().find_map(|leaf| self[leaf].node())
     }
 
-    /// Hears what a dependent likes.
+    /// Merges a dependent's preferences into the scores of its primary, `part`.
     pub(super) fn listen(&mut self, part: PartIndex, tie: Tie) {
         let hearing = Hearing::of(tie);
         let scores = self[part].scores.clone();
         self[part].scores = self.heard(tie.dependent, scores, hearing);
     }
 
-    /// `scores` with what `from` likes, and what those like that go by it.
+    /// Returns `scores` merged with those of `from` and, recursively, of the parts colocated with it.
     pub(super) fn heard(&mut self, from: PartIndex, scores: Scores, hearing: Hearing) -> Scores {
         self.poll(from, Poll { scores, spoilt: BTreeSet::new() }, hearing).scores
     }
@@ -347,7 +348,7 @@ impl Round<'_> {
         if let (Kind::Group, [first, .., last] | [first @ last]) = (self[from].kind, &self[from].children[..]) {
             let first = *first;
             speaker = *last;
-            // The first member asks the others, each with its own weight.
+            // The recursion reaches the other members from the first, each with its own weight.
             poll = self.poll(first, poll, hearing);
         } else {
             self.add_votes(from, &mut poll, hearing);
@@ -360,7 +361,7 @@ impl Round<'_> {
             let sign = if hearing.weight < 0.0 { -1.0 } else { 1.0 };
             for tie in if hearing.looks_up { self.ties.of(from) } else { self.listened(speaker) } {
                 let other = if hearing.looks_up { tie.primary } else { tie.dependent };
-                // How much it counts is a matter of that tie alone.
+                // The weight's magnitude depends only on this colocation.
                 let weight = sign * tie.score.weight();
                 poll = self.poll(other, poll, Hearing { weight, may_be_dropped: true, reach: tie.reach, ..hearing });
             }
@@ -376,7 +377,7 @@ impl Round<'_> {
         poll
     }
 
-    /// How much a service likes the node that it is on, and then each of `nodes`, with what those like that it goes by.
+    /// A service's score for its current node and for each of `nodes`, including its primaries' preferences.
     pub(super) fn eagerness(&mut self, part: PartIndex, nodes: &[NodeIndex]) -> (Score, Vec<Score>) {
         let scores = self.eager_scores(part);
         let on = |node: &NodeIndex| scores.get(node).copied().unwrap_or(Score::NEVER);
@@ -408,7 +409,7 @@ impl Round<'_> {
                 .map(|(_, own)| *own)
                 .max()
                 .unwrap_or(Score::NEVER);
-            // That somebody keeps away from a node is no reason for another one to go there.
+            // An anti-colocated service that avoids a node does not attract this one to it.
             if poll.spoilt.contains(node) || (hearing.weight < 0.0 && own < Score::ZERO) {
                 continue;
             }

@@ -1,7 +1,7 @@
-//! What each primitive has to do to get from where it is to where it should be.
+//! Creates the steps that take each primitive from its current state to its assigned node and role.
 //!
-//! What runs and stays gets a stop and a start that nobody wants yet: if something that it needs is started anew, the bonds
-//! will want them.
+//! A service that stays in place still gets a stop and a start, not yet wanted. If a service that it needs restarts,
+//! the ordering edges make them wanted.
 
 use super::Round;
 use super::machine::NodeIndex;
@@ -9,26 +9,26 @@ use super::part::{Change, PartIndex};
 use crate::configuration::{MultipleActive, NoQuorum, Requirement, Role};
 use crate::plan::Task;
 
-/// Where a primitive goes, and how.
+/// The transition that a primitive has to make.
 struct Course {
-    /// Where it is.
+    /// The nodes on which the service is active.
     here: Vec<NodeIndex>,
-    /// Where it should be.
+    /// The assigned node.
     node: Option<NodeIndex>,
-    /// As what.
+    /// The next role.
     next: Role,
-    /// It has to be stopped and started.
+    /// The service must be stopped and started.
     restarts: bool,
-    /// It has to be demoted, and may be promoted again.
+    /// The service recovers by a demotion, and may then be promoted again.
     is_cured: bool,
-    /// It runs well where it should be, and is stopped elsewhere.
+    /// The service is healthy on its assigned node, and is stopped only on the others (`stop_unexpected`).
     keeps_one: bool,
-    /// From where to where it moves.
+    /// The source and target nodes, if the service moves.
     journey: Option<(NodeIndex, NodeIndex)>,
 }
 
 impl Round<'_> {
-    /// Names the steps of a primitive.
+    /// Creates all steps of a primitive.
     pub(super) fn draft(&mut self, part: PartIndex) {
         let next = self.role_to_be(part);
         self[part].next_role = Some(next);
@@ -55,12 +55,12 @@ impl Round<'_> {
     fn course(&self, part: PartIndex, next: Role) -> Course {
         let node = self[part].node();
         let mut here = self[part].places();
-        // What does not wait for fencing is not disturbed by a copy on a lost node.
+        // A service that does not require fencing ignores a copy on a lost node.
         if self.requirement(part) < Requirement::Fencing && here.iter().any(|node| !self[*node].is_unclean) {
             here.retain(|node| !self[*node].is_unclean);
         }
         let source = here.iter().copied().find(|source| Some(*source) != node);
-        // What is half-way to where it should go is treated as if it had not left.
+        // Treat a partial migration to the assigned node as if the service were still only on the source.
         let half_way = self[part].half_way.filter(|target| {
             let can_go_on = source.is_some_and(|source| self.can_migrate(part, source, *target));
             Some(*target) == node && here.len() == 2 && can_go_on
@@ -108,11 +108,11 @@ impl Round<'_> {
         let role = self[part].role;
         let Some(node) = course.node.filter(|_| !self[part].is_blocked) else { return };
         if *next > Role::Stopped {
-            // What goes down a role is started for its stop, and nobody else notices.
+            // When the role drops, the start is wanted only through its stop, and does not affect other services.
             self.step(part, Task::Start, node, (*restarts && role <= *next) || role == Role::Stopped);
         }
         if course.keeps_one {
-            // Others take it for a new one, but it goes on.
+            // Dependents see a start, but the service keeps running.
             let start = self.steps.add(part, Task::Start, Some(node), true);
             self.steps.all[start.0].is_pretended = true;
         }
@@ -121,7 +121,7 @@ impl Round<'_> {
         }
     }
 
-    /// What must be sure before a service starts.
+    /// The effective `requires` setting: the precondition for starting a service.
     pub(super) fn requirement(&self, part: PartIndex) -> Requirement {
         let options = &self.configuration.options;
         match self[part].meta.requires {
@@ -134,7 +134,7 @@ impl Round<'_> {
         }
     }
 
-    /// A step, as far as the service is managed and there is quorum for it.
+    /// Adds a step. Whether it is wanted and possible also depends on quorum, and on the service being managed.
     fn step(&mut self, part: PartIndex, task: Task, node: NodeIndex, is_wanted: bool) {
         let (is_managed, is_blocked) = (self[part].is_managed, self[part].is_blocked);
         let index = self.steps.add(part, task, Some(node), is_wanted && is_managed);

@@ -1,4 +1,4 @@
-//! Which part likes which node, before anyone looks at the others: locations, stickiness, failures.
+//! Computes each part's location scores before colocation: location constraints, stickiness and failures.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::plan::{Reason, Task};
 use crate::score::Score;
 use crate::status::Moment;
 
-/// How much a service likes a node, as a rule says.
+/// The score that a location constraint gives a service on one node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Liking<'a> {
     pub(super) service: &'a str,
@@ -21,7 +21,7 @@ pub(super) struct Liking<'a> {
 }
 
 impl<'a> Round<'a> {
-    /// Adds up all that is known beforehand.
+    /// Computes the initial node scores of all parts.
     pub(super) fn weigh(&mut self) {
         self.likings = self.all_likings();
         for Liking { service, node, score, is_for_promoted, discovery } in self.likings.clone() {
@@ -29,7 +29,7 @@ impl<'a> Round<'a> {
                 self.like(part, node, score, discovery);
             }
         }
-        // Even a rule that holds nowhere keeps it from all other nodes.
+        // An exclusive rule bans all other nodes, even if it matches none.
         let rules = self.configuration.location_rules.iter().filter(|rule| rule.discovery == Discovery::Exclusive);
         for part in rules.filter_map(|rule| self.named(&rule.service)).collect::<Vec<_>>() {
             self[part].is_exclusive = true;
@@ -53,7 +53,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// What the configuration says about nodes, with all rules that hold now.
+    /// The scores of all location constraints, including the rules that hold now.
     fn all_likings(&self) -> Vec<Liking<'a>> {
         let configuration = self.configuration;
         let mut likings = Vec::new();
@@ -66,7 +66,7 @@ impl<'a> Round<'a> {
             for node in self.nodes().filter(|node| rule.holds(&self[*node].attributes, self.now)) {
                 let score = match worth {
                     Worth::Score(score) => *score,
-                    // Who says nothing is not wanted.
+                    // A node without the attribute is banned.
                     Worth::Attribute(name) => match self[node].attributes.get(name) {
                         Some(text) => Score::lenient(text),
                         None => Score::NEVER,
@@ -79,7 +79,7 @@ impl<'a> Round<'a> {
         likings
     }
 
-    /// Who is only looked for on some nodes runs on these alone; a member goes with its group all the same.
+    /// Bans a service with exclusive discovery from all other nodes. A member still follows its group.
     fn keep_to_exclusive(&mut self, part: PartIndex) {
         if !self[self.root(part)].is_exclusive {
             return;
@@ -91,12 +91,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Whether it is looked for on some nodes alone.
+    /// Whether the part or an ancestor has `resource-discovery=exclusive`.
     pub(super) fn is_exclusive(&self, part: PartIndex) -> bool {
         self[part].is_exclusive || self[part].parent.is_some_and(|parent| self.is_exclusive(parent))
     }
 
-    /// A location rule. A group has one wish, and it is its first member that tells it.
+    /// Applies a location score to a part and its children. In a colocated group only the first member gets it, so that
+    /// it counts once.
     fn like(&mut self, part: PartIndex, node: NodeIndex, score: Score, discovery: Discovery) {
         self.add_score(part, node, score);
         let said = self[part].discovery.entry(node).or_default();
@@ -116,7 +117,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// It may run nowhere.
+    /// Bans a part and its children from all nodes.
     pub(super) fn ban(&mut self, part: PartIndex) {
         for node in self.nodes() {
             self.lean(part, node, Score::NEVER);
@@ -128,7 +129,7 @@ impl<'a> Round<'a> {
         *entry = *entry + score;
     }
 
-    /// What runs on one node likes to stay there.
+    /// Adds `resource-stickiness` to the current node of a service that is active on exactly one node.
     fn stick(&mut self, part: PartIndex) {
         let stickiness = self[part].meta.stickiness.unwrap_or_default();
         if !self[part].is_managed || stickiness <= Score::ZERO {
@@ -141,7 +142,8 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Who has failed too often somewhere goes elsewhere. Instances of a clone are all the same, so it is the clone that goes.
+    /// Bans a service from a node where it has reached `migration-threshold`. For an anonymous clone, bans the whole
+    /// clone.
     fn heed_failures(&mut self, part: PartIndex, node: NodeIndex) {
         let threshold = self[part].meta.migration_threshold.unwrap_or(Score::ALWAYS);
         let failures = self.failures(part, node);
@@ -156,7 +158,7 @@ impl<'a> Round<'a> {
         self[part].obstacle.get_or_insert(Reason::FailedTooOften);
     }
 
-    /// How many failures of a service count on a node.
+    /// The fail count of a service on a node, or zero if it has expired.
     pub(super) fn failures(&self, part: PartIndex, node: NodeIndex) -> Score {
         match self.forgotten_at(part, node) {
             Some(end) if self.now > end => Score::ZERO,
@@ -164,7 +166,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// The last moment at which the failures of a service on a node count. Those for which an operator is to look never end.
+    /// The last moment before a service's failures on a node expire. Failures with `on-fail=block` never expire.
     pub(super) fn forgotten_at(&self, part: PartIndex, node: NodeIndex) -> Option<Moment> {
         let timeout = self[part].meta.failure_timeout.filter(|timeout| *timeout > Duration::ZERO)?;
         let status = self.status.nodes.get(&self[node].name)?;
@@ -183,7 +185,7 @@ impl<'a> Round<'a> {
         last.map(|last| Moment(last.0.saturating_add(timeout.as_secs())))
     }
 
-    /// How often a service has failed on a node, and when last.
+    /// The fail count of a service on a node, ignoring expiry, and the time of its last failure.
     pub(super) fn all_failures(&self, part: PartIndex, node: NodeIndex) -> (Score, Option<Moment>) {
         let failures = self.status.nodes.get(&self[node].name).map_or(&[][..], |status| &status.failures);
         let own = failures.iter().filter(|failure| failure.service == self[part].name());
@@ -191,7 +193,7 @@ impl<'a> Round<'a> {
         (total, own.filter_map(|failure| failure.last).max())
     }
 
-    /// When time alone will change something: failures are forgotten, or rules begin or cease to hold.
+    /// The next time at which a failure expires or a date rule changes its result.
     pub(super) fn next_change(&self) -> Option<Moment> {
         let mut moments: Vec<Moment> = Vec::new();
         for part in self.primitives() {

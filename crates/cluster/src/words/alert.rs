@@ -1,4 +1,4 @@
-//! Programs that are told of what happens.
+//! The `alert` commands, which configure programs to run on cluster events.
 
 use std::collections::BTreeSet;
 

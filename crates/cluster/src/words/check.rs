@@ -1,6 +1,6 @@
-//! Whether a configuration makes sense as a whole: every name is there once, nothing waits for itself.
+//! Validates a whole configuration: names are unique, references resolve, and orderings have no cycles.
 //!
-//! Commands cannot say most of this wrongly; configurations that come from elsewhere can.
+//! Commands prevent most of these faults, but imported configurations can have them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,56 +13,56 @@ use crate::configuration::{
     Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };
 
-/// More services than that are no cluster of a few machines, and every decision looks at all pairs of them.
+/// The maximum number of services. shimai is meant for small clusters, and scheduling examines all pairs of services.
 pub(super) const SERVICES_MAX: usize = 1000;
 
-/// What does not make sense.
+/// The reason why a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Fault {
-    /// Something speaks of what is not there.
+    /// A reference to an object that does not exist.
     #[error("{by} refers to {what} {name:?}, which does not exist")]
     Missing {
-        /// Who speaks of it.
+        /// The object that holds the reference.
         by: String,
-        /// What it should be.
+        /// The kind of the missing object.
         what: &'static str,
-        /// Its name.
+        /// The name of the missing object.
         name: String,
     },
-    /// Two things with one name.
+    /// Two objects have the same name.
     #[error("the name {0:?} is used twice")]
     Twice(String),
     /// A group or domain without members.
     #[error("{0} is empty")]
     Empty(String),
-    /// Something stands where it cannot.
+    /// The first service cannot be nested in the second.
     #[error("{0} cannot be a member of {1}")]
     Nested(String, String),
-    /// Two operations that nobody could tell apart.
+    /// A service has two operations with the same name and interval.
     #[error("{service} has two operations {operation} with the interval {interval}")]
     Operations {
-        /// Of which service.
+        /// The service.
         service: String,
-        /// Its name.
+        /// The name of the operations.
         operation: String,
         /// Their interval.
         interval: String,
     },
-    /// An operation without time to do anything.
+    /// An operation has a timeout of zero. Holds the service and the operation.
     #[error("the operation {1} of {0} has timeout=0s")]
     NoTime(String, String),
-    /// Everyone waits for the one before, and the first for the last.
+    /// The ordering constraints form a cycle through these services.
     #[error("the order constraints form a cycle: {}", .0.join(", then "))]
     Circle(Vec<String>),
-    /// A secret that was not shown, and is not known from before.
+    /// A parameter holds the mask for a secret, and the previous configuration has no value for it.
     #[error("{name} of {service} is a masked secret; give its real value")]
     Hidden {
-        /// Whose.
+        /// The service.
         service: String,
-        /// Which parameter.
+        /// The name of the parameter.
         name: String,
     },
-    /// The scheduler can plan numbered instances, and nobody could carry that out.
+    /// A clone is globally unique. The scheduler can plan numbered instances, but the cluster cannot run them.
     #[error("globally-unique=true is not supported; create a separate resource for each instance")]
     Numbered,
     /// Too many services.
@@ -70,10 +70,10 @@ pub enum Fault {
     Services(usize),
 }
 
-/// Finds the first fault.
+/// Validates a configuration.
 ///
 /// # Errors
-/// If there is one.
+/// The first fault that is found.
 pub fn check(configuration: &Configuration) -> Result<(), Fault> {
     let services = all(&configuration.services);
     if services.len() > SERVICES_MAX {
@@ -210,7 +210,7 @@ fn references(configuration: &Configuration) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Who comes before whom when they start.
+/// Checks that the mandatory start orderings and the service trees have no cycles.
 fn circles(configuration: &Configuration) -> Result<(), Fault> {
     let mut after: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
@@ -218,7 +218,7 @@ fn circles(configuration: &Configuration) -> Result<(), Fault> {
     for order in configuration.orders.iter().filter(|order| order.is_mandatory) {
         let (Some(first), Some(then)) = (outermost(&order.first), outermost(&order.then)) else { continue };
         match (is_up(order.first_action), is_up(order.then_action)) {
-            // Members of a group have the group's order besides; who orders them the same way says nothing new.
+            // A group already orders its members, so a constraint in the same direction adds nothing.
             _ if first == then => {}
             (true, true) => after.entry(first).or_default().push(then),
             (false, false) if order.is_symmetric => after.entry(then).or_default().push(first),
@@ -243,7 +243,7 @@ fn circles(configuration: &Configuration) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Who starts before whom in a set of orders, as far as they must.
+/// The pairs of services whose start order a mandatory set constraint fixes.
 fn neighbours(order: &OrderSet) -> Vec<(&str, &str)> {
     let mut found = Vec::new();
     let is_up = |it: &OrderedSet| matches!(it.action, OrderedAction::Start | OrderedAction::Promote);
@@ -289,7 +289,7 @@ fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Puts back secrets that were hidden when the configuration was shown.
+/// Replaces masked secrets with their values from the previous configuration, `before`.
 pub(super) fn uncover(configuration: &mut Configuration, before: &Configuration) -> Result<(), Fault> {
     fn walk(service: &mut Service, before: &Configuration) -> Result<(), Fault> {
         match &mut service.kind {
