@@ -1,4 +1,4 @@
-//! What holds between resources and nodes, and between resources.
+//! Commands for location, colocation and ordering constraints, including `move`, `ban` and `clear`.
 
 use super::draft::{self, Draft, find, parent};
 use super::error::{Unfit, WordError};
@@ -13,7 +13,7 @@ use crate::configuration::{
 use crate::rule::{Relation, Rule, ValueKind};
 use crate::score::Score;
 
-/// Actions by name.
+/// The actions of an ordering constraint, by name.
 pub(super) const ACTIONS: [(&str, OrderedAction); 4] = [
     ("start", OrderedAction::Start),
     ("stop", OrderedAction::Stop),
@@ -21,22 +21,23 @@ pub(super) const ACTIONS: [(&str, OrderedAction); 4] = [
     ("demote", OrderedAction::Demote),
 ];
 
-/// The name that a location gets if nobody gives it one.
+/// The default id of a location constraint.
 pub(super) fn location_name(service: &str, node: &str, score: Score) -> String {
     format!("location-{service}-{node}-{score}")
 }
 
-/// The name that a colocation gets if nobody gives it one.
+/// The default id of a colocation constraint.
 pub(super) fn colocation_name(dependent: &str, primary: &str, score: Score) -> String {
     format!("colocation-{dependent}-{primary}-{score}")
 }
 
-/// The name that an order gets if nobody gives it one.
+/// The default id of an ordering constraint.
 pub(super) fn order_name(first: &str, then: &str, is_mandatory: bool) -> String {
     format!("order-{first}-{then}-{}", if is_mandatory { "mandatory" } else { "optional" })
 }
 
-/// Whom a constraint is about. Of a clone's inner resource people mean the clone, unless they insist.
+/// The service that a constraint applies to. A clone's inner resource stands for the clone, unless `is_literal`
+/// (`--force`).
 pub(super) fn subject(draft: &Draft, word: Word<'_>, is_literal: bool) -> Result<String, WordError> {
     draft.service(word)?;
     let outer = parent(&draft.configuration.services, word.text);
@@ -68,7 +69,7 @@ pub(super) fn location_wish(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
         let score = if is_liked { score } else { -score };
         let node = draft.node(node)?;
         let id = draft.unused(&location_name(&service, &node, score));
-        // What was said about the same node before is replaced, and does not add up.
+        // Replace an earlier preference for the same node instead of adding to it.
         let is_same = |old: &Location| {
             old.service == service
                 && old.node == node
@@ -113,7 +114,7 @@ pub(super) fn location_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result
     Ok(Outcome::Changed(format!("{id} was created")))
 }
 
-/// A role in a constraint; Started is said of everything that runs, so it says nothing.
+/// Parses a role in a constraint. Started matches every running service, so it gives `None`.
 pub(super) fn role(pair: Pair<'_>) -> Result<Option<Role>, WordError> {
     let role = values::role(pair.value).filter(|role| *role != Role::Stopped);
     Ok(Some(pair.read(role, "Started, Unpromoted or Promoted")?).filter(|role| *role != Role::Started))
@@ -122,7 +123,7 @@ pub(super) fn role(pair: Pair<'_>) -> Result<Option<Role>, WordError> {
 /// `constraint colocation add [ROLE] A with [ROLE] B [SCORE] [NAME=VALUE]...`
 pub(super) fn colocation(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let is_literal = phrase.flag("--force");
-    // What runs is Started, so that says nothing.
+    // Started matches every running service, so it is no restriction.
     let started = |role: Option<Role>| role.filter(|role| *role != Role::Started);
     let mut dependent_role = started(phrase.one_of(&ROLES));
     let dependent = subject(draft, phrase.next("a resource")?, is_literal)?;
@@ -182,7 +183,7 @@ pub(super) fn order(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
     for pair in phrase.pairs() {
         match pair.name {
             "kind" => kind = order_kind(pair)?,
-            // How it was said before there were kinds.
+            // The old syntax, from before `kind` existed.
             "score" if pair.spelled::<Score>()? == Score::ZERO => kind = OrderKind::Optional,
             "score" => kind = OrderKind::Mandatory,
             "require-all" => needs_all = pair.spelled()?,
@@ -213,7 +214,7 @@ pub(super) fn order(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcom
     Ok(Outcome::Changed(sentence))
 }
 
-/// How strict an order is.
+/// Parses the `kind` of an ordering constraint.
 pub(super) fn order_kind(pair: Pair<'_>) -> Result<OrderKind, WordError> {
     let kind = match pair.value.to_ascii_lowercase().as_str() {
         "mandatory" => Some(OrderKind::Mandatory),
@@ -242,7 +243,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
 }
 
-/// `constraint list`, as the commands that make them.
+/// `constraint list`: shows constraints as the commands that create them.
 pub(super) fn show(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     phrase.flag("--full");
     Ok(listed(draft, None))
@@ -260,7 +261,8 @@ pub(super) fn references(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<O
     Ok(listed(draft, Some(id.text)))
 }
 
-/// What `move`, `ban` and `clear` speak of: a member moves with its group.
+/// The top-level service that `move`, `ban` and `clear` act on, and whether it is promotable. A member moves with its
+/// group.
 fn movable(draft: &Draft, word: Word<'_>) -> Result<(String, bool), WordError> {
     draft.service(word)?;
     let root = draft::root(&draft.configuration.services, word.text).expect("what exists has a root");
@@ -296,7 +298,8 @@ pub(super) fn relocate(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     Ok(Outcome::Changed(format!("{service} will move to {node}; the temporary constraint is removed afterwards")))
 }
 
-/// Wishes that bring a service to a node. Who is never to leave by itself hears only that it may not stay.
+/// The temporary constraints that move a service to `node`. A service with infinite stickiness is banned from all other
+/// nodes instead.
 fn toward(draft: &Draft, service: &str, node: &str, is_for_promoted: bool) -> Vec<Location> {
     let wish = |id: String, node: &str, score| {
         let id = draft.unused(&id);
@@ -335,7 +338,7 @@ pub(super) fn ban(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     Ok(Outcome::Changed(format!("{service} is banned from {node}")))
 }
 
-/// `resource clear ID [NODE]`: what `move` and `ban` have left.
+/// `resource clear ID [NODE]`: removes the constraints that `move` and `ban` created.
 pub(super) fn clear(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let (service, _) = movable(draft, phrase.next("a resource")?)?;
     let node = match phrase.peek() {

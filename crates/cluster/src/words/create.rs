@@ -1,4 +1,4 @@
-//! `resource create` and `stonith create`: a primitive with all that belongs to it, and where it stands.
+//! `resource create` and `stonith create`: parse a primitive with its settings, and its group or clone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,31 +21,31 @@ use crate::configuration::{
 use crate::fencing::device::PROVIDES;
 use crate::score::Score;
 
-/// How often a resource is asked whether it runs if nobody says it: what nobody watches does not recover.
+/// The default monitor interval. Resources get a monitor by default, because an undetected failure is not recovered.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The same for what fences: it is used rarely, and asked over the network.
+/// The default monitor interval for fence devices, which are rarely used and are queried over the network.
 const DEVICE_MONITOR_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Promoted instances are asked at another interval, since two monitors cannot have the same.
+/// The default monitor interval for the Promoted role. Two monitors cannot have the same interval.
 const PROMOTED_MONITOR_INTERVAL: Duration = Duration::from_secs(9);
 
-/// Whose agents can be run, and whether they have a provider.
+/// The supported agent classes.
 const CLASSES: [&str; 8] = ["ocf", "systemd", "lsb", "service", "nagios", "stonith", "exec", "shimai"];
 
-/// Words at which something else begins.
+/// Keywords that begin a new section of the command.
 const SECTIONS: [&str; 6] = ["op", "meta", "clone", "promotable", "master", "--group"];
 
 /// Operations that can be configured.
 pub(crate) const OPERATIONS: [&str; 9] =
     ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
-/// How long an operation may take if nobody says it.
+/// The default operation timeout of this configuration.
 pub(super) fn usual_timeout(configuration: &Configuration) -> Duration {
     configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT)
 }
 
-/// How long the operations of an agent may take that do not say it.
+/// The default operation timeouts for one agent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timeouts {
     usual: Duration,
@@ -53,7 +53,7 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// What an operator has said about all operations goes before what an agent advises.
+    /// Uses the agent's advised timeouts, unless the operator has set a default timeout for all operations.
     pub(super) fn new(draft: &Draft, agent: &str) -> Self {
         let advice = match (draft.catalogue.get(agent), draft.configuration.operation_defaults.timeout) {
             (Some(Description::Agent(metadata)), None) => metadata.operations.clone(),
@@ -62,14 +62,14 @@ impl Timeouts {
         Self { usual: usual_timeout(&draft.configuration), advice }
     }
 
-    /// Agents advise the least that they need.
+    /// The default timeout of an operation. An agent's advice is a minimum, so it can only raise the timeout.
     fn of(&self, name: &str, depth: Option<&String>) -> Duration {
         let meant =
             self.advice.iter().filter(|it| it.name == name && (it.depth.is_none() || it.depth.as_ref() == depth));
         meant.filter_map(|it| it.timeout).fold(self.usual, Duration::max)
     }
 
-    /// Adds those of these operations that are not there, and need longer than usual.
+    /// Adds each named operation that is not configured and whose advised timeout exceeds the default.
     fn complete(&self, operations: &mut Vec<Operation>, names: &[&str]) {
         for name in names {
             let timeout = self.of(name, None);
@@ -80,7 +80,7 @@ impl Timeouts {
     }
 }
 
-/// The resource that a command is about, which `--force` takes whatever its agent says.
+/// Takes the resource name from a command. With `--force`, exempts that resource from validation against its agent.
 pub(super) fn forcible<'a>(
     draft: &mut Draft,
     phrase: &mut Phrase<'a>,
@@ -117,7 +117,7 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     }
     let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
     if !is_bare {
-        // What is usual a template has got when it was made; it could not know of a clone.
+        // A template got the default operations when it was created, except those for clones.
         let inherited = template.as_ref().map_or(&[][..], |template| &template.primitive.operations);
         match template {
             None => body.add_usual(draft, &name, is_promotable),
@@ -147,8 +147,8 @@ pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Out
     Ok(Outcome::Changed(format!("{name} was created")))
 }
 
-/// `--with ID`: what is new, or the group it is in, runs only where that runs, and after it; where it is promoted, if it can be. These
-/// are two constraints like any others.
+/// Implements `--with ID`: the new resource, or its group, runs only on the companion's node and starts after it. For a
+/// promotable companion, the promoted instance counts. This adds two ordinary constraints.
 fn accompany(draft: &mut Draft, name: &str, companion: Word<'_>) -> Result<(), WordError> {
     let dependent = root(&draft.configuration.services, name).expect("it was just made").id.clone();
     let primary = subject(draft, companion, false)?;
@@ -205,7 +205,7 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     Ok(Outcome::Changed(format!("the fencing device {name} was created")))
 }
 
-/// `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or the last part alone of what everybody has.
+/// Parses an agent name: `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or a bare type for a built-in or `ocf:heartbeat` agent.
 pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
     let parts: Vec<&str> = word.text.split(':').collect();
     let class = parts[0];
@@ -221,18 +221,18 @@ pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
             Err(_) => Err(Word { text: parts[1], ..word }.unknown("built-in agent", Native::all().map(Native::name))),
         },
         _ if !is_whole => word.value("the agent", None, allowed),
-        // What is built in needs no class.
+        // Built-in agents need no class.
         1 if class.parse::<Name>().is_ok() => Ok(class.to_owned()),
         1 => Ok(format!("ocf:heartbeat:{class}")),
         _ if !CLASSES.contains(&class) => Err(Word { text: class, ..word }.unknown("agent class", CLASSES)),
         3 if class == "ocf" => Ok(word.text.to_owned()),
-        // Names of units may have colons in them.
+        // Unit names may contain colons.
         _ if class != "ocf" => Ok(word.text.to_owned()),
         _ => word.value("the agent", None, allowed),
     }
 }
 
-/// Whether one of them looks again and again whether it runs.
+/// Whether the operations include a recurring monitor.
 pub(super) fn is_watched(operations: &[Operation]) -> bool {
     operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
 }
@@ -251,34 +251,34 @@ fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
     ));
 }
 
-/// Parameters, operations and options, as they follow each other.
+/// The parameters, operations and meta attributes parsed from a command.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Body {
     pub(super) parameters: BTreeMap<String, String>,
-    /// Whether it changes what is there: then an empty value takes a parameter back.
+    /// Whether the command updates an existing resource, so that an empty value removes a parameter.
     pub(super) is_change: bool,
     pub(super) operations: Vec<Operation>,
     pub(super) meta: Meta,
-    /// How long an operation may take that does not say it.
+    /// The timeouts for operations that specify none.
     pub(super) timeouts: Timeouts,
-    /// Whether it is about what fences.
+    /// Whether the resource is a fence device.
     pub(super) is_device: bool,
 }
 
 impl Body {
-    /// Nothing is said yet.
+    /// An empty body for a resource with this agent.
     pub(super) fn new(draft: &Draft, agent: &str) -> Self {
         Self { timeouts: Timeouts::new(draft, agent), is_device: agent.starts_with("stonith:"), ..Self::default() }
     }
 
-    /// Reads as far as it goes; `meta` begins with what holds.
+    /// Parses parameters and any following `op` and `meta` sections, on top of the current values.
     pub(super) fn read(&mut self, phrase: &mut Phrase<'_>) -> Result<(), WordError> {
         self.take_parameters(&phrase.pairs())?;
         loop {
             if phrase.follows("op") {
                 self.operations.extend(operations(phrase, &self.timeouts)?);
             } else if phrase.follows("meta") {
-                // Pcs has it among the options; here it is with all else that is said about a device.
+                // pcs treats `provides` as a meta attribute, but shimai stores it with the device's parameters.
                 let (provided, options): (Vec<_>, Vec<_>) =
                     phrase.pairs().into_iter().partition(|pair| self.is_device && pair.name == PROVIDES);
                 self.take_parameters(&provided)?;
@@ -289,7 +289,7 @@ impl Body {
         }
     }
 
-    /// `exec:PROGRAM` says three parameters.
+    /// Expands `exec:PROGRAM` into the parameters `start`, `stop` and `monitor`.
     pub(super) fn take_program(&mut self, agent: Word<'_>) {
         if let Some(program) = agent.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
             self.parameters
@@ -297,13 +297,13 @@ impl Body {
         }
     }
 
-    /// Adds the operations that nobody has to say.
+    /// Adds the default operations: a monitor, and those that need a longer timeout.
     pub(super) fn add_usual(&mut self, draft: &mut Draft, name: &str, is_promotable: bool) {
         watch(draft, self, name, is_promotable);
         self.timeouts.complete(&mut self.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
     }
 
-    /// All that was said.
+    /// Converts the body into meta attributes and a primitive.
     pub(super) fn finish(self, agent: String) -> (Meta, Primitive) {
         (
             self.meta,
@@ -311,7 +311,7 @@ impl Body {
         )
     }
 
-    /// A template's monitor does not look at a promoted instance unless it says so.
+    /// Adds a monitor for the Promoted role if the resource inherits only monitors for other roles.
     fn watch_promoted(&mut self, inherited: &[Operation]) {
         let is_for_promoted = |said: &Operation| said.name == "monitor" && said.role == Some(Role::Promoted);
         if !is_watched(&self.operations) && is_watched(inherited) && !inherited.iter().any(is_for_promoted) {
@@ -340,7 +340,7 @@ impl Body {
     }
 }
 
-/// `ACTION [NAME=VALUE]...`, once or several times.
+/// Parses one or more operations, each `ACTION [NAME=VALUE]...`.
 pub(super) fn operations(phrase: &mut Phrase<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, WordError> {
     let mut found = Vec::new();
     loop {
@@ -374,14 +374,14 @@ fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordEr
         "enabled" => operation.is_enabled = pair.spelled()?,
         "role" => {
             let role = values::role(pair.value);
-            // What runs is Started, so that says nothing.
+            // Started matches every running service, so it is no restriction.
             operation.role = Some(pair.read(role, Role::ALLOWED)?).filter(|role| *role != Role::Started);
         }
         "depth" => {
             let depth: u32 = pair.read(pair.value.parse().ok(), "a number such as 0, 10 or 20")?;
             operation.attributes.insert("OCF_CHECK_LEVEL".into(), depth.to_string());
         }
-        // Agents are told how deeply to look, and the manager when to begin.
+        // The agent reads the check level, and the manager reads the start delay.
         "OCF_CHECK_LEVEL" | "start-delay" => {
             operation.attributes.insert(pair.name.to_owned(), pair.value.to_owned());
         }
@@ -394,7 +394,7 @@ fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordEr
     Ok(())
 }
 
-/// `clone [ID] [NAME=VALUE]...` after a resource: the clone's name and options.
+/// Parses an optional `clone [ID] [NAME=VALUE]...` after a resource, and returns the clone's id and options.
 pub(super) fn clone_words(
     draft: &Draft,
     phrase: &mut Phrase<'_>,
@@ -406,7 +406,7 @@ pub(super) fn clone_words(
     clone_options(draft, phrase, inner, is_promotable).map(Some)
 }
 
-/// The same without its first word.
+/// Parses a clone's optional id and its options, after the keyword `clone` or `promotable`.
 pub(super) fn clone_options(
     draft: &Draft,
     phrase: &mut Phrase<'_>,
@@ -421,10 +421,10 @@ pub(super) fn clone_options(
     Ok((id, meta))
 }
 
-/// Where in a group something goes.
+/// A position in a group.
 pub(super) struct Place<'a> {
     pub(super) group: Word<'a>,
-    /// Before or after which member; at the end.
+    /// The member to insert next to, and `true` for after it. `None` appends.
     pub(super) beside: Option<(Word<'a>, bool)>,
 }
 
@@ -446,7 +446,7 @@ impl<'a> Place<'a> {
         Ok(before.or(after))
     }
 
-    /// Puts members there; a group that does not exist is made.
+    /// Inserts members at this position. Creates the group if it does not exist.
     pub(super) fn put(&self, draft: &mut Draft, members: Vec<Service>) -> Result<(), WordError> {
         if draft.service(self.group).is_err() {
             let id = draft.fresh(self.group)?;

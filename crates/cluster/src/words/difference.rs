@@ -1,12 +1,13 @@
-//! What differs between two configurations: the commands that only one of them has.
+//! Compares two configurations as a diff of the commands that create them.
 //!
-//! A list of commands that lead from one to the other would hide what was there before. These are lines as `diff` shows them, and
-//! what they say can be typed.
+//! A list of commands that turns one into the other would hide the old values. Each line of the diff is still a valid
+//! command.
 
 use super::render::{render, without_secrets};
 use crate::configuration::Configuration;
 
-/// Lines of `before` after `-`, those of `after` after `+`, in their order. Nothing, if they are the same.
+/// The commands only in `before`, prefixed with `-`, and those only in `after`, prefixed with `+`. Empty if both are
+/// equal.
 #[must_use]
 pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> {
     let (shown, others) = (render(&without_secrets(before)), render(&without_secrets(after)));
@@ -27,9 +28,9 @@ pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> 
     lines
 }
 
-/// The longest list of lines that both have in this order.
+/// The longest common subsequence of two lists of lines.
 fn common<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
-    // At each place the length of the longest list from there on.
+    // The length of the longest common subsequence from each pair of positions on.
     let mut lengths = vec![vec![0_usize; other.len() + 1]; one.len() + 1];
     for (i, line) in one.iter().enumerate().rev() {
         for (j, against) in other.iter().enumerate().rev() {

@@ -1,4 +1,4 @@
-//! A configuration that is being changed: finding, taking out and putting in services by name, wherever they stand.
+//! A configuration under edit, with helpers that find, remove and insert services at any nesting level.
 
 use std::collections::BTreeSet;
 
@@ -11,23 +11,23 @@ use crate::configuration::{Configuration, Meta, Primitive, Service, ServiceKind,
 use crate::history::Report;
 use crate::template::Template;
 
-/// The next configuration, and what is to be said about it.
+/// The working copy of a configuration that commands edit, with the hints and reports that they produce.
 #[derive(Clone, Debug)]
 pub(super) struct Draft {
     pub(super) configuration: Configuration,
-    /// What an operator should know besides.
+    /// Additional notes for the operator.
     pub(super) hints: Vec<String>,
-    /// What has to be forgotten for the change to have an effect.
+    /// Reports that clear recorded state, so that the change takes effect.
     pub(super) reports: Vec<Report>,
-    /// Resources that are to be taken whatever their agents say.
+    /// Resources that are exempt from validation against their agents (`--force`).
     pub(super) forced: BTreeSet<String>,
-    /// What agents advise.
+    /// The agents' metadata, for their advised timeouts.
     pub(super) catalogue: Catalogue,
     /// Whether fence devices may be grouped and cloned, as imported configurations do.
     pub(super) nests_devices: bool,
 }
 
-/// What a service has in it.
+/// The direct children of a group or clone.
 pub(crate) fn parts(service: &Service) -> &[Service] {
     match &service.kind {
         ServiceKind::Primitive(_) => &[],
@@ -44,7 +44,7 @@ fn parts_mut(service: &mut Service) -> &mut [Service] {
     }
 }
 
-/// All services, what is in one after it.
+/// All services including nested ones, each parent before its children.
 pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
     fn collect<'a>(services: &'a [Service], into: &mut Vec<&'a Service>) {
         for service in services {
@@ -57,23 +57,23 @@ pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
     found
 }
 
-/// The service of that name.
+/// Finds a service by id, at any nesting level.
 pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     services.iter().find_map(|service| if service.id == id { Some(service) } else { find(parts(service), id) })
 }
 
-/// The outermost service that it is in, itself if it is in none.
+/// The top-level service that is or contains `id`.
 pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     services.iter().find(|service| service.id == id || find(parts(service), id).is_some())
 }
 
-/// What it stands in directly.
+/// The group or clone that directly contains `id`.
 pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
     let holds = |service: &Service| parts(service).iter().any(|part| part.id == id);
     services.iter().find_map(|service| if holds(service) { Some(service) } else { parent(parts(service), id) })
 }
 
-/// The service of that name, to be changed.
+/// Finds a service by id, at any nesting level, for modification.
 pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a mut Service> {
     for service in services {
         if service.id == id {
@@ -86,7 +86,7 @@ pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a 
     None
 }
 
-/// Changes all primitives, wherever they stand.
+/// Calls `change` on every primitive, including nested ones.
 pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnMut(&mut Primitive)) {
     for service in services {
         match &mut service.kind {
@@ -97,7 +97,7 @@ pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnM
     }
 }
 
-/// Takes a service out of what it is in. A clone goes with what is in it.
+/// Removes a service from the tree and returns it. Removing a clone's inner service also removes the clone.
 fn detach(services: &mut Vec<Service>, id: &str) -> Option<Service> {
     let is_it =
         |service: &Service| service.id == id || matches!(&service.kind, ServiceKind::Clone(inner) if inner.id == id);
@@ -130,7 +130,7 @@ impl Draft {
         }
     }
 
-    /// Something that an operator should know besides.
+    /// Adds a note for the operator.
     pub(super) fn hint(&mut self, sentence: impl Into<String>) {
         self.hints.push(sentence.into());
     }
@@ -145,12 +145,12 @@ impl Draft {
         self.configuration.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// The service that a word names.
+    /// The service that an argument names.
     pub(super) fn service(&self, word: Word<'_>) -> Result<&Service, WordError> {
         find(&self.configuration.services, word.text).ok_or_else(|| self.no_service(word))
     }
 
-    /// The service that a word names, to be changed.
+    /// The service that an argument names, for modification.
     pub(super) fn service_mut(&mut self, word: Word<'_>) -> Result<&mut Service, WordError> {
         self.service(word)?;
         Ok(find_mut(&mut self.configuration.services, word.text).expect("it was just found"))
@@ -163,13 +163,13 @@ impl Draft {
         }
     }
 
-    /// The template that a word names.
+    /// The template that an argument names.
     pub(super) fn template(&self, word: Word<'_>) -> Result<&Template, WordError> {
         let known = self.configuration.templates.iter().map(|template| template.id.clone());
         self.configuration.template(word.text).ok_or_else(|| word.unknown("template", known))
     }
 
-    /// The options of a service, and of all that it is in, the innermost first.
+    /// The meta attributes of a service and of its ancestors, innermost first.
     pub(super) fn metas_around(&mut self, id: &str) -> Vec<&mut Meta> {
         let mut around: Vec<String> = vec![id.to_owned()];
         while let Some(outer) = parent(&self.configuration.services, around.last().expect("it has one")) {
@@ -191,13 +191,13 @@ impl Draft {
         found
     }
 
-    /// A node that a word names.
+    /// The name of the node that an argument names. Fails if there is none.
     pub(super) fn node(&self, word: Word<'_>) -> Result<String, WordError> {
         let is_known = self.configuration.nodes.iter().any(|node| node.name == word.text);
         if is_known { Ok(word.text.to_owned()) } else { Err(word.unknown("node", self.nodes())) }
     }
 
-    /// The name of something new.
+    /// Checks that an argument is a valid, unused name, and returns it.
     pub(super) fn fresh(&self, word: Word<'_>) -> Result<String, WordError> {
         word.value(
             "a name",
@@ -212,12 +212,12 @@ impl Draft {
         }
     }
 
-    /// A name that nothing has: this one, or with a number after it.
+    /// An unused name: `wish`, with a numeric suffix if necessary.
     pub(super) fn unused(&self, wish: &str) -> String {
         unused_name(&self.configuration, wish)
     }
 
-    /// Takes a service out of where it stands, and away what would be left empty.
+    /// Removes a service and returns it. Also removes a group or clone that this leaves empty.
     pub(super) fn detach(&mut self, id: &str) -> Option<Service> {
         let outer = parent(&self.configuration.services, id).map(|outer| outer.id.clone());
         let found = detach(&mut self.configuration.services, id)?;
@@ -225,7 +225,7 @@ impl Draft {
         if let Some(outer) = outer {
             let is_empty = find(&self.configuration.services, &outer).is_some_and(|outer| parts(outer).is_empty());
             if is_empty {
-                // What was in it is empty now, and a clone around it has nothing left, either.
+                // The group is now empty, so remove it together with any clone around it.
                 let around = parent(&self.configuration.services, &outer).map(|around| around.id.clone());
                 detach(&mut self.configuration.services, around.as_deref().unwrap_or(&outer));
                 around.into_iter().for_each(|around| self.forget(&around));
@@ -237,7 +237,7 @@ impl Draft {
         Some(found)
     }
 
-    /// What was said about one service is said about another one from now on. What was said between the two says nothing then.
+    /// Transfers the constraints and policy of `from` to `to`. Drops constraints between the two.
     pub(super) fn hand_over(&mut self, from: &str, to: &str) {
         let configuration = &mut self.configuration;
         let is_between = |one: &str, other: &str| (one == from && other == to) || (one == to && other == from);
@@ -270,7 +270,7 @@ impl Draft {
         }
     }
 
-    /// Removes what is said about a service that is not there any more, and tells of it.
+    /// Removes all references to a deleted service, and lists the removed constraints in a hint.
     pub(super) fn forget(&mut self, id: &str) {
         let configuration = &mut self.configuration;
         let mut gone: Vec<String> = Vec::new();
@@ -311,7 +311,7 @@ impl Draft {
     }
 }
 
-/// Takes a service out of a set; whether anything is left.
+/// Removes a service from a set, and returns whether the set still has members.
 fn leave_out(set: &mut ServiceSet, id: &str) -> bool {
     set.services.retain(|service| service != id);
     !set.services.is_empty()
@@ -339,7 +339,7 @@ pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
     services.chain(templates).chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
 }
 
-/// A name that nothing has: this one, or with a number after it.
+/// An unused name: `wish`, with a numeric suffix if necessary.
 pub(crate) fn unused_name(configuration: &Configuration, wish: &str) -> String {
     let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(wish)).collect();
     let numbered = (1..).map(|number| format!("{wish}-{number}"));

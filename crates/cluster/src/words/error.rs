@@ -1,4 +1,4 @@
-//! Why words are not followed: which one, what could stand there, and what was probably meant.
+//! Command errors: the wrong argument, the valid choices, and a spelling suggestion.
 
 use std::fmt;
 
@@ -7,150 +7,150 @@ use thiserror::Error;
 use super::check::Fault;
 use shimai_model::names;
 
-/// Names that are listed in a message; more are only searched for the nearest.
+/// The most choices that a message lists. With more, it only suggests the closest one.
 const LISTED_MAX: usize = 12;
 
-/// Why nothing has changed. `at` is the place of the word, from 0.
+/// The reason why a command was refused. `at` is the index of the argument, from 0.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WordError {
-    /// A word that means nothing there.
+    /// An argument is not valid at its position.
     #[error("{word:?} is not a valid {what}{}", Advice { nearest, allowed })]
     Unknown {
-        /// Its place.
+        /// The index of the argument.
         at: usize,
-        /// The word.
+        /// The argument.
         word: String,
-        /// What was looked for.
+        /// The kind of argument that was expected.
         what: &'static str,
-        /// What was probably meant.
+        /// The closest valid choice, as a suggestion.
         nearest: Option<String>,
-        /// What could stand there.
+        /// The valid choices.
         allowed: Vec<String>,
     },
-    /// The words end too early.
+    /// A required argument is missing.
     #[error("{what} is missing; usage: {usage}")]
     Missing {
-        /// Where it would stand.
+        /// The index at which the argument was expected.
         at: usize,
-        /// What is missing.
+        /// A description of the missing argument.
         what: &'static str,
-        /// The grammar.
+        /// The command's syntax.
         usage: String,
     },
-    /// A word too many.
+    /// An extra argument is left over.
     #[error("unexpected argument {word:?}; usage: {usage}")]
     Surplus {
-        /// Its place.
+        /// The index of the argument.
         at: usize,
-        /// The word.
+        /// The argument.
         word: String,
-        /// The grammar.
+        /// The command's syntax.
         usage: String,
     },
-    /// A value that is none.
+    /// A value is invalid.
     #[error("{name} cannot be {value:?}; expected {allowed}")]
     Value {
-        /// Its place.
+        /// The index of the argument.
         at: usize,
-        /// What it is the value of.
+        /// The name of the option or argument.
         name: String,
         /// The value.
         value: String,
-        /// What it can be.
+        /// A description of the valid values.
         allowed: String,
     },
-    /// A name that something has already.
+    /// A name is already in use.
     #[error("{what} {word:?} already exists")]
     Taken {
-        /// Its place.
+        /// The index of the argument.
         at: usize,
         /// The name.
         word: String,
-        /// What has it.
+        /// The kind of object that has the name.
         what: &'static str,
     },
-    /// The word is known, and this cannot be done with it.
+    /// The argument is recognized, but the command does not apply to it.
     #[error("{word}: {why}")]
     Unfit {
-        /// Its place.
+        /// The index of the argument.
         at: usize,
-        /// The word.
+        /// The argument.
         word: String,
-        /// Why.
+        /// The reason.
         why: Unfit,
     },
-    /// Every word is fine, and what comes out is not.
+    /// The arguments are valid, but the resulting configuration is not.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
-/// Why something cannot be done with a service or another thing.
+/// The reason why a command does not apply to a service or other object.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Unfit {
-    /// Parameters and operations belong to what an agent runs.
+    /// Only primitives have parameters and operations.
     #[error("it is a group or clone, which has only meta attributes; use `resource meta`")]
     NoPrimitive,
-    /// Groups have primitives in them.
+    /// Only primitives can be group members.
     #[error("only a primitive resource can be a group member")]
     NotForGroups,
-    /// It would have to be taken out first.
+    /// The service is inside this group or clone, and must be taken out first.
     #[error("it is already in {0}")]
     IsIn(String),
-    /// It is not there.
+    /// The service is not a member of this group.
     #[error("it is not in {0}")]
     IsNotIn(String),
-    /// Fencing devices run nowhere in this sense.
+    /// The object is a fence device, which is not placed like a resource.
     #[error("it is a fencing device; use the `stonith` commands")]
     IsDevice,
-    /// It has another command.
+    /// The object is not a fence device.
     #[error("it is not a fencing device; use the `resource` commands")]
     IsNoDevice,
-    /// It runs on several nodes at once.
+    /// The service is a clone, which runs on several nodes at once.
     #[error("it is a clone; ban it from a node instead")]
     IsEverywhere,
-    /// It is no clone.
+    /// The service is not a clone.
     #[error("it is not a clone")]
     IsNoClone,
-    /// It is no group.
+    /// The service is not a group.
     #[error("it is not a group")]
     IsNoGroup,
     /// It is the same thing.
     #[error("it is named twice")]
     IsItself,
-    /// Promotion is for promotable clones.
+    /// The service is not a promotable clone.
     #[error("it is not promotable")]
     IsNotPromotable,
-    /// Somebody uses it.
+    /// The named object still uses this one.
     #[error("{0} uses it")]
     IsUsedBy(String),
-    /// Only what runs can be started, placed or put into something.
+    /// The object is a template, which cannot be started, placed or nested.
     #[error("it is a template; use the `resource template` commands")]
     IsTemplate,
-    /// It makes no sense for a template; why.
+    /// The argument does not apply to templates, for the given reason.
     #[error("{0}")]
     NotForTemplates(&'static str),
-    /// Who fences whom is read where nothing is known of templates.
+    /// A fence device cannot use a template, because the fencing code does not resolve templates.
     #[error("fencing devices cannot use templates; give all parameters to `stonith create`")]
     DeviceFromTemplate,
-    /// Resources would be left without what they inherit.
+    /// These resources still use the template.
     #[error("it is used by {}; run `resource delete {}` first", .0.join(", "), .0.join(" "))]
     HasHeirs(Vec<String>),
-    /// An operation that is not the resource's own.
+    /// The operation is inherited from this template.
     #[error("it comes from the template {0}; remove it there, or override it in the resource with enabled=false")]
     IsInherited(String),
-    /// The cluster finds it out itself.
+    /// The cluster sets this property itself.
     #[error("the cluster sets it automatically")]
     IsFact,
-    /// It has no counterpart.
+    /// The Pacemaker option has no equivalent in shimai, for the given reason.
     #[error("shimai has no such option, because {0}")]
     HasNoUse(&'static str),
-    /// Two options that need each other.
+    /// The option requires this other option.
     #[error("it also needs {0}")]
     Needs(&'static str),
 }
 
 impl WordError {
-    /// The word that is wrong, as a place from 0; the end if one is missing, `None` if it is none in particular.
+    /// The index of the wrong or missing argument, from 0. `None` if no single argument is at fault.
     #[must_use]
     pub const fn place(&self) -> Option<usize> {
         match self {
@@ -165,7 +165,7 @@ impl WordError {
     }
 }
 
-/// A word that is none of those that could stand there.
+/// Builds the error for an argument that is not in `allowed`, with the closest choice as a suggestion.
 pub(super) fn unknown(at: usize, word: &str, what: &'static str, allowed: Vec<String>) -> WordError {
     let nearest = names::nearest(word, allowed.iter().map(String::as_str));
     WordError::Unknown { at, word: word.to_owned(), what, nearest, allowed }

@@ -1,7 +1,7 @@
-//! What a configuration says that is legal, and costs data or nights: each with a sentence and the command that cures it.
+//! Lints for settings that are valid but risk data loss or outages, each with the command that fixes it.
 //!
-//! Most of them stand in guides that people follow. Only what the configuration itself shows is here; what links, files or the
-//! replication's own configuration show is found elsewhere.
+//! Most of these settings appear in common guides. Only the cluster configuration is examined here; links, files and
+//! the replication configuration are checked elsewhere.
 
 use std::fmt;
 
@@ -11,16 +11,16 @@ use crate::effective;
 use crate::fencing::parameters::shown;
 use crate::score::Score;
 
-/// A danger.
+/// A risky setting found in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hazard {
-    /// Its name, by which it is found in the manual.
+    /// The identifier under which the manual describes the hazard.
     pub id: &'static str,
-    /// What can happen.
+    /// A description of what can go wrong.
     pub sentence: String,
-    /// What to type against it.
+    /// The command that fixes the hazard, without the leading `shimai`.
     pub cure: String,
-    /// The option of the cluster that makes it, if it is one.
+    /// The cluster property that causes the hazard, if any.
     pub property: Option<&'static str>,
 }
 
@@ -30,12 +30,12 @@ impl fmt::Display for Hazard {
     }
 }
 
-/// Types of addresses and of file systems.
+/// The agent types that provide IP addresses.
 const ADDRESSES: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
 const FILES: [&str; 2] = ["mount", "Filesystem"];
 const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 
-/// All dangers, the gravest first.
+/// Finds all hazards in a configuration, most serious first.
 #[must_use]
 pub fn hazards(written: &Configuration) -> Vec<Hazard> {
     let configuration = &written.written_out();
@@ -111,7 +111,7 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
     }
 }
 
-/// A group that takes its address before what answers there is up sends clients to nobody.
+/// Reports a group that starts its IP address before its file system, so that clients reach a node that is not ready.
 fn address_first(service: &Service, found: &mut Vec<Hazard>) {
     let group = match &service.kind {
         ServiceKind::Clone(inner) => inner,
@@ -127,7 +127,7 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
     let last_other = members.iter().rposition(|member| !is_address(member));
     if let (Some(first), Some(last)) = (first, last_other)
         && first < last
-        // Some servers listen on the address alone, and need it: with files behind them it is clearly too early.
+        // Some servers need the address to bind to it, so report only an address before a file system.
         && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILES.contains(&kind(it))))
     {
         let (group, address, last) = (&group.id, &members[first].id, &members[last].id);
@@ -153,7 +153,7 @@ fn names_address(user: &Service, holder: &Service) -> bool {
     kind(user) == "portblock" || !ADDRESSES.contains(&kind(user)) && addresses.any(is_named)
 }
 
-/// A file system of many nodes on data that one node may write.
+/// Reports a cloned cluster file system on a volume that only one node may write.
 fn single_primary(service: &Service, configuration: &Configuration, found: &mut Vec<Hazard>) {
     let ServiceKind::Clone(_) = &service.kind else { return };
     let is_shared = |it: &&Service| match &it.kind {
@@ -169,7 +169,7 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
         let has = |agent: fn(&Primitive) -> bool| {
             parts(data).iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if agent(it)))
         };
-        // Grants let one node write, however many may be promoted.
+        // A grant allows only one writer, whatever `promoted-max` is.
         if has(effective::is_volume) {
             return Some(format!("resource unclone {}", service.id));
         }
@@ -186,7 +186,7 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
     }
 }
 
-/// Parameters are seen by whoever sees the configuration.
+/// Reports a fence device's plain-text secrets, which anyone who can read the configuration can see.
 fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
     let plain = primitive.parameters.iter().filter(|(name, value)| shown(name, value) != value.as_str());
     for (name, _) in plain.filter(|_| primitive.is_device()) {
@@ -212,7 +212,7 @@ fn unwatched(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) 
     }
 }
 
-/// Replicas that look for an address which comes only after they were promoted.
+/// Reports replicas whose `master_ip` is an address that starts only after the promotion.
 fn address_of_replicas(
     service: &Service,
     primitive: &Primitive,
@@ -253,7 +253,7 @@ fn address_of_replicas(
     }
 }
 
-/// What starts after a promotion, and may start on another node.
+/// Reports a service that is ordered after a promotion but not colocated with the promoted instance.
 fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for order in configuration.orders.iter().filter(|order| order.first_action == OrderedAction::Promote) {
         let is_tied = configuration.colocations.iter().any(|it| {
@@ -277,7 +277,7 @@ fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for service in effective::unprotected_volumes(configuration).into_keys() {
         let template = find(&configuration.services, &service).and_then(|it| configuration.template_of(it));
         let cure = match template.filter(|template| !effective::has_grants(&template.primitive.parameters)) {
-            // Others that use the template have peers of their own.
+            // Override it on this resource only, because other users of the template have their own peers.
             Some(_) => format!("resource update {service} peer-kind=shimai"),
             None => format!("resource update {service} peer-kind="),
         };
@@ -292,7 +292,7 @@ fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
     }
 }
 
-/// What somebody has banned once, and everybody has forgotten.
+/// Reports permanent constraints left by `move` or `ban`.
 fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for location in configuration.locations.iter().filter(|it| !it.is_temporary) {
         if location.id.starts_with("cli-ban-") || location.id.starts_with("cli-prefer-") {
@@ -306,7 +306,7 @@ fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
     }
 }
 
-/// Who does not stay wanders when a node comes back.
+/// Reports missing stickiness, which lets resources move when a node returns.
 fn restless(configuration: &Configuration, found: &mut Vec<Hazard>) {
     let is_movable = |it: &&Service| {
         let is_device = matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
     use crate::words::{load, replace};
 
-    /// Names of the dangers, and that none is left when all cures are typed.
+    /// Asserts the ids of the hazards found, and that none remains after running their fixes.
     fn check(text: &str, expected: &[&str]) {
         let nodes = "node add a\nnode add b\nresource defaults resource-stickiness=1\nstonith create power fence_x\n";
         let mut configuration = load(&Configuration::default(), &format!("{nodes}{text}")).unwrap().configuration;

@@ -1,8 +1,9 @@
-//! `config load`: a file becomes the next configuration of a cluster that runs, whole or not at all.
+//! `config load`: applies a file to the configuration of a running cluster, atomically.
 //!
-//! A CIB is turned into the commands that make it, so it is held to all that typed words are held to. Who is a member no file says.
+//! A CIB is converted to commands, so it passes the same validation as typed commands. A file cannot change the
+//! membership.
 //!
-//! Not here: reading the file (`cli`), asking agents about it (`cluster::agent::catalogue`).
+//! Not here: reading the file (`cli`), validating against agents (`cluster::agent::catalogue`).
 
 use thiserror::Error;
 
@@ -13,49 +14,49 @@ use crate::cib::import::Source;
 use crate::cib::{CibError, Element};
 use crate::configuration::{Configuration, Node, Options};
 
-/// What the word begins with in which a file's text travels to the daemon.
+/// The prefix of the argument that carries a file's text to the daemon.
 pub const TEXT: &str = "--text=";
 
 /// Why a file is not loaded.
 #[derive(Debug, Error)]
 pub enum ImportError {
-    /// A line is not followed.
+    /// A line of the file was refused.
     #[error(transparent)]
     Line(#[from] LineError),
-    /// The CIB is not understood.
+    /// The CIB is invalid or unsupported.
     #[error(transparent)]
     Cib(#[from] CibError),
-    /// The CIB says what no command can.
+    /// A command generated from the CIB was refused.
     #[error("{command}: {source}")]
     Command {
-        /// How the command begins.
+        /// The first words of the command.
         command: String,
-        /// Why it is not followed.
+        /// The reason why the command was refused.
         source: Box<WordError>,
     },
-    /// The CIB says what only the scheduler understands: it would be lost on the way.
+    /// The CIB has an option that the scheduler supports but no command can express, so it would be lost.
     #[error("{id} has the unsupported option `{option}`; remove it from the file")]
     Unspeakable {
-        /// Who has it.
+        /// The id of the object that has the option.
         id: String,
-        /// Its name in the CIB.
+        /// The option's name in the CIB.
         option: &'static str,
     },
-    /// What comes out makes no sense.
+    /// The resulting configuration is invalid.
     #[error(transparent)]
     Fault(#[from] Fault),
-    /// It is about another cluster.
+    /// The file names a node that is not in this cluster.
     #[error("{0} is not a node of this cluster; join it first, or remove it from the file")]
     Stranger(String),
-    /// With `--replace` it would stop everything, and is more likely a copy that has failed.
+    /// The file has no commands. That is probably a failed copy, and with `--replace` it would stop everything.
     #[error("the file contains no commands")]
     Empty,
 }
 
-/// Adds what a text says, in commands or as a CIB, to a configuration; or puts it in its place.
+/// Applies a text of commands or a CIB to a configuration. With `replaces`, starts from only its nodes.
 ///
 /// # Errors
-/// If any part of it cannot be followed.
+/// If any part of the text is refused.
 pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Change, ImportError> {
     let bare = |node: &Node| Node { name: node.name.clone(), id: node.id.clone(), ..Node::default() };
     let empty = Configuration { nodes: before.nodes.iter().map(bare).collect(), ..Configuration::default() };
@@ -86,14 +87,14 @@ pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Chan
     if let Some(node) = draft.configuration.nodes.iter().find(is_stranger) {
         return Err(ImportError::Stranger(node.name.clone()));
     }
-    // What single lines have remarked may have been cured by later ones.
+    // Recompute the hints, because later lines may have made earlier ones obsolete.
     draft.hints = consequences(before, &draft.configuration);
     draft.hints.extend(warnings);
     let sentence = if replaces { "the configuration was replaced" } else { "the file was loaded" };
     Ok(finish(before, draft, sentence.into())?)
 }
 
-/// Members have the numbers that this cluster has given them.
+/// Drops `id=` from `node add`, because members keep the ids that this cluster assigned.
 fn unnumbered(mut words: Vec<String>) -> Vec<String> {
     if words.iter().take(2).eq(["node", "add"]) {
         words.retain(|word| !word.starts_with("id="));
@@ -115,7 +116,8 @@ pub(super) fn commands_of_configuration(source: &Source) -> Result<Vec<Vec<Strin
     ensure_words(&configuration)?;
     let lines = text::commands(&render(&configuration).join("\n"))?;
     let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, words)| words).collect();
-    // The scheduler has no use for limits and alerts, and cannot tell a default from what was said.
+    // Take properties from the XML: the parsed form omits limits and alerts, and does not distinguish defaults from
+    // explicit values.
     let is_known =
         |pair: &String| pair.split_once('=').is_some_and(|(name, _)| options::find(PROPERTIES, name).is_some());
     commands.extend(
@@ -162,7 +164,7 @@ pub(super) fn commands_of_alert(alert: &Element) -> Result<Vec<Vec<String>>, Cib
     Ok(std::iter::once(create).chain(recipients.into_iter().map(add)).collect())
 }
 
-/// `NAME=VALUE` of all that stands in the children with this name.
+/// All options in the child sets with the tag `name`, as `NAME=VALUE`.
 fn pairs(element: &Element, name: &str) -> Vec<String> {
     let found = element.children.iter().filter(|child| child.name == name).flat_map(|set| set.descendants("nvpair"));
     found.filter_map(|pair| Some(format!("{}={}", pair.attribute("name")?, pair.attribute("value")?))).collect()
@@ -212,7 +214,7 @@ mod tests {
         for (class, said, service, expected) in [
             ("stonith", set("", "1"), heir.to_owned(), "stonith create x y port=1"),
             ("lsb", set(rule, "1"), heir.to_owned(), "resource update x port=1 when"),
-            // What a group says becomes its members' own, and would count more than the template then.
+            // A group's parameters become its members' own, and would then override the template.
             ("lsb", set("", "1"), format!("<group id='g'>{}{heir}</group>", set("", "2")), "create x lsb:y port=1"),
         ] {
             let text = format!(

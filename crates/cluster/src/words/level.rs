@@ -1,4 +1,5 @@
-//! `stonith level`: which devices fence a node together, and which ones if these do not succeed.
+//! `stonith level`: the fencing topology. The devices of a level fence a node together; if that fails, the next level
+//! is tried.
 
 use super::draft::{Draft, find};
 use super::error::{Unfit, WordError};
@@ -7,10 +8,10 @@ use super::{Outcome, render};
 use crate::configuration::ServiceKind;
 use crate::fencing::topology::{Level, LevelError, Target};
 
-/// What a target can be.
+/// The valid forms of a target, for error messages.
 const TARGETS: &str = "a node, regexp%PATTERN or attrib%NAME=VALUE";
 
-/// How a target is typed.
+/// Formats a level's target as a command argument.
 pub(crate) fn target_word(target: &Target) -> String {
     match target {
         Target::Node(name) => name.clone(),
@@ -19,7 +20,7 @@ pub(crate) fn target_word(target: &Target) -> String {
     }
 }
 
-/// The targets that are known, a node's name being one.
+/// Strips an optional `node%` from a target, and checks that a plain name is a known node.
 fn target<'a>(draft: &Draft, word: Word<'a>) -> Result<Word<'a>, WordError> {
     let word = word.text.strip_prefix("node%").map_or(word, |text| Word { text, ..word });
     if !word.text.contains('%') {
@@ -91,7 +92,7 @@ pub(super) fn list(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, Wor
     Ok(Outcome::Text(render::levels(&draft.configuration).join("\n")))
 }
 
-/// Takes what is gone out of all levels.
+/// Removes a deleted device from all levels, and drops levels that become empty.
 pub(super) fn forget(levels: &mut Vec<Level>, device: &str) {
     for level in levels.iter_mut() {
         level.devices.retain(|known| known != device);
@@ -99,7 +100,7 @@ pub(super) fn forget(levels: &mut Vec<Level>, device: &str) {
     levels.retain(|level| !level.devices.is_empty());
 }
 
-/// The first name in a level that is not there: of a node, or of a device.
+/// The kind and name of the first device or node that a level refers to but that does not exist.
 pub(super) fn missing(configuration: &crate::configuration::Configuration) -> Option<(&'static str, &String)> {
     let is_device = |id: &String| match find(&configuration.services, id).map(|service| &service.kind) {
         Some(ServiceKind::Primitive(primitive)) => primitive.is_device(),

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, and who has a vote. These commands also work where there is no cluster yet.
+//! Commands for cluster membership and votes. They also work on a node that has no cluster yet.
 
 use super::Outcome;
 use super::draft::Draft;
@@ -7,58 +7,58 @@ use super::phrase::Phrase;
 use super::wish::Wish;
 use crate::state::VOTES_MAX;
 
-/// Something to do with the members.
+/// A request that concerns cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Membership {
-    /// Begin a cluster here.
+    /// `cluster init`: create a cluster on this node.
     Found {
-        /// Its name.
+        /// The cluster's name.
         name: String,
-        /// Where others reach this node, as typed; none: its own.
+        /// The addresses at which other members reach this node, as typed. Empty for the default.
         addresses: Vec<String>,
-        /// Whether members lose patience early.
+        /// Whether to use short failure-detection timeouts (`--tight`).
         is_tight: bool,
     },
-    /// Let one more node in.
+    /// `cluster token`: create a token that lets one node join.
     Invite {
-        /// Only one of this name, which may take the place of a member that is lost.
+        /// The only node that may use the token. It may replace a lost member of that name.
         node: Option<String>,
     },
-    /// Become a member.
+    /// `cluster join`: make this node a member.
     Join {
-        /// What another member has made. It comes from standard input.
+        /// The token from an existing member, read from standard input.
         token: Option<String>,
         /// Whether this node only votes.
         is_arbiter: bool,
-        /// Where others reach this node, as typed; none: its own.
+        /// The addresses at which other members reach this node, as typed. Empty for the default.
         addresses: Vec<String>,
     },
-    /// Let a member go for good.
+    /// `cluster leave`: remove a member permanently.
     Leave {
-        /// Which.
+        /// The member to remove.
         node: String,
-        /// Although services run there.
+        /// Whether to remove the member even if it runs services.
         is_forced: bool,
     },
-    /// Say who is there, and what is being done.
+    /// `cluster status`: show the members and the actions in progress.
     Status {
-        /// For programs.
+        /// Whether to print JSON.
         is_json: bool,
     },
-    /// This node serves a volume although no majority can grant it.
+    /// `cluster promote --alone`: serve a volume on this node without a grant from a majority.
     Promote {
-        /// Which.
+        /// The replicated resource to serve.
         resource: String,
-        /// The members that are missing, typed by who answers for them.
+        /// The missing members. By naming them, the operator confirms that they are off.
         lost: Vec<String>,
     },
-    /// This node takes part again after that.
+    /// `cluster resume`: take part in the cluster again after `cluster promote --alone`.
     Resume,
-    /// This node forgets the cluster.
+    /// `cluster destroy`: delete the cluster state on this node.
     Destroy {
         /// The cluster's name, typed to confirm it.
         name: String,
-        /// Although others count on this node, or services run here.
+        /// Whether to proceed even if other members depend on this node, or it runs services.
         is_forced: bool,
     },
 }

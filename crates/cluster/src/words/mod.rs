@@ -1,13 +1,13 @@
-//! The language of the configuration: what people type is what holds.
+//! The command language for configuring and operating the cluster.
 //!
-//! `shimai resource create web systemd:nginx` reaches the manager as these words. [`read`] finds out what they mean for the
-//! configuration that holds, and makes the next one, a wish, or an answer. The text form of a configuration is the commands that
-//! make it: [`render`] writes them, [`load`] follows them, and whoever can type can read the file.
+//! `shimai resource create web systemd:nginx` reaches the manager as a list of arguments ("words"). [`read`] interprets
+//! them against the current configuration, and returns a new configuration, an admin operation or text. The text form
+//! of a configuration is the commands that create it: [`render`] writes them and [`load`] applies them.
 //!
-//! One table (`table`) has the grammar, a sentence and an example of each command; help, messages and the manual come from it.
-//! The words are those of `pcs`, old spellings among them.
+//! One table (`table`) has each command's syntax, description and example; help, messages and the manual come from it.
+//! The syntax is that of `pcs`, including its old spellings.
 //!
-//! Not here: doing anything (`Wish` says what is wanted), and what follows from a configuration (`schedule`).
+//! Not here: executing operations (`Wish` only describes them), and scheduling (`schedule`).
 
 mod alert;
 mod check;
@@ -65,54 +65,54 @@ use super::history::Report;
 use super::limits::{CONSTRAINTS_MAX, constraint_count};
 use draft::Draft;
 
-/// What stands for a secret where a configuration is shown. Said back, it means what it was.
+/// The mask that replaces a secret in displayed configurations. As input, it keeps the previous value.
 pub const HIDDEN: &str = "********";
 
-/// What words mean.
+/// The result of interpreting a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// The configuration is to be another one.
+    /// The command changes the configuration.
     Edit(Box<Change>),
-    /// Something is to be done.
+    /// The command requests an admin operation, which the caller executes.
     Wish(Wish),
-    /// The answer.
+    /// The command only prints this text.
     Show(String),
 }
 
-/// Another configuration.
+/// A new configuration, with the messages and side effects of the change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// What holds from now on.
+    /// The new configuration.
     pub configuration: Configuration,
-    /// What has changed.
+    /// A summary of the change, for the operator.
     pub sentence: String,
-    /// What an operator should know besides.
+    /// Additional notes for the operator.
     pub hints: Vec<String>,
-    /// What has to be forgotten with it, so that it has an effect.
+    /// Reports that clear recorded state, so that the change takes effect.
     pub reports: Vec<Report>,
-    /// Resources that are to be taken whatever their agents say.
+    /// Resources that are exempt from validation against their agents (`--force`).
     pub forced: BTreeSet<String>,
 }
 
-/// What a command comes to, for those who read it.
+/// The result of a command handler.
 enum Outcome {
-    /// The draft has changed; how.
+    /// The handler changed the draft. Holds a summary of the change.
     Changed(String),
-    /// There is something to do.
+    /// The command requests an admin operation.
     Wish(Wish),
-    /// There is something to read.
+    /// The command prints this text.
     Text(String),
 }
 
-/// Finds out what words mean; the name of the program is not one of them.
+/// Interprets a command's arguments, without the program name, against a configuration.
 ///
 /// # Errors
-/// If they mean nothing, or what comes out makes no sense.
+/// If the arguments or the resulting configuration are invalid.
 pub fn read(configuration: &Configuration, words: &[String]) -> Result<Command, WordError> {
     read_advised(configuration, &Catalogue::new(), words)
 }
 
-/// As [`read`]; operations that the words make get the time that their agents advise.
+/// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`.
 ///
 /// # Errors
 /// As [`read`].
@@ -129,7 +129,7 @@ pub fn read_advised(
     })
 }
 
-/// Changes a configuration; words that only ask, or want something to be done, change nothing.
+/// Applies a command to a configuration. Queries and admin operations return it unchanged.
 ///
 /// # Errors
 /// As [`read`].
@@ -151,15 +151,15 @@ fn finish(before: &Configuration, mut draft: Draft, sentence: String) -> Result<
     Ok(Change { configuration, sentence, hints, reports, forced })
 }
 
-/// Follows the commands of a text, one a line, all or none.
+/// Applies the commands in a text, one per line, atomically.
 ///
 /// # Errors
-/// If one means nothing, or what comes out in the end makes no sense.
+/// If a command or the final configuration is invalid.
 pub fn load(configuration: &Configuration, text: &str) -> Result<Change, LineError> {
     follow_all(configuration, Draft::new(configuration), text)
 }
 
-/// A configuration that consists of nothing but the commands of a text. Secrets that the text hides are those of `before`.
+/// Builds a configuration from only the commands in a text. Masked secrets take their values from `before`.
 ///
 /// # Errors
 /// As [`load`].

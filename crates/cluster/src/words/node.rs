@@ -1,4 +1,4 @@
-//! What is said about nodes.
+//! The `node` commands.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use super::resource::set_amount;
 use crate::configuration::Node;
 use crate::fencing::topology::Target;
 
-/// `node add NAME [id=ID]`: so that a configuration can be written down whole; members are taken in by `join`.
+/// `node add NAME [id=ID]`: declares a node, so that a whole configuration can be saved as commands. Members are added
+/// by `join`.
 pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let name = phrase.next("a name for the node")?;
     let is_host = !name.text.is_empty() && name.text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
@@ -58,7 +59,7 @@ pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     Ok(Outcome::Changed(format!("the node {name} was removed")))
 }
 
-/// The nodes that are named, or all.
+/// The nodes that the arguments name, or all nodes with `--all`.
 fn chosen(draft: &Draft, phrase: &mut Phrase<'_>) -> Result<Vec<String>, WordError> {
     if phrase.flag("--all") {
         return Ok(draft.nodes());
@@ -66,7 +67,7 @@ fn chosen(draft: &Draft, phrase: &mut Phrase<'_>) -> Result<Vec<String>, WordErr
     phrase.rest("a node (or --all)")?.into_iter().map(|word| draft.node(word)).collect()
 }
 
-/// Sets attributes of one node; an empty value takes one back.
+/// Sets an attribute of a node. An empty value removes it.
 fn set(draft: &mut Draft, node: &str, name: &str, value: &str) {
     let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node);
     let attributes = &mut known.expect("it was looked for").attributes;

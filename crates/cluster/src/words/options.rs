@@ -1,30 +1,30 @@
-//! Two tables of options: those of resources, and those of the cluster.
+//! The tables of resource meta attributes and cluster properties.
 //!
-//! A row says everything about an option: its name and older ones, what it is without being said, what it is for. Commands,
-//! messages, `config show`, the CIB and the manual read these tables; nothing else knows the names.
+//! A row has an option's name, aliases, default and description. Commands, messages, `config show`, the CIB and the
+//! manual read these tables, so that the names are defined only here.
 
 use super::error::{Unfit, WordError};
 use super::phrase::Pair;
 use super::spelling::Spelled;
 use crate::configuration::{Configuration, Meta};
 
-/// An option in a table; `T` is what has it.
+/// The definition of one option that is stored in a `T`.
 pub struct OptionRow<T: 'static> {
-    /// Its name.
+    /// The option's name.
     pub name: &'static str,
     /// Older names.
     pub aliases: &'static [&'static str],
-    /// What holds if it is not said.
+    /// The default value, as text.
     pub default: &'static str,
-    /// What it is for.
+    /// The option's description.
     pub sentence: &'static str,
-    /// What it can be.
+    /// Describes the valid values.
     pub allowed: fn(&T) -> &'static str,
-    /// Sets it; `None` if the text means nothing.
+    /// Parses and sets the value. Returns `None` if the text is invalid.
     pub(crate) set: fn(&mut T, &str) -> Option<()>,
-    /// As if it had not been said.
+    /// Resets the option to its default.
     pub(crate) unset: fn(&mut T),
-    /// What is said.
+    /// Formats the value, or returns `None` if it is not set.
     pub(crate) show: fn(&T) -> Option<String>,
 }
 
@@ -75,7 +75,7 @@ macro_rules! properties {
     };
 }
 
-/// Options of resources.
+/// The meta attributes of resources.
 pub const META: &[OptionRow<Meta>] = meta! {
     priority "priority" [] "0" "Resources with a higher priority are placed first, and keep running if capacity is short.";
     target_role "target-role" [] "Started" "The highest role that the resource may have. Started allows every role.";
@@ -100,7 +100,7 @@ pub const META: &[OptionRow<Meta>] = meta! {
     is_critical "critical" [] "true" "Whether colocated resources move with this one when it has to move.";
 };
 
-/// Options of the cluster.
+/// The cluster properties.
 pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     options.no_quorum "no-quorum-policy" [] "stop" "What a partition without quorum does with its resources: stop them, freeze them, or keep managing them.";
     tiebreakers.disk "quorum-disk" [] "none" "A shared disk that provides the third vote for two nodes; initialize it with `quorum prepare`.";
@@ -125,7 +125,7 @@ pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
     pace.node_actions_max "node-action-limit" [] "0" "Maximum number of concurrent actions on one node; 0 means 32.";
 };
 
-/// Options that Pacemaker's clusters have and nobody sets here, and why.
+/// Pacemaker properties that cannot be set in shimai, with the reason.
 const PROPERTIES_ELSEWHERE: &[(&str, Unfit)] = &[
     ("have-watchdog", Unfit::IsFact),
     ("cluster-name", Unfit::IsFact),
@@ -146,7 +146,7 @@ const PROPERTIES_ELSEWHERE: &[(&str, Unfit)] = &[
 impl Spelled for String {
     const ALLOWED: &'static str = "reboot or off";
 
-    /// The one option that is a text says what is done to nodes.
+    /// Parses `stonith-action`, the only option of type `String`.
     fn read(text: &str) -> Option<Self> {
         matches!(text, "reboot" | "off").then(|| text.to_owned())
     }
@@ -156,17 +156,18 @@ impl Spelled for String {
     }
 }
 
-/// The option of that name.
+/// Finds an option by its name or an alias.
 pub(super) fn find<T>(table: &'static [OptionRow<T>], name: &str) -> Option<&'static OptionRow<T>> {
     table.iter().find(|row| row.is(name))
 }
 
-/// Sets what pairs say; an empty value takes back what was said.
+/// Sets meta attributes from `NAME=VALUE` pairs. An empty value unsets one.
 pub(super) fn set_meta(meta: &mut Meta, pairs: &[Pair<'_>]) -> Result<(), WordError> {
     pairs.iter().try_for_each(|pair| set(META, "resource option", meta, *pair))
 }
 
-/// Sets an option of the cluster. One that Pacemaker needs and this manager does not is no fault: it is said why it has no effect.
+/// Sets a cluster property. A Pacemaker property that shimai does not need is accepted, with a hint that says why it
+/// has no effect.
 pub(super) fn set_property(configuration: &mut Configuration, pair: Pair<'_>) -> Result<Option<String>, WordError> {
     match PROPERTIES_ELSEWHERE.iter().find(|(name, _)| *name == pair.name) {
         Some((name, why @ Unfit::HasNoUse(_))) => Ok(Some(format!("{name} has no effect: {why}"))),
@@ -185,12 +186,12 @@ fn set<T>(table: &'static [OptionRow<T>], what: &'static str, target: &mut T, pa
     pair.read((row.set)(target, pair.value), allowed)
 }
 
-/// What is said, as `NAME=VALUE`.
+/// The options that are set, as `NAME=VALUE`.
 pub(crate) fn said<'a, T>(table: &'static [OptionRow<T>], target: &'a T) -> impl Iterator<Item = String> + 'a {
     pairs(table, target).map(|(name, value)| format!("{name}={value}"))
 }
 
-/// What is said, by name.
+/// The options that are set, as names and values.
 pub(crate) fn pairs<'a, T>(
     table: &'static [OptionRow<T>],
     target: &'a T,

@@ -1,12 +1,12 @@
-//! The words of a command, taken one after the other.
+//! A cursor over the arguments of a command.
 //!
-//! Flags (`--group web`) may stand anywhere, as people are used to, and are asked for by name. Whatever nobody has taken at the
-//! end is refused, so a word is never ignored.
+//! Flags (`--group web`) may appear anywhere, and are taken by name. Any argument left at the end is an error, so none
+//! is ignored.
 
 use super::error::{Unfit, WordError, unknown};
 use super::spelling::Spelled;
 
-/// A word and its place.
+/// An argument and its index in the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Word<'a> {
     pub(super) at: usize,
@@ -18,21 +18,21 @@ pub(super) struct Word<'a> {
 pub(super) struct Pair<'a> {
     pub(super) at: usize,
     pub(super) name: &'a str,
-    /// Empty: it is not said any more.
+    /// The value. An empty one unsets the option.
     pub(super) value: &'a str,
 }
 
-/// What is left of a command.
+/// The arguments of a command that have not been consumed yet.
 #[derive(Clone, Debug)]
 pub(super) struct Phrase<'a> {
     words: Vec<Word<'a>>,
-    /// Where a word would stand that is missing.
+    /// The index to report for a missing last argument.
     end: usize,
     usage: String,
 }
 
 impl<'a> Word<'a> {
-    /// It is none of these.
+    /// The error for an argument that is not in `allowed`.
     pub(super) fn unknown<S: Into<String>>(
         self,
         what: &'static str,
@@ -41,23 +41,23 @@ impl<'a> Word<'a> {
         unknown(self.at, self.text, what, allowed.into_iter().map(Into::into).collect())
     }
 
-    /// It is known, and this cannot be done with it.
+    /// The error for a recognized argument to which the command does not apply.
     pub(super) fn unfit(self, why: Unfit) -> WordError {
         WordError::Unfit { at: self.at, word: self.text.to_owned(), why }
     }
 
-    /// Something has that name.
+    /// The error for a name that is already in use.
     pub(super) fn taken(self, what: &'static str) -> WordError {
         WordError::Taken { at: self.at, word: self.text.to_owned(), what }
     }
 
-    /// The value of something, or why it is none.
+    /// Returns the parsed value `read`, or an invalid-value error for this argument if it is `None`.
     pub(super) fn value<T>(self, name: &str, read: Option<T>, allowed: &str) -> Result<T, WordError> {
         let (name, value, allowed) = (name.to_owned(), self.text.to_owned(), allowed.to_owned());
         read.ok_or(WordError::Value { at: self.at, name, value, allowed })
     }
 
-    /// Both sides of the first `separator`.
+    /// Splits the argument at the first `separator`.
     pub(super) fn split(self, separator: char) -> Option<(Word<'a>, Word<'a>)> {
         let (one, other) = self.text.split_once(separator)?;
         Some((Word { text: one, ..self }, Word { text: other, ..self }))
@@ -65,7 +65,7 @@ impl<'a> Word<'a> {
 }
 
 impl Pair<'_> {
-    /// The name is none of these.
+    /// The error for an option name that is not in `allowed`.
     pub(super) fn unknown<S: Into<String>>(
         self,
         what: &'static str,
@@ -74,12 +74,12 @@ impl Pair<'_> {
         Word { at: self.at, text: self.name }.unknown(what, allowed)
     }
 
-    /// The value, or why it is none.
+    /// Returns the parsed value `read`, or an invalid-value error for this pair if it is `None`.
     pub(super) fn read<T>(self, read: Option<T>, allowed: &str) -> Result<T, WordError> {
         Word { at: self.at, text: self.value }.value(self.name, read, allowed)
     }
 
-    /// The value as it is spelled everywhere.
+    /// Parses the value with the standard syntax of `T`.
     pub(super) fn spelled<T: Spelled>(self) -> Result<T, WordError> {
         self.read(T::read(self.value), T::ALLOWED)
     }
@@ -90,20 +90,20 @@ impl Pair<'_> {
 }
 
 impl<'a> Phrase<'a> {
-    /// What follows the first `skipped` words.
+    /// A cursor over the arguments after the first `skipped`.
     pub(super) fn new(words: &'a [String], skipped: usize, usage: String) -> Self {
         let all = words.iter().enumerate().map(|(at, text)| Word { at, text });
         Self { words: all.skip(skipped).collect(), end: words.len(), usage }
     }
 
-    /// Whether a flag stands anywhere.
+    /// Removes a flag from any position, and returns whether it was present.
     pub(super) fn flag(&mut self, name: &str) -> bool {
         let before = self.words.len();
         self.words.retain(|word| word.text != name);
         self.words.len() < before
     }
 
-    /// What a flag says, as `--name value` or `--name=value`.
+    /// Removes `--name value` or `--name=value` from any position, and returns the value.
     pub(super) fn option(&mut self, name: &str, what: &'static str) -> Result<Option<Word<'a>>, WordError> {
         let value = |word: &Word<'a>| word.text.strip_prefix(name)?.strip_prefix('=');
         if let Some(place) = self.words.iter().position(|word| value(word).is_some()) {
@@ -118,22 +118,22 @@ impl<'a> Phrase<'a> {
         Ok(Some(self.words.remove(place)))
     }
 
-    /// The next word, if there is one.
+    /// The next argument, without consuming it.
     pub(super) fn peek(&self) -> Option<Word<'a>> {
         self.words.first().copied()
     }
 
-    /// Whether a word stands anywhere.
+    /// Whether any remaining argument equals `text`.
     pub(super) fn has(&self, text: &str) -> bool {
         self.words.iter().any(|word| word.text == text)
     }
 
-    /// The word after the next one, if there is one.
+    /// The argument after the next one, without consuming it.
     pub(super) fn second(&self) -> Option<&'a str> {
         self.words.get(1).map(|word| word.text)
     }
 
-    /// The next word, which must be there.
+    /// Takes the next argument. Fails if there is none.
     pub(super) fn next(&mut self, what: &'static str) -> Result<Word<'a>, WordError> {
         match self.words.is_empty() {
             true => Err(self.missing(what)),
@@ -141,13 +141,13 @@ impl<'a> Phrase<'a> {
         }
     }
 
-    /// Something is not there.
+    /// The error for a missing argument at the current position.
     pub(super) fn missing(&self, what: &'static str) -> WordError {
         let at = self.peek().map_or(self.end, |word| word.at);
         WordError::Missing { at, what, usage: self.usage.clone() }
     }
 
-    /// Takes the next word if it is this one.
+    /// Takes the next argument if it equals `expected`, and returns whether it did.
     pub(super) fn follows(&mut self, expected: &str) -> bool {
         let is_next = self.peek().is_some_and(|word| word.text == expected);
         if is_next {
@@ -156,7 +156,7 @@ impl<'a> Phrase<'a> {
         is_next
     }
 
-    /// Takes the next word if it is one of these.
+    /// Takes the next argument if it is in `known`, and returns the associated value.
     pub(super) fn one_of<T: Copy>(&mut self, known: &[(&str, T)]) -> Option<T> {
         let next = self.peek()?;
         let (_, found) = known.iter().find(|(name, _)| *name == next.text)?;
@@ -164,19 +164,19 @@ impl<'a> Phrase<'a> {
         Some(*found)
     }
 
-    /// Words up to the first `NAME=VALUE` or one of these.
+    /// Takes the arguments before the first `NAME=VALUE` or keyword in `ends`.
     pub(super) fn until(&mut self, ends: &[&str]) -> Vec<Word<'a>> {
         let is_end = |word: &Word<'a>| word.text.contains('=') || ends.contains(&word.text);
         let count = self.words.iter().position(is_end).unwrap_or(self.words.len());
         self.words.drain(..count).collect()
     }
 
-    /// All words that are left; at least one.
+    /// Takes all remaining arguments. Fails if there are none.
     pub(super) fn rest(&mut self, what: &'static str) -> Result<Vec<Word<'a>>, WordError> {
         if self.words.is_empty() { Err(self.missing(what)) } else { Ok(std::mem::take(&mut self.words)) }
     }
 
-    /// As many `NAME=VALUE` as follow.
+    /// Takes the consecutive `NAME=VALUE` arguments at the current position.
     pub(super) fn pairs(&mut self) -> Vec<Pair<'a>> {
         let mut found = Vec::new();
         while let Some((name, value)) = self.peek().and_then(|word| word.text.split_once('=')) {
@@ -185,7 +185,7 @@ impl<'a> Phrase<'a> {
         found
     }
 
-    /// Nothing may be left.
+    /// Fails if any argument is left.
     pub(super) fn end(&self) -> Result<(), WordError> {
         match self.peek() {
             None => Ok(()),

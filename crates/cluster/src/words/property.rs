@@ -1,4 +1,4 @@
-//! Options of the cluster, and the configuration as a whole.
+//! Commands for cluster properties, and for showing the whole configuration.
 
 use super::draft::Draft;
 use super::error::WordError;

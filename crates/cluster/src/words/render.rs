@@ -1,4 +1,4 @@
-//! A configuration as the commands that make it.
+//! Renders a configuration as the commands that create it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::fencing::topology::Level;
 use crate::rule::Rule;
 use crate::template::Template;
 
-/// The words of a command that is being written.
+/// A builder for one command line.
 struct Line(Vec<String>);
 
 impl Line {
@@ -39,12 +39,12 @@ impl Line {
         self
     }
 
-    /// The word, if it has to be said.
+    /// Appends `word` if `is_said`.
     fn word_if(self, is_said: bool, word: &str) -> Self {
         if is_said { self.word(word) } else { self }
     }
 
-    /// A section, if there is anything in it.
+    /// Appends the keyword `name` and then `words`, unless `words` is empty.
     fn section(self, name: &str, words: Vec<String>) -> Self {
         if words.is_empty() { self } else { self.word(name).words(words) }
     }
@@ -58,7 +58,7 @@ impl Line {
     }
 }
 
-/// All commands, in an order in which an empty configuration can follow them.
+/// The commands that recreate a configuration, in an order that works on an empty one.
 #[must_use]
 pub fn render(configuration: &Configuration) -> Vec<String> {
     let mut lines = Vec::new();
@@ -95,7 +95,7 @@ fn node(node: &Node) -> Vec<String> {
     lines
 }
 
-/// The commands that make some of the templates.
+/// The commands that create the templates selected by `is_meant`.
 pub(super) fn templates(configuration: &Configuration, is_meant: impl Fn(&Template) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
     for Template { id, meta, primitive } in configuration.templates.iter().filter(|it| is_meant(it)) {
@@ -106,7 +106,7 @@ pub(super) fn templates(configuration: &Configuration, is_meant: impl Fn(&Templa
     lines
 }
 
-/// The commands that make services, after those of their templates; and as comments what they have from these.
+/// The commands that create `services` and their templates, followed by comments that list the inherited settings.
 pub(super) fn with_inheritance(configuration: &Configuration, services: &[Service]) -> Vec<String> {
     let every = all(services);
     let is_used = |template: &Template| every.iter().any(|it| configuration.template_of(it) == Some(template));
@@ -125,11 +125,11 @@ fn inheritance(configuration: &Configuration, service: &Service) -> Option<Strin
     let options = options.filter_map(|row| Some(format!("{}={}", row.name, (row.show)(&template.meta)?)));
     let line = told(Line::new(&rest.agent), &rest, usual_timeout(configuration)).section("meta", options.collect());
     let line = line.section("utilization", amounts(&rest.needs).collect());
-    // A value may have several lines.
+    // A value may span several lines.
     Some(format!("# {} has from {}: {}", service.id, template.id, line.text().replace('\n', "\n# ")))
 }
 
-/// The commands that make services.
+/// The commands that create `services`.
 fn services(configuration: &Configuration, services: &[Service]) -> Vec<String> {
     let timeout = usual_timeout(configuration);
     let mut lines: Vec<String> = services.iter().flat_map(|it| service(it, timeout)).collect();
@@ -158,7 +158,7 @@ fn parameter_rule(it: &ParameterRule) -> String {
     Line::new("resource update").word(&it.service).words(pairs).word("when").words(rule::words(&it.rule)).end()
 }
 
-/// The commands that make levels of fencing.
+/// The commands that create the fencing levels.
 pub(super) fn levels(configuration: &Configuration) -> Vec<String> {
     let level = |it: &Level| {
         let line = Line::new("stonith level add").word(it.index.to_string()).word(target_word(&it.target));
@@ -188,7 +188,7 @@ fn service(service: &Service, timeout: Duration) -> Vec<String> {
             match &inner.kind {
                 ServiceKind::Primitive(primitive) => {
                     let line = create(inner, primitive, timeout).word(word).word(&service.id).words(own);
-                    // Only what is promoted would get a monitor beside those of its template.
+                    // Only a promotable clone would get a default monitor besides those of its template.
                     let is_bare =
                         word == "promotable" && primitive.template.is_some() && !is_watched(&primitive.operations);
                     vec![line.word_if(is_bare, "--no-default-ops").end()]
@@ -227,7 +227,7 @@ fn body(line: Line, meta: &Meta, primitive: &Primitive, timeout: Duration) -> Li
     told(line, primitive, timeout).word_if(is_bare, "--no-default-ops").section("meta", said(META, meta).collect())
 }
 
-/// Parameters and operations.
+/// Appends a primitive's parameters and operations.
 fn told(line: Line, primitive: &Primitive, timeout: Duration) -> Line {
     let parameters = primitive.parameters.iter().map(|(name, value)| format!("{name}={value}"));
     let mut line = line.words(parameters);
@@ -254,7 +254,7 @@ fn operation(operation: &Operation, usual: Duration) -> Vec<String> {
     words
 }
 
-/// The commands that make constraints, of all or of one service.
+/// The commands that create all constraints, or those that refer to the service `only`.
 pub(super) fn constraints(configuration: &Configuration, only: Option<&str>) -> Vec<String> {
     let is_meant = |id: &String| only.is_none_or(|only| only == id);
     let locations = configuration.locations.iter().filter(|it| is_meant(&it.service));
@@ -278,18 +278,18 @@ pub(super) fn constraints(configuration: &Configuration, only: Option<&str>) -> 
     lines
 }
 
-/// Whether somebody would think that the clone around it is meant.
+/// Whether a service is a clone's inner resource, which a constraint would replace by the clone without `--force`.
 fn is_inside_clone(id: &str, services: &[Service]) -> bool {
     matches!(parent(services, id), Some(Service { kind: ServiceKind::Clone(_), .. }))
 }
 
-/// Whether `prefers` and `avoids` would make it.
+/// Whether `prefers` or `avoids` would create exactly this constraint.
 fn is_plain(it: &Location) -> bool {
     !it.is_for_promoted && !it.is_temporary && it.id == location_name(&it.service, &it.node, it.score)
 }
 
 fn location(it: &Location, configuration: &Configuration) -> String {
-    // They say one thing about a node, and replace what they have said before.
+    // `prefers` and `avoids` replace their earlier constraint for a node, so they can express only one.
     let is_same = |other: &&Location| is_plain(other) && other.service == it.service && other.node == it.node;
     let is_alone = configuration.locations.iter().filter(is_same).count() == 1;
     let is_literal = is_inside_clone(&it.service, &configuration.services);
@@ -303,7 +303,7 @@ fn location(it: &Location, configuration: &Configuration) -> String {
     line.word_if(it.is_temporary, "temporary").word_if(is_literal, "--force").end()
 }
 
-/// The node of a rule that says nothing but its name, as `location add` makes it.
+/// The node of a rule that only tests `#uname`, as `location add` creates it.
 fn only_node(rule: &Rule) -> Option<&String> {
     match rule {
         Rule::Attribute { attribute, value, .. } if attribute == "#uname" => Some(value),
@@ -351,7 +351,7 @@ fn order(it: &Order, services: &[Service]) -> String {
     line.word_if(is_named, &format!("id={}", it.id)).word_if(is_literal, "--force").end()
 }
 
-/// The commands that make domains.
+/// The commands that create the failover domains.
 pub(super) fn domains(configuration: &Configuration) -> Vec<String> {
     configuration.domains.iter().map(domain).collect()
 }
@@ -435,7 +435,7 @@ fn alert(alert: &Alert) -> Vec<String> {
     lines
 }
 
-/// The configuration as it may be shown: without passwords.
+/// A copy of the configuration for display, with secrets masked.
 #[must_use]
 pub fn without_secrets(configuration: &Configuration) -> Configuration {
     fn hide(primitive: &mut Primitive) {
@@ -450,7 +450,7 @@ pub fn without_secrets(configuration: &Configuration) -> Configuration {
     shown
 }
 
-/// Words as they may be shown: without passwords.
+/// A command's arguments for display, with secrets masked and file contents omitted.
 #[must_use]
 pub fn without_secret_words(words: &[String]) -> Vec<String> {
     let shown = |word: &String| match word.split_once('=') {
@@ -460,7 +460,7 @@ pub fn without_secret_words(words: &[String]) -> Vec<String> {
     words.iter().filter(|word| !word.starts_with(super::TEXT)).map(shown).collect()
 }
 
-/// Whether a parameter has that name because nobody is to see it. The path of a file or a program that knows it may be seen.
+/// Whether a parameter's name marks it as a secret. The path of a file or script that supplies a secret is not one.
 fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_place = ["_script", "-script", "_file", "-file", "_path"].iter().any(|end| name.ends_with(end));

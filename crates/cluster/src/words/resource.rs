@@ -1,4 +1,4 @@
-//! What is done to resources that are there: changed, grouped, cloned, switched on and off, removed.
+//! Commands that update, group, clone, enable, disable and delete existing resources.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::configuration::{
 };
 use crate::template::replaces;
 
-/// The primitive or the template that a word names.
+/// The primitive or template that an argument names.
 fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), WordError> {
     if let Some(place) = draft.configuration.templates.iter().position(|template| template.id == id.text) {
         let template = &mut draft.configuration.templates[place];
@@ -35,7 +35,7 @@ pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     change(draft, phrase, id)
 }
 
-/// The same after the name of a resource or a template.
+/// Applies the remaining arguments of an `update` command to the resource or template `id`.
 pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -> Result<Outcome, WordError> {
     if phrase.peek().is_none() {
         return Err(phrase.missing("a change"));
@@ -71,7 +71,7 @@ pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -
     Ok(Outcome::Changed(format!("{} was updated", id.text)))
 }
 
-/// What the agent of a resource is told, or that of each resource that uses a template.
+/// The effective parameters of the resource `id`, or of each resource that uses the template `id`.
 fn told(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let of = |service: &Service| match &service.kind {
         ServiceKind::Primitive(it) if service.id == id || it.template.as_deref() == Some(id) => {
@@ -82,14 +82,15 @@ fn told(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String
     draft::all(&configuration.services).into_iter().filter_map(of).collect()
 }
 
-/// The template of a resource, with only those operations that it has from there.
+/// The id of a resource's template, and the operations that the resource inherits from it.
 fn inherited_operations(configuration: &Configuration, id: &str) -> Option<(String, Vec<Operation>)> {
     let service = find(&configuration.services, id)?;
     let ServiceKind::Primitive(own) = &service.kind else { return None };
     configuration.template_of(service).map(|template| (template.id.clone(), template.beyond(own).operations))
 }
 
-/// An operation takes the place of the same one, or of the only one that has its name and role.
+/// Replaces the operation with the same name and interval, or else the only one with the same name and role. Otherwise
+/// appends `new`.
 fn replace_operation(all: &mut Vec<Operation>, new: Operation) {
     let is_alike = |old: &Operation| old.name == new.name && old.role == new.role;
     let same = all.iter().position(|old| old.name == new.name && old.interval == new.interval);
@@ -137,7 +138,7 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
             return Err(id.unfit(Unfit::IsIn(outer.id.clone())));
         }
     }
-    // A new group stands where its first member stood, so that nothing else changes its place.
+    // A new group takes its first member's position, so that the order of other services is unchanged.
     let services = &draft.configuration.services;
     if find(services, group.text).is_none() {
         let first = services.iter().position(|service| service.id == ids[0].text);
@@ -149,7 +150,7 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
         return Err(group.unfit(Unfit::IsNoGroup));
     }
     for id in &ids {
-        // What moves within the group would leave it empty for a moment if it is alone.
+        // Detaching the group's only member would delete the group.
         let is_alone = parent(&draft.configuration.services, id.text)
             .is_some_and(|outer| outer.id == group.text && parts(outer).len() == 1);
         if !is_alone {
@@ -164,7 +165,7 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
     Ok(Outcome::Changed(format!("{} is in the group {}", names.join(", "), group.text)))
 }
 
-/// `resource group remove GROUP [ID]...`: the members stand alone again.
+/// `resource group remove GROUP [ID]...`: makes the members top-level resources again.
 pub(super) fn group_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let group = phrase.next("a group")?;
     let ServiceKind::Group(members) = &draft.service(group)?.kind else { return Err(group.unfit(Unfit::IsNoGroup)) };
@@ -179,7 +180,7 @@ pub(super) fn group_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result
     let outermost = root(&draft.configuration.services, group.text).map_or_else(String::new, |root| root.id.clone());
     let before = place_of(draft, &outermost).unwrap_or(0);
     let members: Vec<Service> = leaving.iter().filter_map(|id| draft.detach(id)).collect();
-    // Behind the group, or where it was if nothing is left of it.
+    // Insert after the group, or at its position if it was removed.
     let place = place_of(draft, &outermost).map_or(before, |place| place + 1);
     draft.configuration.services.splice(place..place, members);
     Ok(Outcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
@@ -217,7 +218,7 @@ fn into_clone(draft: &mut Draft, phrase: &mut Phrase<'_>, is_promotable: bool) -
     Ok(Outcome::Changed(format!("{} was cloned as {name}", id.text)))
 }
 
-/// `resource unclone ID`, the clone's name or that of what is in it.
+/// `resource unclone ID`, where ID names the clone or its inner resource.
 pub(super) fn unclone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let id = phrase.next("a clone")?;
     draft.service(id)?;
@@ -253,7 +254,7 @@ pub(super) fn enable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
     Ok(Outcome::Changed(format!("{} is enabled", list(&ids))))
 }
 
-/// What holds for a resource if neither it nor what it is in says anything.
+/// The meta attributes that a resource gets from its template and from the defaults.
 fn said_elsewhere(draft: &Draft, id: Word<'_>) -> Result<Meta, WordError> {
     let Draft { configuration, .. } = draft;
     let template = configuration.template_of(draft.service(id)?);
@@ -307,7 +308,8 @@ pub(super) fn meta(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
     Ok(Outcome::Changed(format!("the meta attributes of {} were updated", id.text)))
 }
 
-/// Options that hold as long as a condition does. It is about the time: they are those of the resource, wherever it runs.
+/// Adds meta attributes that apply while a condition holds. The condition is about time, because meta attributes do not
+/// vary by node.
 fn meta_when(
     draft: &mut Draft,
     phrase: &mut Phrase<'_>,
@@ -368,7 +370,7 @@ pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> 
             _ => return Err(pair.unknown("operation default", ["timeout", "on-fail"])),
         }
     }
-    // Who had the old default has the new one.
+    // Operations with the old default timeout get the new one.
     let after = usual_timeout(&draft.configuration);
     let mut follow = |primitive: &mut Primitive| {
         let usual = primitive.operations.iter_mut().filter(|operation| operation.timeout == before);
@@ -379,7 +381,7 @@ pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> 
     Ok(Outcome::Changed("the operation defaults were updated".into()))
 }
 
-/// What is said about all operations.
+/// The operation defaults that are set, as `NAME=VALUE`.
 pub(super) fn operation_defaults_said(defaults: &OperationDefaults) -> Vec<String> {
     let timeout = defaults.timeout.map(|timeout| format!("timeout={}", timeout.show()));
     let on_fail = defaults.on_fail.map(|on_fail| format!("on-fail={}", on_fail.show()));
@@ -404,7 +406,7 @@ pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<
     Ok(Outcome::Changed(format!("the utilization of {} was updated", id.text)))
 }
 
-/// Says how much there is of something, or how much is needed.
+/// Sets a utilization amount of a node or resource. An empty value removes it.
 pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) -> Result<(), WordError> {
     if pair.value.is_empty() {
         amounts.remove(pair.name);
@@ -456,7 +458,7 @@ pub(super) fn operation_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Re
     Ok(Outcome::Changed(format!("{} no longer has that {} operation", id.text, name.text)))
 }
 
-/// The names of words.
+/// Joins arguments with commas.
 pub(super) fn list(words: &[Word<'_>]) -> String {
     words.iter().map(|word| word.text).collect::<Vec<_>>().join(", ")
 }

@@ -1,7 +1,7 @@
-//! Conditions in words: `pingd lt 1 or not_defined pingd`, `date-spec hours=9-16 weekdays=1-5`.
+//! Parses and formats rule conditions: `pingd lt 1 or not_defined pingd`, `date-spec hours=9-16 weekdays=1-5`.
 //!
 //! ```text
-//! condition   part { and part } | part { or part }         `and` binds closer; a list of one part is one of `and`
+//! condition   part { and part } | part { or part }         `and` binds tighter; a single part is an `and` list
 //! part        ( condition )
 //!             defined NAME | not_defined NAME
 //!             NAME lt|lte|eq|ne|gte|gt [string|integer|number|version] VALUE
@@ -22,7 +22,7 @@ use crate::rule::{Field, Range, Relation, Rule};
 use crate::score::Score;
 use crate::status::Moment;
 
-/// Conditions within conditions, so that no input can exhaust the stack.
+/// The maximum nesting depth of conditions, so that no input can overflow the stack.
 const DEPTH_MAX: usize = 32;
 
 /// `constraint location ID rule [NAME=VALUE]... CONDITION`
@@ -52,10 +52,10 @@ pub(super) fn location_rule(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     Ok(Outcome::Changed(sentence))
 }
 
-/// All words that are left, as a condition.
+/// Parses all remaining arguments as a condition.
 pub(super) fn condition(phrase: &mut Phrase<'_>) -> Result<Rule, WordError> {
     let words = phrase.rest("a condition")?;
-    // A condition that was typed as one word, in quotes.
+    // The condition may be a single quoted argument.
     let single = match words.as_slice() {
         [word] => word.text.replace('(', " ( ").replace(')', " ) "),
         _ => String::new(),
@@ -70,7 +70,7 @@ pub(super) fn condition(phrase: &mut Phrase<'_>) -> Result<Rule, WordError> {
 
 struct Reader<'a, 'b> {
     words: &'b [Word<'a>],
-    /// Knows how to say that something is missing.
+    /// The command, used to build errors for missing arguments.
     phrase: &'b Phrase<'a>,
     depth: usize,
 }
@@ -103,7 +103,7 @@ impl<'a> Reader<'a, '_> {
     }
 
     fn condition(&mut self) -> Result<Rule, WordError> {
-        // A list of `or` that has one part or none is told by its first word.
+        // A leading `or` marks an `or` list with one part or none.
         if self.follows("or") {
             let part = (self.peek().is_some_and(|word| word != ")")).then(|| self.part()).transpose()?;
             return Ok(Rule::Any(part.into_iter().collect()));
@@ -159,7 +159,7 @@ impl<'a> Reader<'a, '_> {
         let relation = RELATIONS.iter().find(|(name, _)| *name == word.text).map(|(_, relation)| *relation);
         let relation = relation.ok_or_else(|| word.unknown("comparison", RELATIONS.iter().map(|(name, _)| *name)))?;
         let value = self.next("a value")?.text;
-        // The name of a kind is one only if a value follows.
+        // A type name counts as a type only if a value follows it.
         let kind = KINDS.iter().find(|(name, _)| *name == value).map(|(_, kind)| *kind);
         let ends = [None, Some("and"), Some("or"), Some(")")];
         let (kind, value) = match kind.filter(|_| !ends.contains(&self.peek())) {
@@ -177,7 +177,7 @@ impl<'a> Reader<'a, '_> {
     fn date(&mut self) -> Result<Rule, WordError> {
         let word = self.next("gt, lt or in_range")?;
         match word.text {
-            // "After" and "before" leave the moment itself out.
+            // `gt` and `lt` exclude the boundary.
             "gt" => Ok(Rule::Between(Some(Moment(self.moment()?.0.saturating_add(1))), None)),
             "lt" => Ok(Rule::Between(None, Some(Moment(self.moment()?.0.saturating_sub(1))))),
             "in_range" => {
@@ -205,7 +205,7 @@ impl<'a> Reader<'a, '_> {
         found
     }
 
-    /// What begins at `start` ends after so many units.
+    /// Parses `duration UNIT=NUMBER...`, and adds it to `start`.
     fn duration(&mut self, start: Moment) -> Result<Moment, WordError> {
         let word = self.next("duration")?;
         let attributes = self.pairs().iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
@@ -238,7 +238,7 @@ fn range(text: &str) -> Option<Range> {
     Some(Range { first: first.parse().ok()?, last })
 }
 
-/// The words of a condition.
+/// Formats a condition as command arguments.
 pub(crate) fn words(rule: &Rule) -> Vec<String> {
     let (list, link, leads) = match rule {
         Rule::All(list) => (list, "and", list.is_empty()),
@@ -292,17 +292,17 @@ fn part(rule: &Rule) -> Vec<String> {
     }
 }
 
-/// As a rule names it.
+/// The name of a comparison operator in a rule.
 pub(crate) fn relation_name(relation: Relation) -> &'static str {
     RELATIONS.iter().find(|(_, known)| *known == relation).map(|(name, _)| *name).expect("the table has them all")
 }
 
-/// As a rule names it.
+/// The name of a date field in a rule.
 pub(crate) fn field_name(field: Field) -> &'static str {
     FIELDS.iter().find(|(_, known)| *known == field).map(|(name, _)| *name).expect("the table has them all")
 }
 
-/// A range as a rule says it.
+/// Formats a range as `9`, `9-16` or `9-`.
 pub(crate) fn shown_range(Range { first, last }: Range) -> String {
     match last {
         Some(last) if last == first => first.to_string(),
@@ -311,7 +311,7 @@ pub(crate) fn shown_range(Range { first, last }: Range) -> String {
     }
 }
 
-/// A moment as a date that is read again.
+/// Formats a time as an ISO 8601 date that the parser accepts.
 pub(crate) fn shown_moment(moment: Moment) -> String {
     let Date { year, month, day, hour, minute, second } = Date::from(moment);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z")

@@ -1,4 +1,4 @@
-//! Rgmanager's words: domains, recovery, trees, and what `clusvcadm` does.
+//! Commands from rgmanager: failover domains, recovery policies, resource trees and the operations of `clusvcadm`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::{Outcome, Wish, render};
 use crate::configuration::{Service, ServiceKind};
 use crate::domain::{Bond, Branch, Domain, Operation, PRIORITY_DEFAULT, PRIORITY_MAX, Policy, Recovery, Restarts};
 
-/// Names of policies; `true` is `restart`, which may have a limit.
+/// The recovery policies by name. `restart` may get a limit afterwards.
 const RECOVERIES: [(&str, Recovery); 4] = [
     ("restart", Recovery::Restart(None)),
     ("relocate", Recovery::Relocate),
@@ -19,7 +19,7 @@ const RECOVERIES: [(&str, Recovery); 4] = [
     ("disable", Recovery::Disable),
 ];
 
-/// The name of a policy.
+/// The name of a recovery policy.
 pub(super) fn recovery_name(recovery: Recovery) -> &'static str {
     match recovery {
         Recovery::Restart(_) => "restart",
@@ -39,7 +39,7 @@ pub(super) fn domain_create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     Ok(Outcome::Changed(sentence))
 }
 
-/// `domain update NAME ...`, all of it anew.
+/// `domain update NAME ...`: replaces the whole definition.
 pub(super) fn domain_update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
     let word = phrase.next("a domain")?;
     let place = domain_place(draft, word)?;
@@ -61,7 +61,7 @@ fn domain(draft: &mut Draft, phrase: &mut Phrase<'_>, id: String) -> Result<Doma
             "restricted" => is_restricted = true,
             "failback" => fails_back = Some(true),
             "nofailback" => fails_back = Some(false),
-            // What they are without being said.
+            // These are the defaults.
             "unordered" | "unrestricted" => {}
             _ => break,
         }
@@ -103,7 +103,7 @@ pub(super) fn domain_list(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outco
     Ok(Outcome::Text(render::domains(&draft.configuration).join("\n")))
 }
 
-/// The outermost service of that name: what is in it has no say of its own.
+/// The top-level service that an argument names. Nested services are refused, because they have no policy of their own.
 fn service(draft: &Draft, word: Word<'_>) -> Result<String, WordError> {
     draft.service(word)?;
     match root(&draft.configuration.services, word.text) {
@@ -115,7 +115,7 @@ fn service(draft: &Draft, word: Word<'_>) -> Result<String, WordError> {
     }
 }
 
-/// Changes what is said about a service; nothing said is the same as no policy.
+/// Edits a service's policy, and removes it if only defaults remain.
 fn change(draft: &mut Draft, service: &str, change: impl FnOnce(&mut Policy)) {
     let mut policy = draft.configuration.policies.remove(service).unwrap_or_default();
     change(&mut policy);
@@ -139,7 +139,7 @@ fn read_recovery(word: Word<'_>) -> Result<Recovery, WordError> {
     known.map(|(_, recovery)| *recovery).ok_or_else(|| word.unknown("recovery", RECOVERIES.map(|(name, _)| name)))
 }
 
-/// A count without a time would mean nothing, and the other way round.
+/// Adds a restart limit to `recovery`. `max-restarts` and `per` must be given together.
 fn limited(recovery: Recovery, pairs: &[Pair<'_>]) -> Result<Recovery, WordError> {
     let (mut count, mut time) = (None, None);
     for pair in pairs {
@@ -200,7 +200,7 @@ fn set(draft: &Draft, policy: &mut Policy, pair: Pair<'_>) -> Result<(), WordErr
         "autostart" => policy.starts_itself = if is_unset { None } else { Some(flag()?) },
         "paused" => policy.is_paused = !is_unset && flag()?,
         "frozen" if is_unset => policy.frozen_on = None,
-        // A service that ran nowhere can be frozen, too.
+        // A stopped service can be frozen too.
         "frozen" if pair.value == "nowhere" => policy.frozen_on = Some(Vec::new()),
         "frozen" => {
             let nodes = pair.value.split(',').map(|node| draft.node(Word { at: pair.at, text: node }));
@@ -250,7 +250,7 @@ pub(super) fn tree(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome
     Ok(Outcome::Changed(format!("{service} is a tree: parents start before their children, and stop after them")))
 }
 
-/// `service enable ID [NODE]` and the others.
+/// Parses a `clusvcadm`-style operation such as `service enable ID [NODE]`.
 pub(super) fn operate(draft: &Draft, phrase: &mut Phrase<'_>, operation: Operation) -> Result<Outcome, WordError> {
     let is_forced = phrase.flag("--force");
     let service = service(draft, phrase.next("a service")?)?;

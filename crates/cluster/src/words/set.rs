@@ -1,4 +1,4 @@
-//! Constraints over many resources at once, as sets.
+//! Commands for constraints on resource sets.
 
 use super::Outcome;
 use super::constraint::{ACTIONS, order_kind, role, subject};
@@ -9,7 +9,7 @@ use super::spelling::action;
 use crate::configuration::{ColocationSet, OrderKind, OrderSet, OrderedAction, OrderedSet, Role, ServiceSet};
 use crate::score::Score;
 
-/// A set, and what is said about it that only some constraints know.
+/// A parsed set, with the options that depend on the kind of constraint.
 struct Said<'a> {
     set: ServiceSet,
     others: Vec<Pair<'a>>,
@@ -123,7 +123,7 @@ fn set_words(set: &ServiceSet, others: Vec<String>) -> Vec<String> {
     words
 }
 
-/// The words of a constraint after its kind.
+/// Formats a colocation of sets as the arguments after `constraint colocation`.
 pub(super) fn colocation_words(constraint: &ColocationSet) -> Vec<String> {
     let role = |role: &Option<Role>| role.map(|role| format!("role={role}")).into_iter().collect();
     let mut words: Vec<String> = constraint.sets.iter().flat_map(|(set, it)| set_words(set, role(it))).collect();
@@ -131,7 +131,7 @@ pub(super) fn colocation_words(constraint: &ColocationSet) -> Vec<String> {
     words
 }
 
-/// The words of a constraint after its kind.
+/// Formats an ordering of sets as the arguments after `constraint order`.
 pub(super) fn order_words(constraint: &OrderSet) -> Vec<String> {
     let others = |it: &OrderedSet| {
         let action = (it.action != OrderedAction::Start).then(|| format!("action={}", action(it.action)));

@@ -1,4 +1,4 @@
-//! How values are written; how they are read stands in `cib::values`, since Pacemaker's spellings are ours.
+//! Formats option values. shimai uses Pacemaker's syntax, so the parsers are in `cib::values`.
 
 use core::net::IpAddr;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use crate::configuration::{
 };
 use crate::score::Score;
 
-/// A value with a spelling.
+/// An option value that can be parsed from text and formatted.
 pub(crate) trait Spelled: Sized {
-    /// What a message says that it can be.
+    /// A description of the valid values, for error messages.
     const ALLOWED: &'static str;
 
-    /// What a text means.
+    /// Parses a value, or returns `None` if the text is invalid.
     fn read(text: &str) -> Option<Self>;
 
-    /// How it is written.
+    /// Formats the value.
     fn show(&self) -> String;
 }
 
@@ -118,7 +118,7 @@ impl Spelled for OnFail {
     }
 }
 
-/// Values that are names: each stands once, for reading and for writing.
+/// Implements `Spelled` for an enum from one list of names, used for both parsing and formatting.
 macro_rules! named {
     ($type:ty, $allowed:literal, $($name:literal => $value:path,)*) => {
         impl Spelled for $type {
@@ -175,7 +175,7 @@ named! { Requirement, "nothing, quorum or fencing",
     "fencing" => Requirement::Fencing,
 }
 
-/// In the largest unit that needs no fraction.
+/// Formats a duration in the largest unit that needs no fraction.
 pub(crate) fn duration(value: Duration) -> String {
     if !value.as_micros().is_multiple_of(1000) {
         return format!("{}us", value.as_micros());
@@ -189,7 +189,7 @@ pub(crate) fn duration(value: Duration) -> String {
     }
 }
 
-/// As a configuration says it.
+/// The name of an `on-fail` value.
 pub(crate) const fn on_fail(value: OnFail) -> &'static str {
     match value {
         OnFail::Ignore => "ignore",
@@ -203,7 +203,7 @@ pub(crate) const fn on_fail(value: OnFail) -> &'static str {
     }
 }
 
-/// As a configuration says it.
+/// The name of an action in an ordering constraint.
 pub(crate) const fn action(value: OrderedAction) -> &'static str {
     match value {
         OrderedAction::Start => "start",
@@ -213,7 +213,7 @@ pub(crate) const fn action(value: OrderedAction) -> &'static str {
     }
 }
 
-/// What an alert is about, by its name in commands.
+/// The kinds of alert events, by their names in commands.
 pub(super) const ALERT_KINDS: [(&str, AlertKind); 4] = [
     ("nodes", AlertKind::Nodes),
     ("fencing", AlertKind::Fencing),
@@ -221,7 +221,7 @@ pub(super) const ALERT_KINDS: [(&str, AlertKind); 4] = [
     ("attributes", AlertKind::Attributes),
 ];
 
-/// Roles that words in constraints can mean, old names among them.
+/// The role names that constraints accept, including old ones.
 pub(super) const ROLES: [(&str, Role); 8] = [
     ("Promoted", Role::Promoted),
     ("Master", Role::Promoted),
@@ -233,20 +233,20 @@ pub(super) const ROLES: [(&str, Role); 8] = [
     ("started", Role::Started),
 ];
 
-/// Whether it can be the name of something: CIBs have names in them that XML allows.
+/// Whether `text` is a valid object name. Names must be valid XML ids, because they appear in CIBs.
 pub(super) fn is_name(text: &str) -> bool {
     let mut characters = text.chars();
     let begins = characters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
     begins && characters.all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'))
 }
 
-/// A word as a shell has to be told it.
+/// Quotes an argument for a shell, if necessary.
 pub(super) fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/=+,@%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
-    // The name of an option is easier to read without.
+    // Leave an option's name unquoted for readability.
     match word.split_once('=') {
         Some((name, value)) if !name.is_empty() && name.chars().all(is_plain) => format!("{name}={}", quote(value)),
         _ => quote(word),

@@ -1,4 +1,4 @@
-//! The one table of commands: help, messages and the manual's page come from it, and every example in it is followed in a test.
+//! The command table. Help, messages and the manual page are generated from it, and a test runs every example.
 
 use std::fmt::Write;
 
@@ -11,15 +11,15 @@ use super::{
 };
 use crate::domain::Operation;
 
-/// A command.
+/// The definition of one command.
 pub struct Verb {
-    /// Its words, with a blank between them.
+    /// The words of the command's name, separated by spaces.
     pub path: &'static str,
-    /// What follows them.
+    /// The syntax of the arguments.
     pub grammar: &'static str,
-    /// What it does.
+    /// The command's description.
     pub sentence: &'static str,
-    /// One that works.
+    /// Example arguments that work.
     pub example: &'static str,
     act: fn(&mut Draft, &mut Phrase<'_>) -> Result<Outcome, WordError>,
 }
@@ -295,7 +295,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Restores an earlier revision of the configuration." "3";
 };
 
-/// A cluster in which every example of the table works.
+/// A configuration in which every example of the table works.
 pub(super) const SAMPLE: &str = "\
 node add a
 node add b
@@ -335,7 +335,7 @@ const RGMANAGER: &str = "
 - `service tree` turns a group into a resource tree. Members without a parent start by type: storage, file systems, exports, addresses, programs.
 ";
 
-/// Other words for the same. What stands alone is meant only alone.
+/// Command aliases, each with the command that it stands for.
 pub(super) const ALIASES: &[(&str, &str)] = &[
     ("resource master", "resource promotable"),
     ("resource remove", "resource delete"),
@@ -394,7 +394,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("config", "config show"),
 ];
 
-/// What a first word means that stands alone.
+/// The command that runs when a first word has no further arguments.
 pub(super) const ALONE: &[(&str, &str)] = &[
     ("resource", "status"),
     ("constraint", "constraint list"),
@@ -406,7 +406,7 @@ pub(super) const ALONE: &[(&str, &str)] = &[
     ("quorum", "quorum status"),
 ];
 
-/// How many of the words are those of `path`, if all of them are there.
+/// The number of words in `path`, if `words` begins with it.
 fn matched(path: &str, words: &[String]) -> Option<usize> {
     let count = path.split(' ').count();
     let is_there = words.len() >= count && path.split(' ').zip(words).all(|(part, word)| part == word);
@@ -417,7 +417,7 @@ fn verb(path: &str) -> &'static Verb {
     VERBS.iter().find(|verb| verb.path == path).expect("aliases name verbs of the table")
 }
 
-/// The command that words begin with, and how many of them belong to its name.
+/// Finds the command that `words` begins with, and the number of words in its name.
 pub(super) fn recognise(words: &[String]) -> Result<(&'static Verb, usize), WordError> {
     if let [word] = words
         && let Some((_, path)) = ALONE.iter().find(|(alone, _)| alone == word)
@@ -432,7 +432,7 @@ pub(super) fn recognise(words: &[String]) -> Result<(&'static Verb, usize), Word
     }
 }
 
-/// The first word that no command has at that place.
+/// The error for an unknown command, pointing at the first word that matches none.
 fn no_command(words: &[String]) -> WordError {
     let fits = |path: &&str, count: usize| path.split(' ').zip(words).take(count).all(|(part, word)| part == word);
     let paths = || VERBS.iter().map(|verb| verb.path);
@@ -448,7 +448,7 @@ fn no_command(words: &[String]) -> WordError {
     }
 }
 
-/// Does to the draft what words say.
+/// Runs one command against the draft.
 pub(super) fn follow(draft: &mut Draft, words: &[String]) -> Result<Outcome, WordError> {
     let (verb, count) = recognise(words)?;
     let mut phrase = Phrase::new(words, count, format!("{} {}", verb.path, verb.grammar));
@@ -471,16 +471,16 @@ pub fn is_unforced_move(words: &[String]) -> bool {
     recognise(words).is_ok_and(|(verb, _)| MOVES.contains(&verb.path)) && !words.iter().any(|word| word == "--force")
 }
 
-/// What can be typed after these words, for people.
+/// The help text for a command or a group of commands. For unknown words, an error and the list of all commands.
 #[must_use]
 pub fn help(words: &[String]) -> String {
     explain(words).unwrap_or_else(|error| format!("{error}\n\n{}", overview(VERBS.iter().collect())))
 }
 
-/// The same; where no command begins like that, why. What a command is about may stand behind it.
+/// The help text for a command or a group of commands. Arguments after a command's name are ignored.
 ///
 /// # Errors
-/// No command begins like that.
+/// If no command begins with `words`.
 pub fn explain(words: &[String]) -> Result<String, WordError> {
     if let Ok((verb, count)) = recognise(words)
         && (count > 1 || verb.path == words[..count].join(" "))
@@ -490,7 +490,7 @@ pub fn explain(words: &[String]) -> Result<String, WordError> {
         let text = format!("shimai {path} {grammar}\n\n{sentence}\n\nFor example: shimai {path} {example}\n");
         return Ok(text.replace(" \n", "\n"));
     }
-    // Another word for a command may stand for its group, too.
+    // A one-word alias also stands for its command's group.
     let group = ALIASES.iter().find(|(alias, _)| [*alias] == *words).and_then(|(_, path)| path.split(' ').next());
     let begins = |verb: &&Verb| match group {
         Some(group) => verb.path.split(' ').next() == Some(group),
@@ -513,7 +513,7 @@ fn matched_so_far(path: &str, words: &[String]) -> bool {
     path.split(' ').count() >= words.len() && path.split(' ').zip(words).all(|(part, word)| part == word)
 }
 
-/// The page of the manual.
+/// Generates the command reference page, in Markdown.
 #[must_use]
 pub fn manual() -> String {
     let mut text = String::from(OPENING);

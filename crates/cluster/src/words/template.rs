@@ -1,6 +1,6 @@
-//! `resource template`: what several resources have in common is said once, and they name it: `resource create ID @TEMPLATE`.
+//! `resource template`: shared settings that resources inherit with `resource create ID @TEMPLATE`.
 //!
-//! Not here: what a resource inherits (`cluster::template`).
+//! Not here: the inheritance rules (`cluster::template`).
 
 use super::create::{self, Body, forcible};
 use super::draft::Draft;
@@ -9,7 +9,7 @@ use super::phrase::Phrase;
 use super::{Outcome, render, resource};
 use crate::template::Template;
 
-/// Words of `resource create` that say where one resource stands, or what is around it.
+/// Arguments of `resource create` that place, group or clone a resource, and so are refused for templates.
 const PLACES: [&str; 5] = ["clone", "promotable", "master", "--group", "--with"];
 
 /// `resource template create ID AGENT ...`
@@ -98,7 +98,7 @@ resource create other Dummy";
         load(&cluster(), lines).unwrap_or_else(|error| panic!("{lines}: {error}"))
     }
 
-    /// The answer, or the refusal.
+    /// The output or error message of a command.
     fn said(line: &str) -> String {
         match read(&cluster(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>()) {
             Ok(Command::Show(text)) => text.replace("shimai ", ""),

@@ -1,4 +1,4 @@
-//! What words do, as tables one can read.
+//! Table-driven tests of the commands.
 
 use super::table::SAMPLE;
 use super::*;
@@ -12,7 +12,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Lines that differ after a command, and what is said about it.
+/// Asserts the configuration diff that a command produces.
 fn check(line: &str, expected: &[&str]) {
     let before = sample();
     let change = edit(&before, &words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
@@ -68,7 +68,7 @@ fn resources_are_made_with_all_that_belongs_to_them() {
             "+ resource create vip ocf:heartbeat:IPaddr2 ip=192.0.2.1 op monitor interval=30s meta migration-threshold=3 --group shop",
         ],
     );
-    // Old words, several operations after one `op`, and a role that says nothing.
+    // Old spellings, several operations after one `op`, and a redundant role.
     check(
         "resource create db ocf:heartbeat:pgsql op monitor interval=4s timeout=30 monitor interval=3 role=Master start timeout=2min \
          role=Started master master-max=1 clone-max=2",
@@ -104,7 +104,7 @@ fn a_resource_is_made_with_what_it_needs() {
             "+ constraint order promote data-clone then start x",
         ],
     );
-    // Of a group all members go with it.
+    // For a group member, the constraints apply to the whole group.
     check(
         "resource create x systemd:x --no-default-ops --group site --with web",
         &[

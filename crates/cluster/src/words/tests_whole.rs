@@ -1,4 +1,4 @@
-//! Any configuration at all: written down and read again it is the same, whatever was done to it.
+//! Property tests: any configuration survives rendering and parsing, also after arbitrary commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::score::Score;
 use crate::status::Moment;
 use crate::template::Template;
 
-/// Numbers from which choices are made, one after the other; when they are used up, the first choice is taken.
+/// Random numbers that drive the generator's choices. When they run out, the first choice is taken.
 struct Choices(Vec<u32>);
 
 impl Choices {
@@ -93,7 +93,7 @@ impl Choices {
         if self.yes() { Rule::All(rules) } else { Rule::Any(rules) }
     }
 
-    /// Each service in one place at most, and in their order, so that nothing waits for itself.
+    /// Random sets that use each service at most once and in order, to avoid cycles.
     fn sets(&mut self, names: &[String]) -> Vec<ServiceSet> {
         let mut sets: Vec<ServiceSet> = Vec::new();
         for name in names {
@@ -232,7 +232,7 @@ impl Choices {
             });
         }
         for number in 0..self.below(8) {
-            // The lower name comes first, so that nothing waits for itself.
+            // The lower index comes first, to avoid cycles.
             let (mut one, mut other) = (self.below(names.len()), self.below(names.len()));
             (one, other) = (one.min(other), one.max(other));
             let (first, then) = (&names[one], &names[other]);
@@ -387,7 +387,7 @@ impl std::fmt::Debug for Choices {
     }
 }
 
-/// Words that mean something somewhere, put together without sense.
+/// A random command with random arguments from the language's vocabulary.
 fn nonsense(choices: &mut Choices, configuration: &Configuration) -> Vec<String> {
     let verb = &VERBS[choices.below(VERBS.len())];
     let mut words: Vec<String> = verb.path.split(' ').map(str::to_owned).collect();
@@ -431,7 +431,7 @@ proptest! {
     #[test]
     fn a_cib_says_what_the_configuration_says(mut choices in choices()) {
         let mut configuration = choices.configuration();
-        // What a CIB has no words for, and what the import does not look at.
+        // Remove settings that a CIB cannot express, or that the parser ignores.
         (configuration.domains, configuration.policies) = (Vec::new(), BTreeMap::new());
         (configuration.alerts, configuration.pace) = (Vec::new(), Pace::default());
         (configuration.options.is_locked, configuration.options.fences) = (false, false);
@@ -450,7 +450,7 @@ proptest! {
         (configuration.defaults.is_unique, configuration.defaults.clone_node_max) = (None, None);
         let metas = configuration.meta_rules.iter_mut().map(|it| &mut it.meta);
         metas.for_each(|meta| (meta.is_unique, meta.clone_node_max) = (None, None));
-        // They stand with what they are about.
+        // A CIB stores these rules with their services, which changes their order.
         configuration.meta_rules.sort_by(|one, other| one.service.cmp(&other.service));
         let text = cib::write(&configuration);
         let again = Cib::parse(&text).map_err(|error| error.to_string()).map(|mut cib| {

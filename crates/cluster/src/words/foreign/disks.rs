@@ -17,7 +17,7 @@ use crate::score::Score;
 const STORAGE_AGENTS: [&str; 9] =
     ["LVM", "LVM-activate", "Filesystem", "mount", "iSCSILogicalUnit", "VirtualDomain", "Xen", "Raid1", "ZFS"];
 
-/// `RESOURCE/VOLUME` by the path of its device.
+/// Maps a device path to its `RESOURCE/VOLUME`.
 pub(super) type Devices = BTreeMap<String, String>;
 
 /// Finds the devices of the DRBD resources that a transcript shows.
