@@ -1,8 +1,8 @@
-//! Programs that are told of what happens are run: in the order of what has happened, several at a time, each with its deadline.
+//! Runs alert programs in the order of their events, several at a time, each with its own timeout.
 //!
-//! Nobody waits for them, and nothing depends on what they answer. What they print is logged.
+//! The cluster does not wait for them or use their results. Their output is logged.
 //!
-//! Not here: which programs, and what they are told (`cluster::alert`).
+//! Not here: choosing the programs and their environment (`cluster::alert`).
 
 use std::sync::Arc;
 
@@ -11,30 +11,30 @@ use tokio::sync::{Semaphore, mpsc};
 use super::program::{self, Ending, Program};
 use shimai_cluster::alert::Call;
 
-/// Programs that run at the same time. One that hangs must not keep the others waiting.
+/// The maximum number of concurrent alert programs, so that a hung one does not block the others.
 const RUNNING_MAX: usize = 16;
 
-/// Programs that wait for their turn: more than ever happens at once. Then something is wrong with them, and news get lost.
+/// The maximum number of queued alerts. It exceeds any normal burst; further alerts are dropped.
 const WAITING_MAX: usize = 1000;
 
-/// Where programs look for others.
+/// The default `PATH` for alert programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Who runs them; ends with the last one that can tell something.
+/// A handle to the alert task, which ends when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Alerts {
     calls: mpsc::Sender<Call>,
 }
 
 impl Alerts {
-    /// Begins, on the runtime that is entered.
+    /// Starts the alert task on the current runtime.
     pub(super) fn start() -> Self {
         let (calls, waiting) = mpsc::channel(WAITING_MAX);
         tokio::spawn(serve(waiting));
         Self { calls }
     }
 
-    /// Runs a program when it is its turn.
+    /// Queues an alert program, or drops it with a warning if the queue is full.
     pub(super) fn run(&self, call: Call) {
         if let Err(error) = self.calls.try_send(call) {
             let Call { alert, path, .. } = error.into_inner();
@@ -56,7 +56,7 @@ async fn serve(mut waiting: mpsc::Receiver<Call>) {
 
 async fn run(call: Call) {
     let Call { alert, recipient, path, mut environment, timeout } = call;
-    // An option of the alert may say another one.
+    // An option of the alert may override `PATH`.
     environment.entry("PATH".into()).or_insert_with(|| PATH.into());
     let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let program = Program { path: path.clone().into(), environment, ..Program::default() };
@@ -106,7 +106,7 @@ mod tests {
         let tells = write("tells", "#!/bin/sh\necho \"$word\" >\"$diary.new\"; mv \"$diary.new\" \"$diary\"\n");
         let alerts = Alerts::start();
         alerts.run(call("/nowhere/program", PATIENCE, &[]));
-        // More than run at a time: they have to be killed before the last one is told.
+        // Fill all slots, so that the last alert runs only after a hung one is killed.
         for _ in 0..RUNNING_MAX {
             alerts.run(call(&hangs, Duration::from_millis(200), &[]));
         }

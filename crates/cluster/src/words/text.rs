@@ -1,41 +1,42 @@
-//! Commands in a text: a line each, as in a shell script, with its quotes, comments and long lines.
+//! Splits a text into commands as a shell does: one per line, with quotes, comments and line continuations.
 
 use thiserror::Error;
 
 use super::error::WordError;
 
-/// A line that is not followed.
+/// An error in one line of a text of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("line {line}: {source}")]
 pub struct LineError {
-    /// Which, from 1.
+    /// The line number, from 1.
     pub line: usize,
-    /// Why.
+    /// The reason why the line was refused.
     #[source]
     pub source: LineFault,
 }
 
-/// What is wrong with a line.
+/// The reason why a line was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LineFault {
-    /// The words mean nothing, or the wrong thing.
+    /// The command is invalid.
     #[error(transparent)]
     Word(#[from] WordError),
-    /// A quote has no end.
+    /// A quote is not closed.
     #[error("the quote {0} is not closed")]
     Quote(char),
-    /// Only what holds can be written down.
+    /// The command is not a configuration change, so it is not allowed in a file.
     #[error("this command is an action, not a configuration change")]
     NoChange,
 }
 
-/// Names by which the program is called in front of its words; who moves from Pacemaker brings lines of `pcs`.
+/// Program names that may precede a command. `pcs` is accepted for scripts from Pacemaker clusters.
 const PROGRAMS: [&str; 3] = ["sudo", "shimai", "pcs"];
 
-/// Lines of a command with an open quote: room for a key or a small script. It is read anew with each.
+/// The most lines that a command with an open quote may span, enough for a key or a small script. The command is parsed
+/// again after each line.
 const QUOTED_LINES_MAX: usize = 200;
 
-/// The words of each command, with the line where it begins.
+/// Splits a text into commands, each as its first line number and its arguments.
 pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineError> {
     let mut found = Vec::new();
     let mut lines = text.lines().enumerate();
@@ -49,7 +50,7 @@ pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineErro
             }
             match words(&whole) {
                 Ok(words) => break words,
-                // A quote goes on in the next line.
+                // The quoted text continues on the next line.
                 Err(source) => {
                     let more = lines.next().filter(|(next, _)| next - number < QUOTED_LINES_MAX);
                     whole.extend(["\n", more.ok_or(LineError { line, source })?.1]);
@@ -65,7 +66,7 @@ pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineErro
     Ok(found)
 }
 
-/// The words of a line, as a shell would see them that has no variables.
+/// Splits a line into arguments as a shell would, without expanding variables.
 fn words(line: &str) -> Result<Vec<String>, LineFault> {
     let (mut words, mut word): (Vec<String>, Option<String>) = (Vec::new(), None);
     let mut characters = line.chars().peekable();

@@ -1,4 +1,4 @@
-//! What people want to be done, rather than to hold: the manager does it, and knows the state that it takes.
+//! Admin operations: commands that need the cluster's state, and so are executed by the manager.
 
 use std::time::Duration;
 
@@ -14,198 +14,198 @@ use crate::domain::Operation;
 use crate::status::Moment;
 use crate::timeline::Language;
 
-/// Something to do. Services are those that exist, and nodes, too.
+/// An admin operation for the manager to execute. The services and nodes that it names exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// Say what runs where.
+    /// Show where services run.
     Status {
-        /// What it is about: nothing is all.
+        /// The sections or services to show. Empty for all.
         words: Vec<String>,
     },
-    /// A service leaves the node where it runs. `domain::leave` makes a change of it.
+    /// Move a service off its current node. `domain::leave` turns this into a configuration change.
     Leave {
-        /// Which service.
+        /// The service to move.
         service: String,
-        /// Whether it may not come back.
+        /// Whether the service is banned from returning.
         is_lasting: bool,
         /// Whether only its promoted instance leaves.
         is_for_promoted: bool,
     },
-    /// What `clusvcadm` does. `domain::operate` makes a change of it.
+    /// A `clusvcadm` operation. `domain::operate` turns this into a configuration change.
     Operate {
-        /// With which service.
+        /// The service to act on.
         service: String,
-        /// What.
+        /// The operation.
         operation: Operation,
-        /// Where to.
+        /// The target node, if any.
         node: Option<String>,
-        /// Whether the operator knows better than the manager what is safe.
+        /// Whether to override the manager's safety checks.
         is_forced: bool,
     },
-    /// Forget failures, and look anew.
+    /// Clear failures, and probe again.
     Cleanup {
-        /// Of which primitives; of all.
+        /// The primitives to clean up. Empty for all.
         services: Vec<String>,
-        /// On which node; on all.
+        /// The node to clean up. `None` for all.
         node: Option<String>,
-        /// Whether also what has not failed is looked at.
+        /// Whether to also probe services that have not failed.
         is_whole: bool,
     },
-    /// Stop a service and start it.
+    /// Restart a service.
     Restart {
-        /// Which.
+        /// The service to restart.
         service: String,
-        /// Of a clone: only there.
+        /// For a clone, restart only the instance on this node.
         node: Option<String>,
     },
-    /// Run an agent by hand, on the node where it was typed, and show what it says.
+    /// Run an agent directly on the local node, and show its result.
     Debug {
-        /// Of which primitive.
+        /// The primitive whose agent to run.
         service: String,
         /// `start`, `stop`, `promote`, `demote` or `monitor`.
         operation: String,
     },
-    /// Say how often services have failed.
+    /// Show the fail counts of services.
     Failures {
-        /// Which primitives; all.
+        /// The primitives to show. Empty for all.
         services: Vec<String>,
-        /// Where; everywhere.
+        /// The node to show. `None` for all.
         node: Option<String>,
     },
-    /// Make sure that a node does nothing any more.
+    /// Fence a node.
     Fence {
-        /// Which.
+        /// The node to fence.
         node: String,
-        /// Whether it is to stay off.
+        /// Whether the node stays off instead of rebooting.
         stays_off: bool,
     },
-    /// An operator has made sure of it.
+    /// Record the operator's confirmation that a node is off.
     Confirm {
-        /// Of which node.
+        /// The node that is off.
         node: String,
     },
-    /// Write the configuration to a file. Whoever has typed it does that.
+    /// Save the configuration to a file. The client writes the file.
     Save {
-        /// Which.
+        /// The file's path.
         file: String,
         /// As a CIB.
         is_xml: bool,
     },
-    /// Follow a file (`import`).
+    /// Apply a configuration file (`import`).
     Load {
-        /// Its name; `-` is standard input.
+        /// The file's path, or `-` for standard input.
         file: String,
-        /// What stands in it, once it has been read where it was typed.
+        /// The file's contents, once the client has read them.
         text: Option<String>,
-        /// Whether nothing else is to hold.
+        /// Whether the file replaces the whole configuration.
         replaces: bool,
-        /// Whatever agents say about it.
+        /// Whether to skip validation against the agents.
         is_forced: bool,
     },
-    /// Say which configurations there were.
+    /// List the revisions of the configuration.
     Revisions,
-    /// Say what differs between two configurations (`difference`).
+    /// Show the differences between two revisions (`difference`).
     Difference {
-        /// The number of the older one; the one before.
+        /// The older revision. `None` for the preceding one.
         from: Option<u64>,
-        /// The number of the newer one; the one that holds.
+        /// The newer revision. `None` for the current one.
         to: Option<u64>,
     },
-    /// A former configuration is to hold again.
+    /// Restore an earlier revision of the configuration.
     Return {
-        /// Its number.
+        /// The revision to restore.
         to: u64,
     },
-    /// Say which nodes were fenced.
+    /// Show the fencing history.
     FencingHistory {
-        /// Which node; all.
+        /// The node to show. `None` for all.
         node: Option<String>,
     },
-    /// Ask all fencing devices whether they would work. Nobody is fenced.
+    /// Test all fence devices, without fencing any node.
     CheckFencing,
-    /// Say which devices there are, how each node is fenced, and what was done.
+    /// List the fence devices, how each node is fenced, and past fencing actions.
     Devices,
-    /// Give nodes places on a shared disk, by which they are told to end.
+    /// Initialize a shared disk with a poison-pill slot for each node.
     Prepare {
-        /// Its path.
+        /// The disk's path.
         disk: String,
-        /// Which nodes.
+        /// The nodes that get a slot.
         nodes: Vec<String>,
-        /// Although it has other data.
+        /// Whether to overwrite other data on the disk.
         is_forced: bool,
     },
-    /// Say which agents for services there are.
+    /// List the resource agents.
     Agents {
-        /// What their names have in them.
+        /// List only agents whose names contain this text.
         part: String,
     },
-    /// Say what an agent can be told.
+    /// Show an agent's parameters.
     Describe {
-        /// Which.
+        /// The agent's name.
         agent: String,
     },
-    /// Say what is still there of a service, on every node.
+    /// Show the mounts, processes and addresses that remain of a service, on every node.
     Leftovers {
-        /// Its primitives.
+        /// The service's primitives.
         services: Vec<String>,
     },
-    /// Say which fencing agents there are on this node.
+    /// List the fence agents on this node.
     FencingAgents,
-    /// Say why a service is where it is, or runs nowhere.
+    /// Explain why a service runs where it does, or nowhere.
     Why {
-        /// Which.
+        /// The service to explain.
         service: String,
     },
-    /// Tell what has happened.
+    /// Show the timeline of cluster events.
     Timeline(Telling),
-    /// A member is to have so many votes.
+    /// Set a member's number of votes.
     Weigh {
-        /// Which.
+        /// The member.
         node: String,
-        /// How many.
+        /// The new number of votes.
         votes: usize,
     },
-    /// Something about the members.
+    /// A request that concerns cluster membership.
     Membership(Membership),
-    /// Say what would follow if something went wrong.
+    /// Predict the effect of hypothetical failures.
     Forecast {
-        /// Members that are lost.
+        /// The members assumed to be lost.
         lost: Vec<String>,
-        /// Pairs of members that do not hear each other, with `-` between.
+        /// The pairs of members assumed to be disconnected, as `a-b`.
         cuts: Vec<String>,
-        /// Nodes whose disks fail.
+        /// The nodes whose disks are assumed to fail.
         bad_disks: Vec<String>,
     },
-    /// Say who has a vote.
+    /// Show the members' votes.
     Votes {
-        /// And what would follow if one more were lost.
+        /// Whether to also show the effect of losing one more member.
         is_explained: bool,
     },
 }
 
-/// How the story of the cluster is told.
+/// The options of the `timeline` command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Telling {
-    /// Only what came after the happening with this number.
+    /// Show only events after the one with this number.
     pub after: u64,
-    /// Only what is not older.
+    /// Show only events from this time on.
     pub since: Option<Since>,
-    /// Nobody has said: that of the environment.
+    /// The output language. `None` uses that of the environment.
     pub language: Option<Language>,
-    /// Only what has happened so far.
+    /// Whether to show only past events, without following new ones.
     pub is_once: bool,
-    /// For programs.
+    /// Whether to print JSON.
     pub is_json: bool,
-    /// With what has led to each thing.
+    /// Whether to show the causes of each event.
     pub has_causes: bool,
 }
 
 /// A moment in the past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// By its date.
+    /// An absolute time.
     Date(Moment),
-    /// By how long ago it was.
+    /// A duration before now.
     Ago(Duration),
 }
 
@@ -219,7 +219,7 @@ fn wish(wish: Wish) -> Result<Outcome, WordError> {
     Ok(Outcome::Wish(wish))
 }
 
-/// The primitives that a name stands for.
+/// The ids of all primitives in the service that an argument names.
 fn primitives(draft: &Draft, word: Word<'_>) -> Result<Vec<String>, WordError> {
     let all = draft::all(std::slice::from_ref(draft.service(word)?));
     let primitives = all.into_iter().filter(|service| matches!(service.kind, ServiceKind::Primitive(_)));

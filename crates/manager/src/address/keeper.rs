@@ -1,4 +1,4 @@
-//! The task that holds the addresses: wakes the machines, and does what they ask for.
+//! The task that holds the virtual IPs: it drives each address's state machine and performs its actions.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -22,15 +22,15 @@ use shimai_io::netlink::InterfaceChanges;
 use shimai_io::{clock, connections};
 use shimai_model::time::Instant;
 
-/// Claims that wait to be judged. More of them say nothing new.
+/// The queue length for other hosts' claims on our addresses. More would add no information.
 const CLAIMS_MAX: usize = 64;
 
-/// All that the task knows.
+/// The state of the virtual IP task.
 pub(super) struct Keeper {
     table: Table,
     changes: AsyncFd<InterfaceChanges>,
     held: BTreeMap<IpAddr, Held>,
-    /// Services whose addresses are being taken.
+    /// The starts in progress, by service.
     starts: BTreeMap<String, Start>,
     hearing: mpsc::Sender<(IpAddr, Claim)>,
     heard: mpsc::Receiver<(IpAddr, Claim)>,
@@ -40,12 +40,12 @@ struct Held {
     service: String,
     place: Place,
     holder: Holder,
-    /// `None` where there are none, as on a loopback.
+    /// The ARP or neighbour discovery socket. `None` on an interface without neighbours, such as loopback.
     neighbours: Option<Neighbours>,
 }
 
 impl Held {
-    /// Where the kernel has it from us.
+    /// The address's place, if we have currently added it to the kernel.
     fn own(&self) -> Option<&Place> {
         Some(&self.place).filter(|_| self.holder.is_held())
     }
@@ -63,11 +63,11 @@ impl Keeper {
         Ok(Self { table: Table::open()?, changes, held: BTreeMap::new(), starts: BTreeMap::new(), hearing, heard })
     }
 
-    /// Runs until nobody can ask any more.
+    /// Runs the task until all request senders are dropped.
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, mut alarm: Alarm) {
         loop {
-            // Each time, and not only when a timer fires: nothing that is asked or heard, however much, may keep an address from being
-            // prolonged or given up.
+            // Check deadlines on every iteration, so that a flood of requests or claims cannot delay renewing or
+            // removing an address.
             self.on_time();
             let deadline = self.held.values().filter_map(|held| held.holder.next_deadline()).min();
             tokio::select! {
@@ -78,7 +78,7 @@ impl Keeper {
                 },
                 Some((address, claim)) = self.heard.recv() => self.tell(address, Event::Claimed(claim)),
                 Ok(mut ready) = self.changes.readable() => {
-                    // Until there is nothing left to take; then the next change wakes us.
+                    // Drain the notifications, so that the next change wakes the task.
                     while let Ok(Ok(())) = ready.try_io(|changes| changes.get_ref().take()) {}
                     drop(ready);
                     self.on_interfaces();
@@ -90,7 +90,7 @@ impl Keeper {
     fn on_request(&mut self, request: Request) {
         match request {
             Request::Start { service, parameters, lease, answer } => self.start(service, &parameters, lease, answer),
-            // Who does not wait for the answer any more does not need it.
+            // A send fails only if the caller no longer waits for the reply.
             Request::Stop { service, parameters, answer } => drop(answer.send(self.stop(&service, &parameters))),
             Request::Monitor { service, parameters, answer } => drop(answer.send(self.monitor(&service, &parameters))),
             Request::Extend { service, until } => self.tell_all(Some(&service), &Event::Extended(until)),
@@ -103,7 +103,7 @@ impl Keeper {
             Ok(prepared) => prepared,
             Err(report) => return drop(answer.send(report)),
         };
-        // What is here stays for the moment; its holders begin anew.
+        // Addresses that are still wanted stay in the kernel, and get new holders.
         for address in self.addresses_of(&service) {
             let former = self.held.remove(&address);
             if !places.iter().any(|place| place.address == address) {
@@ -124,7 +124,7 @@ impl Keeper {
         Ok(snapshot)
     }
 
-    /// Where the addresses belong, if nothing speaks against them being there.
+    /// Chooses the interface for each address. Fails if another service or program already has one of them.
     fn prepare(&mut self, service: &str, parameters: &Parameters) -> Result<(Snapshot, Vec<Place>), Report> {
         let snapshot = self.read()?;
         let places = parameters.places(&snapshot.interfaces).map_err(|error| Report::from(&error))?;
@@ -144,11 +144,11 @@ impl Keeper {
         for place in places {
             let address = place.address;
             let is_there = snapshot.has(&place);
-            // An IPv6 address that is first held for good and then lent makes the kernel forget the route to its network, which
-            // others use, too.
+            // Changing a permanent IPv6 address to a limited lifetime makes the kernel drop the route to its network,
+            // which other addresses also use.
             let is_to_be_lent = address.is_ipv6() && lease != Lease::Permanent && !snapshot.is_on_loan(address);
             if !is_there || is_to_be_lent {
-                // It may also be on another interface, or in another network, since the configuration has changed.
+                // After a configuration change, the address may be on another interface or have another prefix.
                 self.remove(address, None);
             }
             let interface = snapshot.interfaces.iter().find(|interface| interface.index == place.index);
@@ -160,7 +160,7 @@ impl Keeper {
             self.held.insert(address, Held { service: service.to_owned(), place, holder, neighbours });
             self.perform(address, actions);
             if !self.held.contains_key(&address) {
-                // It was refused, and the service's others were given back.
+                // The start failed, and the service's other addresses were released.
                 return;
             }
         }
@@ -200,7 +200,7 @@ impl Keeper {
     }
 
     fn monitor(&mut self, service: &str, parameters: &Parameters) -> Report {
-        // What is due may bring an address back, and comes first.
+        // Run due timers first, because they may restore an address.
         self.on_time();
         self.on_interfaces();
         let snapshot = match self.read() {
@@ -209,7 +209,7 @@ impl Keeper {
         };
         let mut present = snapshot.present();
         for (address, _) in &parameters.addresses {
-            // Left by an earlier run whose lease nobody has any more: it would be gone in a moment.
+            // An earlier run left this address. Its lease is no longer renewed, so it is about to expire.
             if !self.held.contains_key(address) && snapshot.is_on_loan(*address) {
                 self.remove(*address, None);
                 present.retain(|found| found.address != *address);
@@ -234,15 +234,15 @@ impl Keeper {
         if report.is_stopped() && !self.starts.contains_key(service) {
             self.held.retain(|_, held| held.service != service);
         } else if report.is_good() {
-            // From an earlier run, and for good: from now on it is looked after again.
+            // Adopt permanent addresses from an earlier run.
             let left = places.into_iter().filter(|place| !self.held.contains_key(&place.address)).collect();
             self.hold(service, left, &snapshot, Lease::Permanent);
         }
         report
     }
 
-    /// Where the addresses of a service belong. What is held stays where it was taken: with its link an interface may lose the very
-    /// network by which it was found.
+    /// The places of a service's addresses. Held addresses keep theirs, because an interface that loses its link may
+    /// also lose the network by which it was chosen.
     fn places(
         &self,
         service: &str,
@@ -310,7 +310,7 @@ impl Keeper {
                 }),
                 Action::Put { is_new, seconds } => {
                     let result = self.table.put(&held.place, is_new, seconds);
-                    // By now time has passed, and the process may have been stopped: the machine looks at the clock again.
+                    // The process may have been paused meanwhile, so the state machine gets a fresh time.
                     self.tell(address, Event::Put(result.map_err(|error| error.to_string())));
                     None
                 }
@@ -333,7 +333,7 @@ impl Keeper {
         }
     }
 
-    /// A service has all of its addresses or none.
+    /// Handles the result of adding one address. If it failed, removes all addresses of the service.
     fn on_started(&mut self, address: IpAddr, result: Result<(), String>) {
         let Some(service) = self.held.get(&address).map(|held| held.service.clone()) else { return };
         let start = self.starts.remove(&service);
@@ -367,7 +367,8 @@ impl Keeper {
     }
 }
 
-/// Clients hear at once that their connections are over, and look for the address anew. Once it has gone nobody can tell them.
+/// Resets the connections to an address, so that clients reconnect at once. That is impossible once the address is
+/// removed.
 fn say_goodbye(address: IpAddr) {
     match connections::reset(address) {
         Ok(0) => {}

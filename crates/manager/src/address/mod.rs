@@ -1,20 +1,20 @@
-//! The addresses that this node holds for its services: the shell around `cluster::address`.
+//! The virtual IPs of this node's services: the I/O layer for `cluster::address`.
 //!
-//! One task holds them all. It is asked through [`Addresses`], which answers as an agent would:
+//! One task holds them all. [`Addresses`] is its handle, and replies as a resource agent would:
 //!
 //! ```text
 //! let addresses = Addresses::begin()?;                          // once, within a runtime
 //! let parameters = Parameters::parse(&primitive.parameters)?;
 //! let report = addresses.start("web-ip", &parameters, Lease::Until(end)).await;
 //! addresses.extend("web-ip", later);                            // whenever the lease was renewed
-//! let report = addresses.monitor("web-ip", &parameters).await;  // 0, 7, or what is wrong
+//! let report = addresses.monitor("web-ip", &parameters).await;  // 0, 7, or the error
 //! let report = addresses.stop("web-ip", &parameters).await;
 //! ```
 //!
-//! An address carries a number that says it is ours. So a daemon that was restarted finds again what it had, and nothing that
-//! somebody else has set up is ever touched.
+//! Each address is tagged with shimai's protocol number. So a restarted daemon finds its addresses again, and never
+//! touches those of other programs.
 //!
-//! Not here: when an address is asked for, told of or prolonged (`cluster::address::holder`).
+//! Not here: when an address is probed, announced or renewed (`cluster::address::holder`).
 
 mod keeper;
 mod neighbours;
@@ -30,17 +30,18 @@ use shimai_cluster::address::parameters::Parameters;
 use shimai_io::alarm::Alarm;
 use shimai_model::time::Instant;
 
-/// Requests that wait while the kernel is busy: more than a node has services, each with one operation at a time.
+/// The length of the request queue. It exceeds the number of services on a node, each of which has one operation at a
+/// time.
 const REQUESTS_MAX: usize = 1024;
 
-/// The way to the task that holds the addresses. It ends with the last clone; what is held for good stays, and the rest goes within
-/// a second or so.
+/// A handle to the virtual IP task. The task ends when the last clone is dropped. Permanent addresses then stay, and
+/// leased ones expire within about a second.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     requests: mpsc::Sender<Request>,
 }
 
-/// What the task is asked.
+/// A request to the virtual IP task.
 #[derive(Debug)]
 enum Request {
     Start { service: String, parameters: Parameters, lease: Lease, answer: oneshot::Sender<Report> },
@@ -51,10 +52,10 @@ enum Request {
 }
 
 impl Addresses {
-    /// Begins the task, in the network namespace of the calling thread.
+    /// Starts the task, in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// The kernel does not talk to us.
+    /// A netlink socket or a timer cannot be created.
     ///
     /// # Panics
     /// Outside of a runtime with time and I/O.
@@ -64,35 +65,36 @@ impl Addresses {
         Ok(Self { requests })
     }
 
-    /// Takes the addresses of a service, all or none. What is here from an earlier run is taken over without a pause.
+    /// Adds the addresses of a service, all or none. Addresses from an earlier run are adopted without interruption.
     ///
-    /// Dropping the future does not stop it; [`Addresses::stop`] does.
+    /// Dropping the future does not cancel the start; [`Addresses::stop`] does.
     pub async fn start(&self, service: &str, parameters: &Parameters, lease: Lease) -> Report {
         let (service, parameters) = (service.to_owned(), parameters.clone());
         self.ask(|answer| Request::Start { service, parameters, lease, answer }).await
     }
 
-    /// Gives the addresses of a service back.
+    /// Removes the addresses of a service.
     pub async fn stop(&self, service: &str, parameters: &Parameters) -> Report {
         let (service, parameters) = (service.to_owned(), parameters.clone());
         self.ask(|answer| Request::Stop { service, parameters, answer }).await
     }
 
-    /// Whether they are here, where they belong, and can be reached. Who is told that they are not here may start them elsewhere:
-    /// nothing brings them back here after that.
+    /// Checks that the addresses are on the right interfaces and reachable. After a report of "stopped" the task never
+    /// restores them, so the caller may start them elsewhere.
     pub async fn monitor(&self, service: &str, parameters: &Parameters) -> Report {
         let (service, parameters) = (service.to_owned(), parameters.clone());
         self.ask(|answer| Request::Monitor { service, parameters, answer }).await
     }
 
-    /// The service's lease now lasts until then. To be told after each renewal, before the lease has less than a second to go: from
-    /// then on the addresses are no longer prolonged. A pair that is frozen while it fences goes on extending it.
+    /// Extends the service's lease to `until`. Call it after each renewal, while at least a second of the lease is
+    /// left: after that, the addresses are no longer renewed. A two-node cluster that is frozen while it fences keeps
+    /// calling it.
     pub fn extend(&self, service: &str, until: Instant) {
-        // Without the task there are no addresses to prolong, and one that is so far behind would hear of it too late.
+        // If the task has ended, there is nothing to renew. If its queue is full, the request would come too late.
         let _ = self.requests.try_send(Request::Extend { service: service.to_owned(), until });
     }
 
-    /// Parts of the network that did not hear each other do so again: all of them are told where the addresses are.
+    /// Announces all addresses again, after a network partition has healed.
     pub async fn announce(&self) {
         let _ = self.requests.send(Request::Healed).await;
     }

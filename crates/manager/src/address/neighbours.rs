@@ -1,4 +1,4 @@
-//! The hosts on the same segment, as far as they have to do with one address.
+//! ARP and neighbour discovery for one virtual IP.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use shimai_cluster::address::frames::{self, Claim};
 use shimai_io::alarm::awaited;
 use shimai_io::raw_socket::RawSocket;
 
-/// The longest frame that is looked at, with room for options.
+/// The size of the receive buffer for one frame, with room for options.
 const FRAME_MAX: usize = 256;
 
-/// A conversation about an address; it ends when it is dropped.
+/// A raw socket that probes and announces one address, and listens for other hosts' claims until it is dropped.
 pub(super) struct Neighbours {
     address: IpAddr,
     interface: u32,
@@ -26,7 +26,7 @@ pub(super) struct Neighbours {
 }
 
 impl Neighbours {
-    /// Begins to listen; what other hosts claim goes to `heard`.
+    /// Opens the socket, and sends other hosts' claims on the address to `heard`.
     pub(super) fn meet(
         address: IpAddr,
         interface: u32,
@@ -39,7 +39,7 @@ impl Neighbours {
         Ok(Self { address, interface, own, socket, listening })
     }
 
-    /// Whether this is a conversation over that card.
+    /// Whether the socket uses this interface and hardware address.
     pub(super) fn is_over(&self, interface: u32, own: Hardware) -> bool {
         (self.interface, self.own) == (interface, own)
     }
@@ -63,7 +63,7 @@ impl Drop for Neighbours {
 async fn listen(socket: Arc<AsyncFd<RawSocket>>, address: IpAddr, own: Hardware, heard: mpsc::Sender<(IpAddr, Claim)>) {
     let mut frame = [0; FRAME_MAX];
     while let Ok(mut ready) = socket.readable().await {
-        // An error is that the interface has gone down, which is noticed elsewhere; it may come back.
+        // An error means that the interface is down. That is handled elsewhere, and it may come back.
         let Ok(Ok(length)) = ready.try_io(|socket| socket.get_ref().receive(&mut frame)) else { continue };
         if let Some(claim) = frames::claim(address, own, &frame[..length])
             && heard.send((address, claim)).await.is_err()

@@ -1,4 +1,4 @@
-//! The kernel's tables, in the words of `cluster::address`.
+//! Access to the kernel's interface and address tables, using the types of `cluster::address`.
 
 use std::fs;
 use std::io;
@@ -10,15 +10,15 @@ use shimai_cluster::address::place::{Interface, Place};
 use shimai_cluster::address::{Hardware, Link};
 use shimai_io::netlink::{self, Address, Netlink};
 
-/// The number by which our addresses are known (`ip address` shows it as `proto 83`); the kernel's own are 1 to 3.
+/// The protocol number that tags our addresses (`ip address` shows `proto 83`). The kernel uses 1 to 3.
 const OWNER: u8 = 83;
 
-/// A way to the tables.
+/// A netlink connection to the kernel's address table.
 pub(super) struct Table {
     netlink: Netlink,
 }
 
-/// What they said.
+/// The kernel's interfaces and addresses at one moment.
 pub(super) struct Snapshot {
     pub(super) interfaces: Vec<Interface>,
     addresses: Vec<Address>,
@@ -40,7 +40,7 @@ impl Table {
         Ok(Snapshot { interfaces: interfaces.into_iter().map(with_networks).collect(), addresses })
     }
 
-    /// Has the kernel keep an address.
+    /// Adds or renews an address, with a lifetime of `seconds` or permanently.
     pub(super) fn put(&mut self, place: &Place, is_new: bool, seconds: Option<u32>) -> io::Result<()> {
         if is_new && place.address.is_ipv4() && place.prefix < 32 {
             spare_others(&place.interface);
@@ -51,7 +51,7 @@ impl Table {
         self.netlink.put(&address, is_new)
     }
 
-    /// Removes an address wherever we have put it, or where `held` says that it is.
+    /// Removes an address wherever it is tagged as ours, and from the interface in `held`.
     pub(super) fn remove(&mut self, address: IpAddr, held: Option<&Place>) -> io::Result<()> {
         for found in self.netlink.addresses()?.iter().filter(|found| found.address == address) {
             if is_ours(found) || held.is_some_and(|place| place.index == found.index) {
@@ -63,13 +63,13 @@ impl Table {
 }
 
 impl Snapshot {
-    /// An address is ours, even if the kernel does not remember who has set it up.
+    /// Marks an address as ours, for kernels that do not store the tag.
     pub(super) fn claim(&mut self, place: &Place) {
         let is_it = |found: &&mut Address| (found.address, found.index) == (place.address, place.index);
         self.addresses.iter_mut().filter(is_it).for_each(|found| found.owner = OWNER);
     }
 
-    /// Everything that the host has.
+    /// All addresses of the host.
     pub(super) fn present(&self) -> Vec<Present> {
         let present = |address: &Address| Present {
             address: address.address,
@@ -79,20 +79,20 @@ impl Snapshot {
         self.addresses.iter().map(present).collect()
     }
 
-    /// Whether we have put the address exactly there.
+    /// Whether our address is present with exactly this interface and prefix.
     pub(super) fn has(&self, place: &Place) -> bool {
         let is_it =
             |found: &Address| (found.address, found.prefix, found.index) == (place.address, place.prefix, place.index);
         self.addresses.iter().any(|found| is_it(found) && is_ours(found))
     }
 
-    /// Where another program has put the address.
+    /// The interface on which another program has added the address, if any.
     pub(super) fn other(&self, address: IpAddr) -> Option<String> {
         let found = self.addresses.iter().find(|found| found.address == address && !is_ours(found));
         found.map(|found| self.name(found.index))
     }
 
-    /// Whether the address is ours and goes by itself unless somebody prolongs it.
+    /// Whether the address is ours and expires unless it is renewed.
     pub(super) fn is_on_loan(&self, address: IpAddr) -> bool {
         self.addresses.iter().any(|found| found.address == address && is_ours(found) && found.seconds.is_some())
     }
@@ -103,7 +103,7 @@ impl Snapshot {
     }
 }
 
-/// The interfaces without their networks.
+/// Lists the interfaces, leaving their networks empty.
 pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
     let interface = |found: netlink::Interface| {
         let link = match (found.is_on, found.is_running) {
@@ -117,19 +117,20 @@ pub(super) fn interfaces() -> io::Result<Vec<Interface>> {
     Ok(netlink::interfaces()?.into_iter().map(interface).collect())
 }
 
-/// Whether this host passes packets on between its interfaces, which neighbours are told with an IPv6 address.
+/// Whether the interface forwards IPv6 packets. Neighbour advertisements carry this as the router flag.
 pub(super) fn is_router(interface: &str) -> bool {
     fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/forwarding")).is_ok_and(|text| text.trim() != "0")
 }
 
-/// Before Linux 5.18 nobody can say whose an address is; but nobody else lends one for a second.
+/// Whether shimai added the address. Before Linux 5.18 there is no tag, but no other program uses such a short
+/// lifetime.
 fn is_ours(address: &Address) -> bool {
     let is_short = address.seconds.is_some_and(|seconds| seconds <= VALID_SECONDS);
     address.owner == OWNER || (address.owner == 0 && is_short)
 }
 
-/// The kernel removes with the first address of a network all others, unless it is told to promote the next one. Ours may be the first,
-/// and the others are not ours.
+/// Sets `promote_secondaries`. Without it, removing the first address of a network, which may be ours, also removes all
+/// others.
 fn spare_others(interface: &str) {
     let path = format!("/proc/sys/net/ipv4/conf/{interface}/promote_secondaries");
     let is_set = fs::read_to_string(&path).is_ok_and(|text| text.trim() != "0");

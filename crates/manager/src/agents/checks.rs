@@ -1,10 +1,11 @@
-//! Services whose state is what a check says: any commands, an HTTP or SQL answer, an open port, a plugin of Nagios.
+//! Agents whose state comes from a health check: shell commands, an HTTP or SQL reply, an open port, or a Nagios
+//! plugin.
 //!
-//! Such a check can be good although the service was never started here: the port belongs to something else, or the answer comes
-//! from another node. So it is noted in a file what was started; the file is gone when the machine restarts. Without the note
-//! nothing runs, except where there is a command that starts something: then what the check finds is taken for it.
+//! A check can pass although the service was never started here, because another program has the port or another node
+//! replies. So a marker file records each start, and disappears on reboot. Without the marker the service counts as
+//! stopped, unless it has a `start` command: then the check alone decides.
 //!
-//! Starting waits until the check is good, so that what comes next finds the service working.
+//! A start waits until the check passes, so that dependents find the service working.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,16 +22,16 @@ use super::{Host, http};
 use shimai_cluster::agent::{Answer, Call, Class, Name, Native};
 use shimai_cluster::status::code;
 
-/// How long to wait before a service that is starting or stopping is looked at again.
+/// The polling interval while a service starts or stops.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How much of a call's time is kept for saying why it has failed.
+/// The part of a call's timeout that is reserved for reporting a failure.
 const RESERVE: Duration = Duration::from_secs(1);
 
-/// Bytes that are read of what a port says.
+/// The most bytes to read from a checked port.
 const GREETING_MAX: usize = 4096;
 
-/// What a check has found.
+/// The result of a check.
 type Found = Result<(), Answer>;
 
 impl Host {
@@ -56,7 +57,7 @@ struct Check<'a> {
     name: &'a Name,
     call: &'a Call,
     note: PathBuf,
-    /// When its time is up.
+    /// The call's deadline.
     until: Instant,
 }
 
@@ -127,7 +128,7 @@ impl Check<'_> {
         self.until - RESERVE.min(self.call.timeout / 2)
     }
 
-    /// Time that is left for a program.
+    /// The time left until the call's deadline.
     fn left(&self) -> Duration {
         self.until.saturating_duration_since(Instant::now())
     }
@@ -135,7 +136,8 @@ impl Check<'_> {
     async fn shell(&self, line: &str) -> Answer {
         let mut environment = plain_environment();
         environment.insert("SERVICE".into(), self.call.service.clone());
-        // Without a program: it is found as a trace of the service, and not ended as an agent.
+        // With no program in the mark, the process counts as part of the service, and is not killed as a leftover
+        // agent.
         environment.insert(MARK.into(), self.host.mark(Path::new("")));
         self.host.run_agent(self.call, program(Path::new("/bin/sh"), &["-c", line], environment), self.left()).await
     }
@@ -143,7 +145,7 @@ impl Check<'_> {
     async fn look(&self) -> Found {
         let too_late = |_| Err(Answer::none("the check timed out"));
         match self.name.class {
-            // What is asked over the network by ourselves ends when nobody waits for it any more.
+            // In-process network checks are cancelled by dropping their future.
             Class::Native(Native::Http | Native::Tcp) => {
                 timeout_at(self.until, self.ask()).await.unwrap_or_else(too_late)
             }
@@ -170,7 +172,7 @@ impl Check<'_> {
                 match found.code {
                     Some(code::OK) => Ok(()),
                     Some(code::NOT_RUNNING) | None => Err(found),
-                    // A command that was not written as an agent can say no in any way.
+                    // An arbitrary command does not use OCF exit codes, so treat any other code as a generic failure.
                     Some(_) => Err(Answer { code: Some(code::FAILED), ..found }),
                 }
             }
@@ -208,7 +210,7 @@ impl Check<'_> {
         Err(Answer::because(code::FAILED, format!("{host}:{port} sent a long reply without {expected:?}")))
     }
 
-    /// PostgreSQL's own client knows all the ways to log in.
+    /// Runs the SQL check with `psql`, which supports all of PostgreSQL's authentication methods.
     async fn query(&self) -> Found {
         let mut environment = plain_environment();
         let variables = [
@@ -229,7 +231,7 @@ impl Check<'_> {
         let (found, said) = heard(Path::new("/usr/bin/env"), &words, environment, self.left()).await;
         match found.code {
             Some(code::OK) => {}
-            // What `env` says of a program that is not there.
+            // `env` exits with 127 if the program is missing.
             Some(127) => return Err(Answer::because(code::NOT_INSTALLED, found.reason)),
             code => return Err(Answer { code: code.map(|_| code::FAILED), ..found }),
         }
@@ -241,7 +243,7 @@ impl Check<'_> {
         }
     }
 
-    /// Parameters are the plugin's long options. A warning is still good.
+    /// Runs a Nagios plugin with the parameters as long options. A warning counts as success.
     async fn plugin(&self) -> Found {
         let path = self.host.plugins.join(&self.name.kind);
         if !path.is_file() {
@@ -263,14 +265,14 @@ impl Check<'_> {
     }
 }
 
-/// Whether waiting does not help: a parameter is wrong, or a program is missing.
+/// Whether retrying cannot help, because a parameter is wrong or a program is missing.
 fn is_hopeless(answer: &Answer) -> bool {
     matches!(answer.code, Some(code::NOT_CONFIGURED | code::NOT_INSTALLED | code::BAD_ARGUMENTS))
 }
 
 fn not_yet(answer: Answer) -> Answer {
     match answer.code {
-        // That it does not run is no answer to a start.
+        // "Not running" is not a valid result for a start.
         Some(code::NOT_RUNNING) => Answer::because(code::FAILED, "it was started, but is not running"),
         _ => answer,
     }

@@ -1,9 +1,11 @@
-//! A volume as a block device under a name that stays, for who runs no manager of ours: `shimai attach-device` and its like.
+//! Exposes a volume as a block device with a stable name, for use without shimai's cluster manager (`shimai
+//! attach-device`).
 //!
-//! It is the kernel's NBD device where there are the driver and `nbd-client`, else the loop device of `disk`. Beside that one's file
-//! stand `.nbd`, which has what `nbd-client` has printed, `.pid`, by which the kernel knows that connection,
-//! and `.name`, a link to the name: so a device is taken away without the daemon or the
-//! configuration, and also if who made it was killed half way. The kernel is not told to connect anew: a device ends with its tenure.
+//! It uses the kernel's NBD device if the driver and `nbd-client` are available, and otherwise the loop device of
+//! `disk`. State files sit next to that module's file: `.nbd` has the output of `nbd-client`, `.pid` identifies the
+//! kernel's connection, and `.name` links to the stable name. With them, a device can be removed without the daemon or
+//! the configuration, even after an interrupted attach. The kernel does not reconnect, so a device ends with its
+//! tenure.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,27 +20,28 @@ use shimai_cluster::agent::Answer;
 use shimai_cluster::status::code;
 
 const HAS_DRIVER: &str = "command -v nbd-client && { [ -d /sys/module/nbd ] || modprobe nbd; } && [ -b /dev/nbd0 ]";
-/// `$0`: the socket, `$1`: the export, `$2`: where it says `Connected /dev/nbdN`, `$3`: for that device's `pid`.
+/// Connects a kernel NBD device. `$0`: the socket, `$1`: the export, `$2`: the file for `Connected /dev/nbdN`, `$3`:
+/// the file for the device's `pid`.
 const CONNECT: &str = r#"nbd-client -unix "$0" -name "$1" -block-size 512 >"$2" &&
     cat "/sys/block/$(grep -o 'nbd[0-9][0-9]*$' "$2")/pid" >"$3""#;
 
-/// Of one volume. Errors are those that an OCF agent would answer.
+/// The block device of one volume. Errors are OCF agent results.
 pub struct Device {
     disk: Disk,
     limit: Duration,
 }
 
 impl Device {
-    /// Each step may take `limit`.
+    /// Creates the handle for a volume's device. `limit` is the timeout for each step.
     ///
     /// # Errors
-    /// If that is no name of a resource.
+    /// If `resource` is not a valid resource name.
     pub fn new(run_dir: &Path, resource: &str, volume: u16, limit: Duration) -> Result<Self, Answer> {
         let host = Host { run: run_dir.join("devices"), daemon: run_dir.into(), ..Host::default() };
         Ok(Self { disk: host.disk(&format!("{resource}/{volume}"), None)?, limit })
     }
 
-    /// The volumes of a resource that have a device, or what is left of one.
+    /// The volumes of a resource that have a device, or the state files of one.
     #[must_use]
     pub fn volumes(run_dir: &Path, resource: &str) -> Vec<u16> {
         let number = |file: fs::DirEntry| {
@@ -47,14 +50,14 @@ impl Device {
         fs::read_dir(run_dir.join("devices/disks")).into_iter().flatten().flatten().filter_map(number).collect()
     }
 
-    /// Makes it, unless it is there and works.
+    /// Creates the device and links `name` to it, unless it already exists and works.
     ///
     /// # Errors
-    /// The name is somebody else's, or the volume is not served here.
+    /// `name` belongs to another program, or this node does not serve the volume.
     pub async fn attach(&self, name: &Path) -> Result<(), Answer> {
         let may_be_ours = |to: PathBuf| ["/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
         if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
-            // A fault of this node alone.
+            // This error code limits the failure to this node.
             let words = format!("{} already exists and was not created by shimai; name another device", name.display());
             return Err(Answer::because(code::NOT_INSTALLED, words));
         }
@@ -77,10 +80,10 @@ impl Device {
         point(name, &device)
     }
 
-    /// Takes it away.
+    /// Removes the device and its name.
     ///
     /// # Errors
-    /// It is still mounted.
+    /// The device is still in use.
     pub async fn detach(&self) -> Result<(), Answer> {
         if let Some(device) = self.of_kernel() {
             let freed = timeout(self.limit, async {
@@ -89,19 +92,20 @@ impl Device {
                 }
             });
             freed.await.map_err(|_| Answer::because(code::FAILED, format!("{} is still in use", device.display())))?;
-            // Who has it open without claiming it may have written to the page cache. A device that is dead cannot be synced.
+            // A process with a non-exclusive open may have dirty pages. Ignore a failed sync, since a dead device
+            // cannot be synced.
             self.shell(r#"sync "$0"; nbd-client -d "$0""#, &[&device]).await?;
         }
-        // Its number may be another's from now on.
+        // The device number may now be reused.
         let _ = ["nbd", "pid"].map(|ending| fs::remove_file(self.note(ending)));
         self.disk.detach(self.limit).await?;
         self.name().iter().chain([&self.note("name")]).try_for_each(|link| unlink(link))
     }
 
-    /// Reads a block.
+    /// Checks the device by reading a block.
     ///
     /// # Errors
-    /// It is not there, or has lost its name or its volume.
+    /// The device or its link is missing, or the volume cannot be read.
     pub async fn check(&self) -> Result<(), Answer> {
         let device = match self.of_kernel() {
             Some(device) => self

@@ -1,13 +1,13 @@
-//! A replicated volume as a disk of this machine: the native kind `disk`, and the native kind `mount` where it is given a volume.
+//! Exposes a replicated volume as a local block device, for the built-in agent `disk` and for `mount` with a volume.
 //!
 //! ```text
 //! RUN/data.nbd  ──nbdfuse──►  RUN/agents/disks/data.0, a file  ──losetup──►  /dev/loop3  ◄──link──  /dev/shimai/data
 //! ```
 //!
-//! It needs nothing that kernels lack at times, as they lack `nbd`. A flush of the disk is one of the volume.
+//! This avoids the `nbd` driver, which some kernels lack. A flush of the device flushes the volume.
 //!
-//! Only the node that serves the volume can have it. Behind a daemon that has died the disk is dead, and says so when it is watched:
-//! what is on it is stopped, and started where the volume is.
+//! Only the node that serves the volume can have the device. If the daemon dies, the device's monitor fails, so its
+//! users are stopped and then started where the volume is served.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -25,26 +25,27 @@ use super::{Host, TENURE, loop_device};
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
 
-/// Between two looks at something that takes milliseconds.
+/// The polling interval for operations that take milliseconds.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Where disks are found if nobody says it.
+/// The default directory for device links.
 const FOLDER: &str = "/dev/shimai";
 
-/// Leaves nbdfuse behind, in a session of its own, and prints its process id. `$0`: the file, `$1`: the volume, `$2`: its log.
+/// Starts nbdfuse in its own session, and prints its process id. `$0`: the file, `$1`: the volume's URI, `$2`: the log
+/// file.
 const SHOW: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
 
-/// A volume that is, or may become, a disk.
+/// A volume that can be attached as a loop device.
 pub(super) struct Disk {
-    /// The resource's NBD socket, and the volume's name there.
+    /// The resource's NBD socket, on which `export` names the volume.
     pub(super) socket: PathBuf,
     pub(super) export: String,
-    /// What nbdfuse shows.
+    /// The file as which nbdfuse exposes the volume.
     pub(super) file: PathBuf,
 }
 
 impl Host {
-    /// An operation of the kind `disk`.
+    /// Runs an operation of the built-in agent `disk`.
     pub(super) async fn run_disk(&self, call: &Call) -> Answer {
         let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
         let Some(volume) = said("volume") else {
@@ -67,7 +68,7 @@ impl Host {
         done.map_or_else(|why| why, |()| Answer::of(code::OK))
     }
 
-    /// `RESOURCE` or `RESOURCE/VOLUME`, as the volume's export is named. The disk is one of that tenure.
+    /// The `Disk` for `RESOURCE` or `RESOURCE/VOLUME`. With `tenure`, it can only connect during that tenure.
     pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<Disk, Answer> {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
@@ -91,12 +92,12 @@ impl Disk {
         loop_device::find(&self.file)
     }
 
-    /// Makes the disk; its device.
+    /// Attaches the volume, and returns the loop device.
     pub(super) async fn attach(&self, limit: Duration) -> Result<PathBuf, Answer> {
         let deadline = Instant::now() + limit;
         match self.monitor(limit / 3).await {
             Ok(device) => return Ok(device),
-            // Of a daemon that has died, something may be left.
+            // Clean up anything left from a daemon that died.
             Err(_) => self.detach(limit / 3).await?,
         }
         let made = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
@@ -140,7 +141,8 @@ impl Disk {
             .ok_or_else(|| Answer::because(code::FAILED, "losetup did not create a loop device for the volume"))
     }
 
-    /// Takes the disk away. Whoever still uses it keeps it, and then this has failed: the volume could not leave this node either.
+    /// Detaches the loop device and unmounts nbdfuse. Fails if the device stays in use, since the volume then cannot
+    /// leave this node.
     pub(super) async fn detach(&self, limit: Duration) -> Result<(), Answer> {
         let deadline = Instant::now() + limit;
         while let Some(device) = self.device() {
@@ -164,10 +166,10 @@ impl Disk {
         if self.is_mounted() { Err(Answer { code: done.code.map(|_| code::FAILED), ..done }) } else { Ok(()) }
     }
 
-    /// Whether the disk is there, and can be read; its device.
+    /// Checks that the loop device exists and the volume can be read, and returns the device.
     pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, Answer> {
         let device = self.device().ok_or_else(|| Answer::of(code::NOT_RUNNING))?;
-        // By a program, which can be given up when the volume does not answer.
+        // Read in a child process, which can be abandoned if the volume hangs.
         let file = self.file.to_string_lossy();
         let words = ["dd", "bs=4096", "count=1", "of=/dev/null", "status=none", &format!("if={file}")];
         let read = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
@@ -189,7 +191,7 @@ impl Disk {
         }
     }
 
-    /// Whether the file has become the volume.
+    /// Whether nbdfuse has mounted the volume on the file.
     async fn is_shown(&self, deadline: Instant) -> bool {
         let file = self.file.clone();
         let looked = timeout_at(deadline, spawn_blocking(move || fs::metadata(file).is_ok_and(|file| file.len() > 0)));
@@ -201,20 +203,20 @@ impl Disk {
     }
 }
 
-/// Whether nothing is mounted from the device, and nobody else has claimed it.
+/// Whether the device is neither mounted nor opened exclusively.
 pub(super) async fn is_free(device: PathBuf) -> bool {
     let open = move || OpenOptions::new().read(true).custom_flags(libc::O_EXCL).open(device);
     !matches!(spawn_blocking(open).await, Ok(Err(error)) if error.raw_os_error() == Some(libc::EBUSY))
 }
 
-/// Lets the name that services know lead to the device.
+/// Points the symbolic link that services use at the device.
 pub(super) fn point(link: &Path, device: &Path) -> Result<(), Answer> {
     let fault = |error: io::Error| Answer::because(code::FAILED, format!("{}: {error}", link.display()));
     unlink(link)?;
     link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| symlink(device, link)).map_err(fault)
 }
 
-/// Removes the name.
+/// Removes a device link, if it exists.
 pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
     claim(link)?;
     match fs::remove_file(link) {
@@ -225,7 +227,7 @@ pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
     }
 }
 
-/// What has the name and is no link belongs to somebody else.
+/// Fails if the path exists and is not a symbolic link, because shimai then did not create it.
 fn claim(link: &Path) -> Result<(), Answer> {
     match fs::symlink_metadata(link) {
         Ok(found) if !found.is_symlink() => {

@@ -19,24 +19,25 @@ use crate::identity::unjudged;
 use shimai_cluster::agent::Answer;
 use shimai_cluster::status::code;
 
-/// Bytes that are read of an answer. What is looked for stands near the beginning, or on a page made for the purpose.
+/// The most bytes to read from a response body. The expected text is near the beginning, or on a dedicated health page.
 const ANSWER_MAX: usize = 1 << 20;
 
 /// Header fields that a response may have; hyper's own limit is 100.
 const HEADERS_MAX: usize = 1000;
 
-/// What an URL names.
+/// The parts of a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Target<'a> {
     is_secure: bool,
     host: &'a str,
     port: u16,
     path: &'a str,
-    /// Host and port as they were written.
+    /// The host and port as written in the URL.
     authority: &'a str,
 }
 
-/// Asks for a page. `status` is a number or a range like `200-399`, which is the default; `contains` must stand on the page.
+/// Fetches a URL and checks the response. `status` is a number or a range, by default `200-399`. The body must include
+/// `contains`.
 pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str>) -> Result<(), Answer> {
     let wrong = |what: String| Answer::because(code::NOT_CONFIGURED, what);
     let target = target(url)

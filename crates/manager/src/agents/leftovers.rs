@@ -1,8 +1,8 @@
-//! Agents that a daemon before this one has left running.
+//! Kills agents that a previous daemon left running.
 //!
-//! A daemon that is killed leaves its agents behind, in the middle of something. The next one looks at every service anew, and must
-//! not do so while an old start is still at work. So before it calls anything, it ends them as if their time was up: each with its
-//! process group. What they had started to stay is not among them, if it has made itself independent, as servers do.
+//! A killed daemon leaves its agents in the middle of their operations. The next daemon probes every service, and must
+//! not do so while an old start is still running. So it first kills each such agent's process group, as on a timeout.
+//! Servers that the agents started survive if they have left that group.
 
 use std::fs;
 use std::path::Path;
@@ -12,16 +12,16 @@ use nix::unistd::{Pid, getpgid};
 
 use super::Host;
 
-/// Says in an agent's environment which daemon's it is, by its folder, and which program it is.
+/// The environment variable that names an agent's daemon, by its run directory, and the agent's program.
 pub(super) const MARK: &str = "SHIMAI_AGENT";
 
 impl Host {
-    /// What stands after the mark.
+    /// The value of `MARK` for a program that this daemon runs.
     pub(super) fn mark(&self, program: &Path) -> String {
         format!("{}:{}", self.run.display(), program.display())
     }
 
-    /// Ends agents that a former daemon has left, and says how many. Once, before the first call.
+    /// Kills the agents left by a previous daemon, and returns their number. Call it once, before running any agent.
     pub fn end_leftovers(&self) -> usize {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let processes = entries.filter_map(|entry| Some(Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)));
@@ -29,8 +29,8 @@ impl Host {
         leftovers.into_iter().filter(|process| killpg(*process, Signal::SIGKILL).is_ok()).count()
     }
 
-    /// Whether this process was begun as an agent. What agents start has the same environment, but neither their command line nor a
-    /// process group of its own.
+    /// Whether a process was started as an agent. An agent's children inherit its environment, but not its command line
+    /// or the leadership of its process group.
     fn is_agent(&self, process: Pid) -> bool {
         let read = |name: &str| fs::read(format!("/proc/{process}/{name}")).unwrap_or_default();
         let prefix = format!("{MARK}={}:", self.run.display());

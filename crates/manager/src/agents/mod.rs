@@ -1,18 +1,18 @@
-//! Agents are called: programs by the rules of their class, and the kinds that are built in.
+//! Runs resource agents: external programs by the rules of their class, and the built-in agents.
 //!
 //! ```text
-//! let host = Host::default();                                       // where things are
+//! let host = Host::default();                                       // local paths
 //! host.provide_tools(program)?; host.end_leftovers();               // when the daemon starts
 //! match performer(&call) {
-//!     Performer::Agents => host.run(&call).await,                   // everything that this folder does
-//!     Performer::Volume => …, Performer::Address => …, Performer::Device => …    // who has the volume, the address, the fencing
+//!     Performer::Agents => host.run(&call).await,                   // this module
+//!     Performer::Volume => …, Performer::Address => …, Performer::Device => …    // volumes, virtual IPs, fence devices
 //! }
 //! ```
 //!
-//! An answer always comes, a little after the call's time at the latest; only a process that cannot be killed makes it late, and
-//! `cluster::execution::node` gives that up by itself.
+//! Every call returns, at the latest shortly after its timeout. Only an unkillable process delays it, and
+//! `cluster::execution::node` then abandons the call.
 //!
-//! Not here: when something is called (`cluster::execution`), what agents are told (`cluster::agent`).
+//! Not here: when agents are called (`cluster::execution`), and their environment (`cluster::agent`).
 
 mod checks;
 pub(super) mod device;
@@ -46,39 +46,41 @@ use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{Answer, Call, Class, Metadata, Name, Native, native};
 use shimai_cluster::status::code;
 
-/// How long an agent may take to describe itself.
+/// The timeout for an agent's `meta-data` action.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Tells an agent that has the parameter `volume` in which tenure this node serves that.
+/// The meta attribute that gives an agent with a `volume` parameter the tenure in which this node serves that volume.
 pub(super) const TENURE: &str = "tenure";
 
-/// The same beside a start, which waits for it. Without an answer a change restarts the service, which is always right.
+/// The timeout for `meta-data` when a start waits for it. Without a result, a parameter change restarts the service,
+/// which is always safe.
 const METADATA_BESIDE: Duration = Duration::from_secs(5);
 
-/// Where agents are, and where they find things.
+/// The local paths and settings for running agents.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// `OCF_ROOT`, with `resource.d` and the shell library of the agents.
     pub ocf_root: PathBuf,
-    /// Our own OCF agents: a folder for each provider. They are looked for here first.
+    /// shimai's own OCF agents, with a directory for each provider. Searched first.
     pub own_agents: PathBuf,
-    /// Programs under the names of Pacemaker's tools (`cluster::agent::tools`), which agents call: see [`Host::provide_tools`].
+    /// The directory with stand-ins for Pacemaker's tools (`cluster::agent::tools`), which agents call. See
+    /// [`Host::provide_tools`].
     pub tools: PathBuf,
-    /// The run directory of the daemon, by which these programs find it.
+    /// The daemon's run directory, through which those tools reach it.
     pub daemon: PathBuf,
-    /// Notes that a restart of the machine must wipe out: what was started.
+    /// The directory for state that a reboot must erase, such as which services were started.
     pub run: PathBuf,
-    /// Init scripts.
+    /// The directory of init scripts.
     pub init_scripts: PathBuf,
-    /// Plugins of Nagios.
+    /// The directory of Nagios plugins.
     pub plugins: PathBuf,
-    /// Where systemd keeps what lasts until the machine restarts. Where this folder is missing, no systemd runs.
+    /// systemd's runtime unit directory. If it is missing, systemd is not running.
     pub systemd: PathBuf,
-    /// The address of the bus that systemd listens to; `None` is the system's.
+    /// The address of systemd's D-Bus. `None` for the system bus.
     pub bus: Option<String>,
-    /// The watchdog that ends this node when it has no right to live.
+    /// The watchdog device that resets this node when it must fence itself.
     pub watchdog: PathBuf,
-    /// What ends this node instead of the kernel, where the machine is not its own.
+    /// A program that fences this node instead of the kernel, for a node that does not own its machine.
     pub self_fence: Option<PathBuf>,
 }
 
@@ -100,20 +102,20 @@ impl Default for Host {
     }
 }
 
-/// Who carries out a call.
+/// The component that executes an agent call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Performer {
-    /// [`Host::run`].
+    /// The agent runner, [`Host::run`].
     Agents,
-    /// Who has the replicated volumes.
+    /// The component that runs the replicated volumes.
     Volume,
-    /// Who has the addresses.
+    /// The virtual IP task.
     Address,
-    /// Who has the fencing devices.
+    /// The component that runs the fence devices.
     Device,
 }
 
-/// Who carries out this call. A name that is none is answered by [`Host::run`].
+/// The component that executes a call. An invalid agent name goes to [`Host::run`], which reports it.
 #[must_use]
 pub fn performer(call: &Call) -> Performer {
     match call.name().map(|name| name.class) {
@@ -124,36 +126,37 @@ pub fn performer(call: &Call) -> Performer {
     }
 }
 
-/// Why an agent has not described itself.
+/// The reason why an agent's metadata is unavailable.
 #[derive(Debug, Error)]
 pub enum DescribeError {
-    /// The name is none.
+    /// The agent name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// Agents of its class take no parameters, or are described elsewhere.
+    /// Agents of this class take no parameters, or are described elsewhere.
     #[error("{0} provides no meta-data")]
     Silent(Name),
-    /// It is not there.
+    /// The agent is not installed.
     #[error("{0} is not installed")]
     Missing(Name),
-    /// It has failed.
+    /// The `meta-data` action failed.
     #[error("{agent} meta-data: {reason}")]
     Failed {
-        /// Which.
+        /// The agent.
         agent: Name,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
-    /// What it has printed makes no sense.
+    /// The agent printed invalid metadata.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl Host {
-    /// Puts `program` under the names of Pacemaker's tools where agents look for them. Once, when the daemon starts.
+    /// Links the names of Pacemaker's tools to `program`, in the directory where agents look for them. Call it once,
+    /// when the daemon starts.
     ///
     /// # Errors
-    /// The folder cannot be written.
+    /// The directory cannot be written.
     pub fn provide_tools(&self, program: &Path) -> io::Result<()> {
         std::fs::create_dir_all(&self.tools)?;
         for name in Invocation::programs().chain([IN_CGROUP]) {
@@ -166,7 +169,7 @@ impl Host {
         Ok(())
     }
 
-    /// Calls an agent.
+    /// Runs one operation of an agent, and returns its result.
     pub async fn run(&self, call: &Call) -> Answer {
         let mut answer = self.dispatch(call).await;
         // The reason becomes part of a line in the status and the timeline of every member.
@@ -177,7 +180,8 @@ impl Host {
         answer
     }
 
-    /// As [`Host::run`], for a result that is kept: it says also which parameters cannot change without a restart.
+    /// Like [`Host::run`], for a result that is recorded. It also lists the parameters that cannot change without a
+    /// restart.
     pub async fn run_recorded(&self, call: &Call) -> Answer {
         let (answer, fixed) = tokio::join!(self.run(call), self.fixed(call));
         Answer { fixed: fixed.filter(|_| answer.code == Some(code::OK)), ..answer }
@@ -186,7 +190,7 @@ impl Host {
     async fn fixed(&self, call: &Call) -> Option<BTreeSet<String>> {
         let Name { class: Class::Ocf { provider }, kind } = call.name().ok()? else { return None };
         let is_compared = matches!(call.operation.as_str(), "start" | "monitor" | "migrate_from" | "reload-agent");
-        // A reload is kept as a start, after which nobody would know that an instance is promoted.
+        // A reload is recorded as a start, which would lose an instance's Promoted role.
         if !is_compared || !call.interval.is_zero() || call.meta.contains_key("promoted_max") {
             return None;
         }
@@ -203,7 +207,7 @@ impl Host {
             Class::Ocf { provider } => self.run_ocf(provider, &name.kind, call).await,
             Class::Lsb => self.run_init_script(&name.kind, call).await,
             Class::Systemd | Class::Service if self.has_systemd() => self.run_unit(&name.kind, call).await,
-            // Without systemd the distributions that have units have init scripts of the same name, or nothing.
+            // Without systemd, a distribution has either an init script with the unit's name, or nothing.
             Class::Systemd | Class::Service => self.run_init_script(name.kind.trim_end_matches(".service"), call).await,
             Class::Nagios | Class::Native(Native::Exec | Native::Http | Native::Tcp | Native::Sql) => {
                 self.run_checked(&name, call).await
@@ -217,10 +221,10 @@ impl Host {
         }
     }
 
-    /// What an agent says about itself.
+    /// Returns an agent's metadata.
     ///
     /// # Errors
-    /// It does not, or not in a way that can be understood.
+    /// The agent is missing, provides no metadata, or provides invalid metadata.
     pub async fn describe(&self, agent: &str) -> Result<Metadata, DescribeError> {
         let name: Name = agent.parse()?;
         match &name.class {
@@ -248,7 +252,7 @@ impl Host {
         for providers in self.ocf_folders() {
             for provider in files(providers) {
                 let agents = files(provider.path()).map(|agent| format!("ocf:{}:{}", text(&provider), text(&agent)));
-                // What begins with a dot belongs to the agents.
+                // Skip dotfiles, which are the agents' helper files.
                 found.extend(agents.filter(|name| name.parse::<Name>().is_ok()));
             }
         }

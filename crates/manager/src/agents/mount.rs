@@ -1,10 +1,10 @@
-//! A file system that follows its device: the native kind `mount`.
+//! The built-in agent `mount`, which mounts a file system.
 //!
-//! When it has to go and is in use, its users are asked to end, and after a third of the time are killed. It is never detached while
-//! somebody still writes to it ("lazily"): the device could then be written on two nodes. If it stays, the stop has failed, and the
-//! manager knows what to do.
+//! If the file system is busy on a stop, its users get SIGTERM, and SIGKILL after a third of the timeout. It is never
+//! unmounted lazily, because two nodes could then write to the device. If it stays mounted, the stop fails, and the
+//! manager handles that.
 //!
-//! Where it is given a replicated volume instead of a device, the disk comes and goes with the file system.
+//! With a replicated volume instead of a device, the agent also attaches and detaches the block device.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -28,24 +28,25 @@ use super::{Host, TENURE};
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
 
-/// How long to wait for users to end before the next try.
+/// The time that users get to exit between attempts to unmount.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// How much of a stop's time is kept for saying who was in the way.
+/// The part of a stop's timeout that is reserved for reporting the processes that blocked it.
 const RESERVE: Duration = Duration::from_secs(1);
 
-/// What a disk begins with that nothing was ever written to. Every file system and every kind of partition leaves a mark there.
+/// A device is blank if this many leading bytes are zero. Every file system and partition table writes a signature
+/// there.
 const BLANK_BYTES: usize = 1 << 20;
 
-/// What the configuration says.
+/// The parameters of a `mount` resource.
 struct Wanted<'a> {
     device: &'a str,
     directory: PathBuf,
     kind: Option<&'a str>,
     options: Option<&'a str>,
-    /// Whether a blank device gets a file system.
+    /// Whether to create a file system on a blank device.
     makes: bool,
-    /// Whom a new file system belongs to.
+    /// The owner of a newly created file system.
     owner: Option<&'a str>,
     /// A file that exists from this agent's mount until its unmount.
     note: &'a Path,
@@ -95,7 +96,7 @@ async fn run(call: &Call, device: &str, note: &Path) -> Answer {
         let words = format!("invalid directory={directory:?}: expected an absolute path other than /");
         return Answer::because(code::NOT_CONFIGURED, words);
     }
-    // The kernel knows a place by its real name.
+    // The mount table has canonical paths.
     let directory = fs::canonicalize(directory).unwrap_or_else(|_| directory.trim_end_matches('/').into());
     let makes = said("mkfs").is_some_and(|value| matches!(value, "true" | "yes" | "on" | "1"));
     let (kind, options, owner) = (said("fstype"), said("options"), said("owner"));
@@ -144,7 +145,7 @@ impl Wanted<'_> {
         }
     }
 
-    /// Makes a file system, if that is wanted and there is nothing on the device; whether it did.
+    /// Creates a file system if `mkfs` is set and the device is blank. Returns whether it did.
     async fn make(&self, limit: Duration) -> Result<bool, Answer> {
         let (true, Some(kind)) = (self.makes, self.kind) else { return Ok(false) };
         let device = self.device.to_owned();
@@ -165,7 +166,7 @@ impl Wanted<'_> {
         }
     }
 
-    /// A new file system belongs to root, unless its owner is told.
+    /// Gives a new file system to `owner`, if that is set. Otherwise it belongs to root.
     async fn hand_over(&self, is_new: bool, limit: Duration) -> Answer {
         let (true, Some(owner)) = (is_new, self.owner) else { return Answer::of(code::OK) };
         let directory = self.directory.to_string_lossy();
@@ -194,7 +195,7 @@ impl Wanted<'_> {
         let deadline = begun + limit.saturating_sub(RESERVE).max(limit / 2);
         let mut asked: BTreeSet<i32> = BTreeSet::new();
         loop {
-            // What is mounted inside goes first.
+            // Unmount nested mounts first.
             let mut reason = String::new();
             for mounted in mounts().into_iter().rev().filter(|other| other.directory.starts_with(&self.directory)) {
                 let directory = mounted.directory.to_string_lossy().into_owned();
@@ -225,7 +226,7 @@ impl Wanted<'_> {
         }
     }
 
-    /// What is mounted there; of several things the last one, which is on top.
+    /// The topmost mount at the directory, if any.
     fn found(&self) -> Option<Mounted> {
         mounts().into_iter().rfind(|mounted| mounted.directory == self.directory)
     }
@@ -248,7 +249,7 @@ impl Wanted<'_> {
         mounted.source == self.device
             || number.is_some_and(|number| (major(number), minor(number)) == mounted.device)
             || path.is_ok_and(|path| fs::canonicalize(&mounted.source).is_ok_and(|source| source == path))
-            // The kernel tells the device of a folder that is shown at a second place, not the folder.
+            // For these mounts, the kernel reports the underlying device instead of the configured source.
             || self.options().any(|option| matches!(option, "bind" | "rbind" | "loop"))
     }
 
@@ -274,7 +275,7 @@ fn in_the_way(users: &[User], reason: &str) -> String {
     }
 }
 
-/// Whether nothing was ever written to the device, as far as its beginning tells.
+/// Whether the first `BLANK_BYTES` of the device are all zero.
 fn is_blank(device: &Path) -> io::Result<bool> {
     let mut beginning = Vec::new();
     fs::File::open(device)?.take(BLANK_BYTES as u64).read_to_end(&mut beginning)?;
@@ -292,7 +293,7 @@ mod tests {
         assert!(!is_blank(), "nothing can be read");
         file.as_file().set_len(4 << 20).unwrap();
         assert!(is_blank());
-        // Where btrfs has its mark; those of others come before it.
+        // The offset of the btrfs signature. Other file systems have theirs earlier.
         std::os::unix::fs::FileExt::write_all_at(file.as_file(), b"_BHRfS_M", 0x1_0040).unwrap();
         assert!(!is_blank());
     }

@@ -42,7 +42,7 @@ fn read(line: &str) -> Option<Mounted> {
     Some(Mounted { id, device, directory: directory.into(), source, is_read_only })
 }
 
-/// Blanks and the like are written as `\040`.
+/// Decodes the mount table's octal escapes, such as `\040` for a space.
 fn plain(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text;

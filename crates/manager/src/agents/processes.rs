@@ -1,7 +1,7 @@
-//! Which processes a service has, and their end where its agent does not bring it about.
+//! Tracks a service's processes, and kills them if its agent fails to stop them.
 //!
-//! An agent that may leave something running is begun in a cgroup of the service. Where there are no cgroups, what it starts is known
-//! by the environment that it inherits, as long as it keeps that.
+//! An agent that may leave processes running is started in the service's cgroup. Without cgroups, its processes are
+//! identified by the environment that they inherit, as long as they keep it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -21,22 +21,23 @@ use shimai_cluster::agent::{Call, Class, Name};
 use shimai_cluster::status::code;
 use shimai_io::cgroup::Cgroup;
 
-/// The name under which the daemon's program is [`run_in_cgroup`].
+/// The program name under which the daemon's binary runs [`run_in_cgroup`].
 pub const IN_CGROUP: &str = "in-cgroup";
 
-/// Operations after which something may run that did not before. Entering a cgroup takes milliseconds, which monitors are spared.
+/// Operations that may leave new processes running. Monitors skip the cgroup, because entering one takes milliseconds.
 const LEAVING_PROCESSES: [&str; 6] = ["start", "promote", "demote", "migrate_from", "reload", "reload-agent"];
 
-/// How often processes are killed that fork meanwhile, and how long they get to go: a second in all.
+/// The number of rounds of SIGKILL, to catch processes that fork meanwhile. With the pauses, they take one second.
 const KILLS_MAX: usize = 20;
 const KILL_PAUSE: Duration = Duration::from_millis(50);
 
-/// `RUN_DIR SERVICE PROGRAM ARGUMENT…`: becomes that program, in the service's cgroup if it can be entered.
+/// Enters the service's cgroup if possible, and executes a program. The arguments are `RUN_DIR SERVICE PROGRAM
+/// ARGUMENT…`.
 pub fn run_in_cgroup(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     let [Some(owner), Some(name), Some(program)] = [(); 3].map(|()| words.next()) else {
         return code::BAD_ARGUMENTS.into();
     };
-    // A service does not stay down for this: it is known by its environment then.
+    // A failure must not keep the service down. Its processes are then identified by their environment.
     let _ = Cgroup::of(owner.as_ref(), &name.to_string_lossy()).map(|group| group.enter());
     let error = Command::new(&program).args(words).exec();
     let _ = writeln!(std::io::stderr(), "{}: {error}", program.to_string_lossy());
@@ -49,7 +50,7 @@ pub(super) fn may_leave_processes(call: &Call) -> bool {
 }
 
 impl Host {
-    /// The program, such that what it leaves running is found.
+    /// Wraps a program so that it runs in the service's cgroup, if the operation may leave processes.
     pub(super) fn enclosed(&self, call: &Call, mut program: Program) -> Program {
         let door = self.tools.join(IN_CGROUP);
         if may_leave_processes(call) && door.exists() {
@@ -59,17 +60,17 @@ impl Host {
         program
     }
 
-    /// After a call: a service without processes has no cgroup.
+    /// Removes the service's cgroup after a call, if it is empty.
     pub(super) fn tidy_cgroup(&self, call: &Call) {
         if call.operation != "monitor" {
             self.cgroup(&call.service).inspect(Cgroup::remove_if_empty);
         }
     }
 
-    /// Kills all processes of the service that this call is about, an agent that hangs among them.
+    /// Kills all processes of the call's service, including a hung agent.
     ///
     /// # Errors
-    /// In words, what is left.
+    /// A description of what could not be killed.
     pub async fn kill(&self, call: &Call) -> Result<(), String> {
         if let Ok(Name { class: Class::Systemd | Class::Service, kind }) = call.name()
             && self.has_systemd()
@@ -78,7 +79,7 @@ impl Host {
         }
         let mut left = BTreeSet::new();
         for _ in 0..KILLS_MAX {
-            // First, since the environment of a process that waits for a dead disk may never be read.
+            // Kill the cgroup first: reading the environment of a process that is blocked on a dead disk may hang.
             self.cgroup(&call.service).inspect(Cgroup::kill);
             let (host, service) = (self.clone(), call.service.clone());
             left = tokio::task::spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
@@ -92,7 +93,7 @@ impl Host {
         Err(format!("{} of its processes are still running", left.len()))
     }
 
-    /// Reads all of `/proc`, which may hang.
+    /// The processes of a service, by cgroup and by environment. Reads all of `/proc`, which may hang.
     pub(super) fn processes(&self, service: &str) -> BTreeSet<Pid> {
         let mark = format!("{MARK}={}:", self.run.display());
         let names = [format!("OCF_RESOURCE_INSTANCE={service}"), format!("SERVICE={service}")];

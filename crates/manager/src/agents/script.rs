@@ -1,4 +1,4 @@
-//! Agents that are programs: OCF agents and init scripts.
+//! Runs external agents: OCF agents and init scripts.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,7 +13,7 @@ use shimai_cluster::agent::answer::reason;
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
 
-/// Where programs are, after our own.
+/// The standard search path. OCF agents get our tools directory before it.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 impl Host {
@@ -29,13 +29,14 @@ impl Host {
         self.run_agent(call, program(&path, &[&call.operation], environment), call.timeout).await
     }
 
-    /// Runs a program for a call; what it leaves running belongs to the service.
+    /// Runs a program for a call. Processes that it leaves running belong to the service.
     pub(super) async fn run_agent(&self, call: &Call, program: Program, limit: Duration) -> Answer {
         let label = Label::new(&call.service, &call.operation, may_leave_processes(call));
         hear(self.enclosed(call, program), limit, Some(label)).await.0
     }
 
-    /// What the agent prints about itself. It must do that without parameters, and where its service is not installed.
+    /// Returns the output of an OCF agent's `meta-data` action, which must work without parameters or the service
+    /// installed.
     pub(super) async fn ocf_metadata(&self, provider: &str, kind: &str, limit: Duration) -> Result<String, String> {
         let path = self.find_ocf(provider, kind).ok_or("it is not installed")?;
         let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
@@ -47,7 +48,7 @@ impl Host {
         }
     }
 
-    /// Folders with a folder for each provider. Ours come first.
+    /// The directories that have a subdirectory for each OCF provider. shimai's own comes first.
     pub(super) fn ocf_folders(&self) -> [PathBuf; 2] {
         [self.own_agents.clone(), self.ocf_root.join("resource.d")]
     }
@@ -59,7 +60,7 @@ impl Host {
 
     fn ocf_environment(&self, mut all: BTreeMap<String, String>) -> BTreeMap<String, String> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        // Agents keep files there between a start and a stop.
+        // Agents keep state files here between a start and a stop.
         let files = self.run.join("agents");
         let _ = std::fs::create_dir_all(&files);
         all.insert("OCF_ROOT".into(), text(&self.ocf_root));
@@ -70,7 +71,7 @@ impl Host {
         all
     }
 
-    /// An init script takes no parameters, and has exit codes of its own for its status.
+    /// Runs an operation of an LSB init script, which takes no parameters and has its own status exit codes.
     pub(super) async fn run_init_script(&self, name: &str, call: &Call) -> Answer {
         let path = self.init_scripts.join(name);
         if !path.is_file() {
@@ -104,7 +105,7 @@ fn lsb_to_ocf(action: &str, exit: u8) -> u8 {
     }
 }
 
-/// What programs that take no parameters find.
+/// The environment for programs that take no parameters: only `PATH`.
 pub(super) fn plain_environment() -> BTreeMap<String, String> {
     BTreeMap::from([("PATH".into(), PATH.into())])
 }
@@ -118,7 +119,7 @@ pub(super) fn program(path: &Path, arguments: &[&str], environment: BTreeMap<Str
     }
 }
 
-/// Runs a program, and takes its exit code for an answer.
+/// Runs a program, and returns its exit code as an agent result.
 pub(super) async fn answer(
     path: &Path,
     arguments: &[&str],
@@ -128,7 +129,7 @@ pub(super) async fn answer(
     heard(path, arguments, environment, limit).await.0
 }
 
-/// The same, with what it has printed.
+/// Runs a program, and returns its result and its standard output.
 pub(super) async fn heard(
     path: &Path,
     arguments: &[&str],
@@ -148,7 +149,7 @@ async fn hear(program: Program, limit: Duration, label: Option<Label>) -> (Answe
 
 fn judge(found: &program::Answer, limit: Duration) -> Answer {
     let said = String::from_utf8_lossy(&found.errors);
-    // Agents log much besides; other programs say first what is wrong, and then what could be done.
+    // Agents log many lines, so prefer one that mentions an error. Other programs print the problem first.
     let mut lines = said.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.clone().next();
     let worst = lines.find(|line| line.to_ascii_lowercase().contains("error")).or(first);
@@ -157,7 +158,7 @@ fn judge(found: &program::Answer, limit: Duration) -> Answer {
     match found.ending {
         Ending::Exited(exit) => {
             let exit = u8::try_from(exit).unwrap_or(code::FAILED);
-            // What is printed besides a good answer is no reason for anything.
+            // Ignore the output of a successful operation.
             let is_good = matches!(exit, code::OK | code::NOT_RUNNING | code::PROMOTED);
             Answer::because(exit, if is_good { String::new() } else { why })
         }

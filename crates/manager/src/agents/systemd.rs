@@ -1,12 +1,13 @@
-//! Units of systemd, through its D-Bus.
+//! Controls systemd units through D-Bus.
 //!
-//! While a unit is started by us, a file that lasts until the machine restarts orders it before our own daemon, so that a shutdown
-//! stops the daemon first, which then moves or stops the service in its own order; and systemd does not start it again by itself.
+//! While shimai runs a unit, a runtime drop-in orders the unit before the daemon. A system shutdown therefore stops the
+//! daemon first, which moves or stops the service in its own order. The drop-in also disables systemd's automatic
+//! restart.
 //!
-//! That order also makes every job of the unit wait while systemd stops the daemon, and the daemon waits for the job. So the
-//! order is removed before a stop, and from a start that overlaps with the daemon's shutdown.
+//! That order also makes every job of the unit wait while systemd stops the daemon, and the daemon waits for the job.
+//! So the order is removed before a stop, and from a start that overlaps with the daemon's shutdown.
 //!
-//! Where no systemd runs, the init script of the same name is called instead (`script`): that is all there is then.
+//! Without systemd, the init script of the same name is called instead (`script`).
 
 use std::time::Duration;
 
@@ -18,31 +19,31 @@ use super::Host;
 use shimai_cluster::agent::{Answer, Call};
 use shimai_cluster::status::code;
 
-/// Whom we talk to.
+/// The bus name of systemd.
 const SYSTEMD: &str = "org.freedesktop.systemd1";
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 
-/// How long to wait before a job is looked at again.
+/// The polling interval for jobs and unit states.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What a name can end with; what does not end so is a service.
+/// The unit type suffixes. A name without one is a service.
 const SUFFIXES: &[&str] =
     &["service", "socket", "target", "mount", "automount", "swap", "timer", "path", "slice", "scope"];
 
 /// The unit of the daemon.
 const DAEMON: &str = "shimaid.service";
 
-/// Our file among those that change a unit.
+/// The file name of shimai's drop-in for a unit.
 const OVERRIDE: &str = "50-shimai.conf";
 
-/// What stands in it.
+/// The part of the drop-in that orders the unit before the daemon.
 const ORDER: &str = "[Unit]\nBefore=shimaid.service\n";
 const NO_RESTART: &str = "[Service]\nRestart=no\n";
 
 impl Host {
-    /// Whether systemd runs this machine.
+    /// Whether systemd is running on this machine.
     pub(super) fn has_systemd(&self) -> bool {
         self.systemd.is_dir()
     }
@@ -66,7 +67,7 @@ impl Host {
         }
     }
 
-    /// Has all processes of a unit killed.
+    /// Asks systemd to kill all processes of a unit.
     pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), String> {
         let unit = whole_name(unit);
         let work = async {
@@ -84,7 +85,7 @@ impl Host {
     }
 }
 
-/// A unit, and the way to it.
+/// A unit, with a D-Bus connection to systemd.
 struct Systemd<'a> {
     host: &'a Host,
     connection: Connection,
@@ -118,7 +119,7 @@ impl Systemd<'_> {
                     sleep(PAUSE).await;
                 }
             }
-            // What is not there does not run.
+            // A unit that does not exist is already stopped.
             Err(error) if is_missing(&error) => return Ok(Answer::of(code::OK)),
             Err(error) => return Err(error),
         }
@@ -192,7 +193,7 @@ impl Systemd<'_> {
     async fn remove_override(&self) -> zbus::Result<()> {
         let folder = self.host.systemd.join(format!("{}.d", self.unit));
         if std::fs::remove_file(folder.join(OVERRIDE)).is_ok() {
-            // Others may have files there.
+            // This fails if the directory has other drop-ins.
             let _ = std::fs::remove_dir(&folder);
         }
         // Also without a file: an earlier stop may have removed it and then failed to reload.

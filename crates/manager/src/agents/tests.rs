@@ -1,4 +1,4 @@
-//! Real programs under our hands: good agents, bad ones, and services that checks watch.
+//! Tests that run real programs: correct agents, misbehaving agents and health checks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ fn pause() {
     wait(async { tokio::time::sleep(Duration::from_millis(20)).await });
 }
 
-/// A host whose folders are all in one that goes away with it.
+/// A `Host` whose directories are all inside one temporary directory.
 pub(super) struct Bench {
     pub(super) host: Host,
     pub(super) folder: tempfile::TempDir,
@@ -39,7 +39,7 @@ impl Bench {
         Self { host, folder }
     }
 
-    /// Puts a program there.
+    /// Writes an executable shell script at the relative path `place`.
     fn install(&self, place: &str, script: &str) {
         let path = self.folder.path().join(place);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -73,7 +73,7 @@ pub(super) fn call(agent: &str, operation: &str, parameters: &[(&str, &str)], ti
     }
 }
 
-/// Promotable, as those that come with Pacemaker: tells its manager how fit it is.
+/// A promotable agent like Pacemaker's `Stateful`, which sets its promotion score.
 const STATEFUL: &str = r#"
 state="$HA_RSCTMP/$OCF_RESOURCE_INSTANCE"
 case "$1" in
@@ -98,7 +98,7 @@ fn an_agent_lives_through_its_roles_and_finds_our_tools() {
     bench.install("shimai", &format!("echo \"${{0##*/}} $OCF_RESOURCE_INSTANCE $*\" > {}", heard.display()));
     for _ in 0..2 {
         bench.host.provide_tools(&bench.folder.path().join("shimai")).unwrap();
-        // What stands in for our program cannot do this.
+        // The stand-in script cannot act as the cgroup wrapper.
         fs::remove_file(bench.host.tools.join(IN_CGROUP)).unwrap();
     }
     let codes = ["monitor", "start", "monitor", "promote", "monitor", "demote", "monitor", "stop", "monitor", "dance"]
@@ -152,7 +152,7 @@ fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
     };
     let other = Host { run: "/nowhere".into(), ..bench.host.clone() };
     assert_eq!(other.end_leftovers(), 0, "another daemon's are not ours");
-    // It has its own session a moment after it has begun.
+    // The server gets its own session shortly after it starts.
     let session = || fs::read_to_string(format!("/proc/{server}/stat")).unwrap().split(' ').nth(5).map(str::to_owned);
     while session().as_deref() != Some(server.as_str()) {
         pause();
@@ -163,7 +163,7 @@ fn what_a_killed_daemon_has_left_is_ended_and_its_servers_live() {
     nix::sys::signal::kill(server, nix::sys::signal::Signal::SIGKILL).expect("the server still runs");
 }
 
-/// The agent that everybody tries first.
+/// Runs `ocf:heartbeat:Dummy`, the usual first agent to try.
 #[cfg(feature = "system-tests")]
 #[test]
 fn an_agent_of_others_runs_unchanged() {
@@ -192,7 +192,7 @@ fn init_scripts_have_codes_of_their_own() {
         assert_eq!((code(&agent, "monitor"), code(&agent, "start")), (Some(monitor), Some(start)), "{agent}");
     }
     assert_eq!(code("lsb:old", "promote"), Some(3));
-    // No systemd runs on this bench.
+    // The test host has no systemd.
     assert_eq!((code("systemd:old.service", "monitor"), code("service:old", "monitor")), (Some(7), Some(7)));
 }
 
@@ -213,7 +213,7 @@ fn commands_start_and_stop_what_another_command_looks_at() {
     assert_eq!(missing, Answer::because(6, "exec needs the parameter \"monitor\""));
 }
 
-/// A server that says the same to everybody.
+/// Starts a server that sends a fixed reply to every client, and returns its port.
 fn serve(words: &'static str) -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -221,7 +221,7 @@ fn serve(words: &'static str) -> u16 {
         for stream in listener.incoming().flatten() {
             let _ = (&stream).write_all(words.as_bytes());
             let _ = stream.shutdown(std::net::Shutdown::Write);
-            // Who closes with something unread resets the connection.
+            // Closing with unread data would reset the connection.
             let _ = std::io::copy(&mut &stream, &mut std::io::sink());
         }
     });
@@ -269,7 +269,7 @@ fn a_file_system_goes_although_somebody_is_in_it() {
     assert_eq!(bench.code("mount", "monitor", &parameters), Some(0));
     let other = [("device", "other"), ("directory", directory.as_str())];
     assert!(bench.run("mount", "monitor", &other).reason.starts_with("shimai-test is mounted at"));
-    // One goes when it is asked, the other one has to be killed.
+    // One process exits on SIGTERM, and the other needs SIGKILL.
     let sit = |script: &str| {
         std::process::Command::new("/bin/sh").args(["-c", script]).current_dir(&directory).spawn().unwrap()
     };

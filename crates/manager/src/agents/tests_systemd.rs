@@ -1,4 +1,4 @@
-//! Units, on a bus of our own with something that behaves like systemd.
+//! Tests of systemd units, against a fake systemd on a private bus.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -44,7 +44,7 @@ impl Drop for Bus {
     }
 }
 
-/// Units with their states, and jobs with how often they are asked for before they end.
+/// A fake systemd: the unit states, and for each job the number of polls until it ends.
 #[derive(Default)]
 struct Systemd {
     units: BTreeMap<String, &'static str>,

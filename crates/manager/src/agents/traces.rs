@@ -1,6 +1,7 @@
-//! What is still there of a service on this machine, for an operator who has to judge a stop that has failed.
+//! Finds what remains of a service on this node, for an operator who investigates a failed stop.
 //!
-//! The agent is asked, but it is the one that has failed: so the kernel is asked too, by what the parameters name. Nothing is changed.
+//! The agent has just failed, so besides running its monitor this inspects the mounts, addresses and processes of the
+//! service. It changes nothing.
 
 use std::fs;
 use std::net::IpAddr;
@@ -13,11 +14,11 @@ use shimai_cluster::agent::{Call, answer};
 use shimai_cluster::status::code;
 use shimai_io::interfaces;
 
-/// How long the agent may take, and then the kernel: a file system without its disk answers never.
+/// The timeout for the agent, and again for the kernel queries. A file system without its disk can block forever.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 impl Host {
-    /// A line for each thing that is there of the service which this monitor looks at.
+    /// Describes the remains of a service, one line each. `look` is the service's monitor call.
     pub async fn traces(&self, mut look: Call) -> Vec<String> {
         let mut found = Vec::new();
         look.timeout = look.timeout.min(PATIENCE);

@@ -14,11 +14,11 @@ use nix::unistd::Pid;
 
 use super::mount_table::{Mounted, mounts, mounts_of};
 
-/// A process that is in the way.
+/// A process that uses the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) process: Pid,
-    /// What it calls itself.
+    /// The process's name, from `comm`.
     pub(super) name: String,
 }
 

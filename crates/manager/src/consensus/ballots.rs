@@ -1,36 +1,37 @@
-//! Members with several votes, in a raft that gives every voter one.
+//! Weighted votes on top of Raft, which gives each voter one vote.
 //!
-//! Each vote is a voter for raft, a *ballot*. The first has the member's number; the others have no log and no process of their own:
-//! whatever is asked of them the member answers, from its one store, and they never stand for election. Two majorities of ballots share a
-//! ballot, so they share a member that remembers, and that is all that raft's proof asks for.
+//! Each vote is a separate Raft voter, called a *ballot*. The first has the member's number. The others have no log or
+//! process of their own and never campaign: the member replies for them from its single store. Two majorities of
+//! ballots share a ballot, and so share a member with durable state, which is all that Raft's proof requires.
 //!
-//! Not here: how many a member should have (`ClusterState::votes_of`), carrying their messages (`network`).
+//! Not here: the configured number of votes (`ClusterState::votes_of`), and message delivery (`network`).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bits of a ballot that are its member's number; above them stands which of its votes it is.
+/// The low bits of a ballot id, which hold the member's number. The bits above hold the vote's index.
 const MEMBER_BITS: u32 = 48;
 
-/// The ballots of a member with so many votes, its own number first.
+/// The ballot ids of a member with `votes` votes. The first is the member's own number.
 pub(super) fn of(member: u64, votes: usize) -> impl Iterator<Item = u64> {
     (0..votes as u64).map(move |vote| vote << MEMBER_BITS | member)
 }
 
-/// Whose ballot it is.
+/// The number of the member that owns a ballot.
 pub(super) const fn member(ballot: u64) -> u64 {
     ballot & ((1 << MEMBER_BITS) - 1)
 }
 
-/// How many of these each member has.
+/// Counts the ballots of each member.
 pub(super) fn count(ballots: impl IntoIterator<Item = u64>) -> BTreeMap<u64, usize> {
     let mut votes = BTreeMap::new();
     ballots.into_iter().for_each(|ballot| *votes.entry(member(ballot)).or_default() += 1);
     votes
 }
 
-/// The member that has the other half of all votes, if `own` has one half. Then nothing was ever agreed on without `own`. In the midst of
-/// a change there are two sets of voters, and the other one may be at its end already: it must not have more in either.
+/// The only other voting member, if `own` has exactly half of the votes, so that nothing was committed without `own`. A
+/// joint configuration has two voter sets, and the other member may have completed the change, so it must not have a
+/// majority in either.
 pub(super) fn other_half(sets: &[BTreeSet<u64>], own: u64) -> Option<u64> {
     let mut others: BTreeSet<u64> =
         sets.iter().flatten().map(|ballot| member(*ballot)).filter(|it| *it != own).collect();
@@ -42,7 +43,7 @@ pub(super) fn other_half(sets: &[BTreeSet<u64>], own: u64) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// Sets of voters, each as the votes of members 1, 2 and so on. We are 1.
+    /// Checks `other_half` for member 1. Each voter set lists the votes of members 1, 2 and so on.
     fn check(sets: &[&[usize]], expected: Option<u64>) {
         let set = |votes: &&[usize]| (1..).zip(*votes).flat_map(|(member, votes)| of(member, *votes)).collect();
         assert_eq!(other_half(&sets.iter().map(set).collect::<Vec<_>>(), 1), expected, "{sets:?}");
@@ -54,10 +55,10 @@ mod tests {
         check(&[&[2, 0, 2]], Some(3));
         check(&[&[1, 2]], None);
         check(&[&[1, 1, 1]], None);
-        check(&[&[0, 1, 1]], None); // we only learn
+        check(&[&[0, 1, 1]], None); // member 1 is a learner
         check(&[&[1]], None);
-        check(&[&[1, 1], &[0, 1]], None); // we are giving our vote back
-        check(&[&[1], &[1, 1]], Some(2)); // it is getting its own
+        check(&[&[1, 1], &[0, 1]], None); // member 1 is losing its vote
+        check(&[&[1], &[1, 1]], Some(2)); // member 2 is gaining its vote
         check(&[&[2, 1]], None);
     }
 }

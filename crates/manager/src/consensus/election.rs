@@ -1,8 +1,8 @@
-//! Who may elect.
+//! Decides when this member may start an election.
 //!
-//! A member that was cut off would come back with a higher term and depose a leader that is well. So it stands for election only if a
-//! majority of the voters is there and misses a leader, too; members tell each other all the time whether they do. That costs
-//! nothing but time: whom nobody elects does no harm.
+//! A partitioned member would return with a higher term and depose a healthy leader. So a member campaigns only if a
+//! majority of voters is reachable and also has no leader, which members report to each other continuously. This cannot
+//! affect safety; it only delays elections.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// For so many calm heartbeats the renewals of leases may stand in.
+/// The most idle heartbeat intervals for which lease renewals may replace heartbeats.
 const BEATS_PUT_OFF_MAX: u32 = 4;
 
 fn noted(last: &Mutex<Option<Instant>>) -> MutexGuard<'_, Option<Instant>> {
@@ -25,7 +25,7 @@ fn noted(last: &Mutex<Option<Instant>>) -> MutexGuard<'_, Option<Instant>> {
 }
 
 impl Inner {
-    /// A leader has been heard, and followed. One that a majority does not answer goes on speaking, and is none for us either.
+    /// Records an accepted message from the leader. A leader without a majority keeps sending, but counts as no leader.
     pub(super) fn hear_leader(&self, node: &str, has_majority: bool, came: Instant) {
         *noted(&self.led) = has_majority.then_some(came);
         if has_majority {
@@ -34,21 +34,22 @@ impl Inner {
         self.beat();
     }
 
-    /// Whatever is due is done.
+    /// Triggers Raft's tick and the transport's heartbeat work.
     pub(super) fn beat(&self) {
         self.ticks.beat();
         self.transport.pulse().beat();
     }
 
-    /// A majority has answered this leader in a round that began then.
+    /// Records that a majority confirmed this leader in a round that started at `begun`.
     pub(super) fn hear_majority(&self, begun: Instant) {
         self.note_majority(Some(begun));
         self.has_spoken.notify_waiters();
-        // Raft need not repeat it. But a member that has not answered is to be asked, on all paths, before it is given up.
+        // Raft need not repeat the round. But a member that did not reply must be pinged on all paths before it is
+        // declared lost.
         self.transport.pulse().beat();
     }
 
-    /// Returns the latest that is known.
+    /// Records a confirmation time, and returns the latest one known.
     fn note_majority(&self, begun: Option<Instant>) -> Option<Instant> {
         let mut confirmed = noted(&self.confirmed);
         *confirmed = confirmed.max(begun);
@@ -60,8 +61,9 @@ impl Inner {
         led.max(*noted(&self.confirmed))
     }
 
-    /// A leader has nobody to hear its beats from. Rounds that renew a lease put the next beat off, but not for ever: they bring nobody
-    /// up to date. They reach only voters, and so put nothing off while there are others.
+    /// Drives the heartbeats while this member leads, since it receives none itself. Lease renewal rounds postpone the
+    /// next heartbeat, but only for a while, because they replicate no entries. They reach only voters, so they
+    /// postpone nothing while there are learners.
     pub(super) async fn beat_while_leading(self: Arc<Self>, mut alarm: Alarm) {
         let mut leadership = self.ways.leadership.subscribe();
         let pause = self.settings.timing.calm_heartbeat;
@@ -79,19 +81,19 @@ impl Inner {
         }
     }
 
-    /// Allows and forbids elections, and tells others and the manager whether there is a leader.
+    /// Enables and disables elections, and reports to the peers and the manager whether there is a leader.
     pub(super) async fn judge_elections(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let Timing { silence: patience, heartbeat, .. } = self.settings.timing;
         let (mut told, mut pause) = (clock::now(), heartbeat);
         loop {
-            // Raft says how it does at each of its ticks, unless it waits for its disk.
+            // Raft publishes metrics on every tick, unless it is waiting for its disk.
             tokio::select! {
                 changed = metrics.changed() => match changed {
                     Ok(()) => told = clock::now(),
                     Err(_) => break,
                 },
-                // Its time begins anew, and no timer has to find that out.
+                // A confirmation restarts the silence timeout, which saves a timer wakeup.
                 () = self.has_spoken.notified() => {}
                 () = sleep(pause) => {}
             }
@@ -132,7 +134,7 @@ impl Inner {
             };
             self.raft.runtime_config().elect(configurations.iter().all(is_majority));
         }
-        // Raft has ended here, and what it has said last does not count.
+        // Raft has stopped, so its last metrics are stale.
         self.tell_leader(false);
     }
 

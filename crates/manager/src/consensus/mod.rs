@@ -1,14 +1,14 @@
-//! One log for all members: what is proposed here, whoever proposes it, is followed by everybody in the same order.
+//! The replicated cluster log: every member applies the same entries in the same order, whichever member proposed them.
 //!
 //! ```text
 //! propose ──> leader ──> log of a majority ──> ClusterState::apply on every member ──> state()
 //! ```
 //!
-//! Raft is openraft's. Here are its surroundings: who leads and for how long (`reign`), who may elect (`election`), and how the list of
-//! members becomes the set of voters (`voters`). Who is a member stands in the log, so whatever is interrupted is taken up again by
-//! whoever leads next.
+//! openraft implements Raft. This module adds leader tracking (`reign`), election control (`election`), and the mapping
+//! from members to voters (`voters`). Membership is stored in the log, so the next leader resumes an interrupted
+//! change.
 //!
-//! Not here: bytes on disk (`store`) and between members (`transport`), how a node becomes a member (`joining`).
+//! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
 mod ballots;
 mod election;
@@ -54,47 +54,47 @@ use shimai_io::clock;
 use shimai_io::tcp::SocketError;
 use shimai_model::time::Instant;
 
-/// How long a proposal is pursued until its fate is called unknown.
+/// The timeout for a proposal, after which its outcome is reported as unknown.
 const PROPOSAL_MAX: Duration = Duration::from_secs(10);
 
-/// How long a member waits until it has followed what it has proposed itself.
+/// The longest that a member waits to apply its own committed proposal.
 const FOLLOWING_MAX: Duration = Duration::from_secs(1);
 
-/// Calls from others that wait for the rest of the manager.
+/// The queue length for incoming calls to the manager.
 const CALLS_MAX: usize = 256;
 
-/// Who waits longer than this for an answer is in no hurry.
+/// Calls with a longer timeout than this use the bulk lane.
 const URGENT_LIMIT: Duration = Duration::from_secs(2);
 
-/// Longer messages do not go where votes and heartbeats go.
+/// The largest message on the urgent lane, which carries votes and heartbeats.
 const URGENT_MAX: usize = 16 << 10;
 
-/// Entries after which the state is written down.
+/// The number of log entries between snapshots.
 const SNAPSHOT_EVERY: u64 = 1000;
 
-/// A state is sent in pieces of this size.
+/// The chunk size for sending a snapshot.
 const SNAPSHOT_PIECE: u64 = 1 << 20;
 
-/// How long a piece may take.
+/// The timeout for sending one snapshot chunk.
 const SNAPSHOT_PIECE_MAX: Duration = Duration::from_secs(10);
 
-/// How patient members are with each other.
+/// The heartbeat intervals and timeouts of the cluster log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// A leader that was not heard for so long is replaced: at least, and less than.
+    /// Raft's election timeout: the inclusive minimum and the exclusive maximum.
     pub election: (Duration, Duration),
-    /// How often a leader speaks.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The same while a majority answers it. Renewals of a lease count as beats: at a little more than their distance few others are
-    /// needed.
+    /// The heartbeat interval while a majority replies. Lease renewals count as heartbeats, so a value slightly above
+    /// their interval makes most heartbeats unnecessary.
     pub calm_heartbeat: Duration,
-    /// A leader that was not heard for so long is missed, and misses its majority. Raft elects when the longest time of `election` and
-    /// another one have passed; up to that it delays no successor.
+    /// The silence after which a follower considers its leader lost, and a leader its majority. Raft waits for the
+    /// maximum election timeout plus another one anyway, so a value up to that sum does not delay an election.
     pub silence: Duration,
 }
 
 impl Timing {
-    /// For networks where nothing is ever late.
+    /// Short timeouts, for networks without delays.
     pub const TIGHT: Self = Self {
         election: (Duration::from_millis(50), Duration::from_millis(100)),
         heartbeat: Duration::from_millis(20),
@@ -117,7 +117,7 @@ impl Timing {
             install_snapshot_timeout: milliseconds(SNAPSHOT_PIECE_MAX),
             snapshot_max_chunk_size: SNAPSHOT_PIECE,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
-            // `judge_elections` allows it.
+            // `judge_elections` enables elections when appropriate.
             enable_elect: false,
             ..openraft::Config::default()
         })
@@ -135,132 +135,133 @@ impl Default for Timing {
     }
 }
 
-/// What a member needs to start.
+/// The settings for starting a member.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Its folder, which `joining::found` or `joining::join` has made.
+    /// The member's directory, created by `joining::found` or `joining::join`.
     pub folder: PathBuf,
-    /// Where it listens. Others call the addresses that the list of members names.
+    /// The addresses to listen on. Peers connect to the addresses in the member list.
     pub listen: Vec<SocketAddr>,
-    /// The same on all members.
+    /// The timeouts, which must be the same on all members.
     pub timing: Timing,
 }
 
-/// Why a member does not start.
+/// The reason why a member cannot start.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// It cannot say who it is.
+    /// The member's certificate or key cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// It does not remember what it has promised.
+    /// The cluster store cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// It cannot be called.
+    /// A listening socket cannot be opened.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The system has nothing left.
+    /// A thread or timer cannot be created.
     #[error("cannot create a thread or timer for the cluster log: {0}")]
     Thread(#[source] std::io::Error),
-    /// The patience is impossible.
+    /// The timeouts are inconsistent.
     #[error(
         "invalid timing: the heartbeat {heartbeat:?} and the election timeouts {shortest:?} and {longest:?} must \
          increase in that order"
     )]
     Timing {
-        /// How often a leader would speak.
+        /// The heartbeat interval.
         heartbeat: Duration,
-        /// When it would be replaced, at least.
+        /// The minimum election timeout.
         shortest: Duration,
-        /// The same, less than.
+        /// The maximum election timeout.
         longest: Duration,
     },
-    /// What is stored cannot be followed.
+    /// The stored log cannot be applied.
     #[error("cannot apply the cluster log: {0}")]
     Log(#[source] Box<openraft::error::Fatal<u64>>),
 }
 
-/// Why nobody knows, or nobody will do, what was proposed.
+/// The reason why a proposal was not committed, or has an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ProposeError {
-    /// It has not been proposed: nobody leads.
+    /// The entry was not written, because there is no leader.
     #[error("there is no leader: a majority of the members has not elected one")]
     NoLeader,
-    /// It has not been proposed: somebody else leads.
+    /// The entry was not written, because this member is not the leader.
     #[error("this member is not the leader")]
     NotLeader,
-    /// It may be followed, now or much later, or never.
+    /// The entry may be committed now, much later, or never.
     #[error("outcome unknown, the change may still be committed: {0}")]
     Unknown(String),
 }
 
-/// Why this member cannot say that it leads right now.
+/// The reason why this member cannot confirm its leadership.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ConfirmError {
-    /// Somebody else does, or nobody.
+    /// This member is not the leader.
     #[error("this member is not the leader")]
     NotLeader,
-    /// Too few have answered in time.
+    /// No majority replied in time.
     #[error("a majority has not confirmed this member as the leader")]
     NoMajority,
 }
 
-/// A call from another member, or from this one.
+/// An incoming request for the manager, from another member or from this one.
 #[derive(Debug)]
 pub struct Call {
-    /// Who calls.
+    /// The name of the calling member.
     pub from: String,
-    /// What it is about, as given to [`Consensus::call`].
+    /// The request type, as given to [`Consensus::call`].
     pub kind: String,
-    /// What it says.
+    /// The request's payload.
     pub body: Vec<u8>,
     reply: oneshot::Sender<Result<Vec<u8>, String>>,
 }
 
 impl Call {
-    /// Answers it. Without an answer the caller hears that there is none.
+    /// Sends the reply. If a call is dropped instead, the caller gets an error.
     pub fn answer(self, body: Vec<u8>) {
-        // Who has lost patience hears nothing any more.
+        // The caller may have timed out.
         let _ = self.reply.send(Ok(body));
     }
 
-    /// Says in words why it is not answered.
+    /// Replies with an error message.
     pub fn refuse(self, why: impl Into<String>) {
         let _ = self.reply.send(Err(why.into()));
     }
 }
 
-/// How a member does, as far as is known here.
+/// The state of a member, as this member sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its number.
+    /// The member's number.
     pub number: u64,
-    /// What it is there for.
+    /// Whether the member is a node or an arbiter.
     pub kind: MemberKind,
-    /// How many votes it has; every member gets its own once it has the log. In the midst of a change: the most.
+    /// The member's current votes, which it gets once it has the log. During a change, the larger number.
     pub votes: usize,
-    /// Whether it is about to leave.
+    /// Whether the member is leaving the cluster.
     pub is_leaving: bool,
-    /// When it has last said anything; of this member itself: now.
+    /// When the last message from the member arrived. For this member itself, now.
     pub heard: Option<Instant>,
-    /// The start of its daemon that has said it. The log may not know it yet.
+    /// The incarnation that sent that message. The log may not have it yet.
     pub start: Option<Incarnation>,
-    /// Its addresses; none of this member itself.
+    /// The network paths to the member. Empty for this member itself.
     pub paths: Vec<PathStatus>,
 }
 
-/// A member of the cluster, running. All clones are one; it stops when the last is dropped, or by [`stop`](Self::stop).
+/// A handle to the running local member of the cluster log. The member stops when the last clone is dropped, or on
+/// [`stop`](Self::stop).
 #[derive(Clone)]
 pub struct Consensus(Arc<Life>);
 
-/// Ends what was begun.
+/// The state shared by all `Consensus` handles. Dropping it stops the member.
 struct Life {
     node: String,
-    /// Another one once this member has gone on alone.
+    /// The current Raft instance. `go_alone` replaces it.
     part: RwLock<Part>,
     runtime: Handle,
 }
 
-/// The part that a member takes in one history of the voters.
+/// The member's Raft instance and its tasks, for one membership epoch.
 struct Part {
     inner: Arc<Inner>,
     tasks: JoinSet<()>,
@@ -275,7 +276,7 @@ impl Drop for Life {
     }
 }
 
-/// What its tasks know.
+/// The state shared by the tasks of one Raft instance.
 pub(super) struct Inner {
     pub(super) settings: Settings,
     pub(super) node: String,
@@ -286,31 +287,32 @@ pub(super) struct Inner {
     log: LogStore,
     machine: Machine,
     transport: Arc<Transport>,
-    /// What raft's ticks wait for.
+    /// The signal that drives Raft's ticks.
     ticks: Arc<Pulse>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
-    /// How far the state is.
+    /// The index of the last applied entry.
     index: watch::Receiver<Option<u64>>,
-    /// When a leader has last been followed.
+    /// When a message from a leader with a majority was last accepted.
     led: Mutex<Option<Instant>>,
-    /// When the last round began in which a majority has confirmed this member as its leader, a heartbeat or another.
+    /// The start of the last round, heartbeat or other, in which a majority confirmed this member as leader.
     confirmed: Mutex<Option<Instant>>,
-    /// Tells of each such round that was no heartbeat: it is as good as one.
+    /// Signals each confirming round that was not a heartbeat, since it can replace one.
     has_spoken: Notify,
-    /// From when a successor's wait is counted in the first reign, if the other voter was ended for that.
+    /// The start time to report for the first leader term, from which a successor's wait is counted. Set after
+    /// `go_alone`.
     since: Option<Instant>,
-    /// Whether it neither sends nor takes anything that others could build on.
+    /// Whether the member has suspended sending and accepting Raft messages and proposals.
     is_aside: Arc<AtomicBool>,
     /// The member that last reported the loss of its store, and when.
     lost_store: Mutex<Option<(String, Instant)>>,
     pub(super) ways: Ways,
 }
 
-/// Where the rest of the manager hears of a member, whatever history it takes part in.
+/// The channels from the member to the rest of the manager. They persist across membership epochs.
 #[derive(Clone)]
 pub(super) struct Ways {
     leadership: watch::Sender<Leadership>,
-    /// How often this process has led.
+    /// The number of times that this process has become leader.
     reigns: Arc<AtomicU64>,
     has_quorum: watch::Sender<bool>,
     is_superseded: watch::Sender<bool>,
@@ -326,10 +328,10 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts the member whose folder this is. The receiver gets what others [`call`](Self::call).
+    /// Starts the member stored in `settings.folder`. The receiver gets the requests sent with [`call`](Self::call).
     ///
     /// # Errors
-    /// Its folder or its addresses cannot be used.
+    /// The directory or the listening addresses cannot be used.
     pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<Call>), StartError> {
         let identity = Identity::read(&settings.folder)?;
         let store = Store::open(&settings.folder, &identity.cluster())?;
@@ -348,7 +350,7 @@ impl Consensus {
         Ok((Self(Arc::new(Life { node, part, runtime: Handle::current() })), receiver))
     }
 
-    /// Ends everything, and lets go of the folder.
+    /// Stops the member, and releases its directory.
     pub async fn stop(self) {
         self.end().await.machine.close();
     }
@@ -363,19 +365,19 @@ impl Consensus {
         inner
     }
 
-    /// Makes this member the only voter of a new history; its process goes on, with all that it knows. Whoever took
-    /// part in the old history is refused from then on, and has to `joining::rejoin`. `dead` is the other one if its run was ended, `since` from
-    /// when on it could renew no lease.
+    /// Makes this member the only voter of a new membership epoch, keeping its process and state. Members of the old
+    /// epoch are then refused, and must `joining::rejoin`. `dead` names the other member if it was fenced. `since` is
+    /// the time from which that member could renew no lease.
     ///
-    /// Right only if there were two voters, and the other can never do the same, and has agreed to nothing that
-    /// this one lacks. Whoever calls this knows that (rules 32 to 34); nothing here can.
+    /// This is safe only if there were two voters, the other can never do the same, and it has committed nothing that
+    /// this member lacks. The caller must ensure that (rules 32 to 34).
     ///
     /// # Errors
-    /// The store cannot be written, or the addresses cannot be used again. Then this member takes no part in anything until it is tried
-    /// again, with the same charter.
+    /// The store cannot be written, or the addresses cannot be bound again. The member then stays inactive until the
+    /// call is repeated with the same `charter`.
     pub async fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let consensus = self.clone();
-        // It does not end half-way, and lives on where this member was begun.
+        // Spawn on the member's runtime, so that the work cannot be cancelled halfway and the new tasks run there.
         let work = self.0.runtime.spawn(async move { consensus.begin_anew(charter, dead, since).await });
         work.await.map_err(|error| StartError::Thread(error.into()))?
     }
@@ -403,69 +405,71 @@ impl Consensus {
         &self.0.node
     }
 
-    /// This start of it.
+    /// The incarnation of this member: the current run of its daemon.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.inner().incarnation
     }
 
-    /// The history of the voter set that it takes part in.
+    /// The membership epoch that this member belongs to.
     #[must_use]
     pub fn charter(&self) -> Charter {
         self.inner().charter
     }
 
-    /// What all members agree on, after each batch of entries that this one has followed.
+    /// Watches the cluster state, which is published after each batch of applied entries.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.inner().state.clone()
     }
 
-    /// The same as it is now.
+    /// The current cluster state.
     #[must_use]
     pub fn latest(&self) -> Arc<ClusterState> {
         Arc::clone(&self.inner().state.borrow())
     }
 
-    /// Hears of all entries that this member follows from now on. Each comes after the state that it has led to. What a member that was
-    /// long away gets as a whole state, it does not hear of one by one.
+    /// Subscribes to the entries that this member applies from now on. Each arrives after the state that it produced.
+    /// Entries received as part of a snapshot are not delivered.
     #[must_use]
     pub fn entries(&self) -> mpsc::UnboundedReceiver<Followed> {
         self.inner().machine.listeners().listen()
     }
 
-    /// Who leads, as far as this member knows. That it leads itself may be over already: see [`confirm`](Self::confirm).
+    /// Watches the leader as this member knows it. Its own leadership may already be over; see
+    /// [`confirm`](Self::confirm).
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner().ways.leadership.subscribe()
     }
 
-    /// Whether this member and a majority of the voters follow the same leader, within [`Timing::silence`].
+    /// Watches whether this member and a majority of the voters follow the same leader, within [`Timing::silence`].
     #[must_use]
     pub fn has_quorum(&self) -> watch::Receiver<bool> {
         self.inner().ways.has_quorum.subscribe()
     }
 
-    /// When that was last so for certain.
+    /// The last time at which this member is known to have had quorum.
     #[must_use]
     pub fn majority_heard(&self) -> Option<Instant> {
         self.inner().majority_heard()
     }
 
-    /// Whether the voters went on without this member (rule 35), or know that its store has forgotten something (rule 36): it has to
-    /// stop, and to `joining::rejoin`.
+    /// Watches whether the voters continued without this member (rule 35), or found that its store lost data (rule 36).
+    /// The member must then stop, and `joining::rejoin`.
     #[must_use]
     pub fn is_superseded(&self) -> watch::Receiver<bool> {
         self.inner().ways.is_superseded.subscribe()
     }
 
-    /// Has an entry written by whoever leads. Returns once this member has followed it too, if it is able to soon.
+    /// Commits an entry through the current leader. Returns once this member has applied it too, or after a short wait
+    /// for that.
     ///
-    /// Only [`ProposeError::Unknown`] leaves open what happens. What rests on a clock is not for this: see
+    /// Only [`ProposeError::Unknown`] leaves the outcome open. For entries that depend on a clock, use
     /// [`propose_here`](Self::propose_here).
     ///
     /// # Errors
-    /// There is no leader, or no answer.
+    /// There is no leader, or no reply.
     pub async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
         self.propose_boxed(entry).await
     }
@@ -474,37 +478,37 @@ impl Consensus {
         Box::pin(async move { self.inner().propose(entry).await })
     }
 
-    /// Has an entry written by this member, if it leads, and by nobody else. The entry names the leader that it counts on:
-    /// `Leadership::reign` has its id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
-    /// The answer comes when the entry's fate is known or the lead is lost, however long a majority is away.
+    /// Commits an entry only if this member is the leader, and never forwards it. The entry names the leader that it
+    /// relies on: `Leadership::reign` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// There is no timeout: the call returns when the outcome is known or leadership is lost.
     ///
     /// # Errors
-    /// This member does not lead, or does not know whether it did.
+    /// This member is not the leader, or the outcome is unknown.
     pub async fn propose_here(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
         self.inner().write(entry).await.map(|(_, answer)| answer)
     }
 
-    /// Makes sure that this member leads: a majority says so in a round that begins now, and all that was agreed on before is
-    /// in its state.
+    /// Confirms this member's leadership: a majority acknowledges it in a round that starts now, and all earlier
+    /// committed entries are applied.
     ///
     /// # Errors
-    /// It does not, or cannot know within `limit`.
+    /// This member is not the leader, or cannot confirm it within `limit`.
     pub async fn confirm(&self, limit: Duration) -> Result<(), ConfirmError> {
         self.inner().confirm(limit).await
     }
 
-    /// Where raft runs: what waits for nothing else wakes no other thread there.
+    /// The runtime that runs Raft. A task there that waits only for Raft avoids waking another thread.
     pub(super) fn runtime(&self) -> &Handle {
         &self.0.runtime
     }
 
-    /// Asks another member, or this one, something that only the rest of the manager understands.
+    /// Sends a request to the manager on another member or on this one, and returns the reply.
     ///
-    /// With a `limit` of at most two seconds a short question goes where heartbeats go, and nothing long is in its way; its answer must be
-    /// short, too.
+    /// With a `limit` of at most two seconds, a short request uses the heartbeat lane, where no long message delays it.
+    /// Its reply must be short too.
     ///
     /// # Errors
-    /// There is no answer within `limit`. Only [`CallError::Unreachable`] says that it was not even heard.
+    /// There is no reply within `limit`. Only [`CallError::Unreachable`] guarantees that the request was not delivered.
     pub async fn call(&self, node: &str, kind: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, CallError> {
         self.call_boxed(node, kind, body, limit).await
     }
@@ -537,42 +541,43 @@ impl Consensus {
         })
     }
 
-    /// Has a member called at other addresses from now on, the best way first.
+    /// Changes the addresses at which a member is reached, in order of preference.
     ///
     /// # Errors
-    /// It is not known whether that will be followed.
+    /// There is no leader, or the outcome is unknown.
     pub async fn readdress(&self, node: &str, addresses: Vec<SocketAddr>) -> Result<Result<(), Refusal>, ProposeError> {
         let member = self.inner().state.borrow().members.get(node).cloned();
         let Some(member) = member else { return Ok(Err(Refusal::Unknown(node.to_owned()))) };
         self.propose(Entry::Admit { node: node.to_owned(), member: Member { addresses, ..member } }).await
     }
 
-    /// All members by name, and how they do.
+    /// The status of all members, by name.
     #[must_use]
     pub fn members(&self) -> BTreeMap<String, MemberStatus> {
         self.inner().members()
     }
 
-    /// The member that has one half of the votes, if this one has the other: neither has decided anything alone, or can.
+    /// The other member, if it and this one each have half of the votes. Neither can then commit anything alone.
     #[must_use]
     pub fn other_half(&self) -> Option<String> {
         self.inner().other_half()
     }
 
-    /// Whether such an entry is stored here and not followed yet. Others may have followed it.
+    /// Whether the local log has a matching entry that is not applied yet. Other members may have applied it.
     pub fn is_pending(&self, is_meant: impl Fn(&Entry) -> bool) -> bool {
         let inner = self.inner();
         let next = inner.index.borrow().map_or(0, |followed| followed + 1);
         inner.log.any_since(next, is_meant)
     }
 
-    /// Who was turned away here, by name or address, and why.
+    /// The peers whose connections were refused here, by name or address, with the reason.
     #[must_use]
     pub fn turned_away(&self) -> BTreeMap<String, TurnedAway> {
         self.inner().transport.turned_away()
     }
 
-    /// Why nothing is followed here any more: a disk that fails or is full, or another start of this member.
+    /// The reason why this member no longer applies entries, if so: a failed or full disk, or another incarnation of
+    /// it.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let inner = self.inner();
@@ -589,7 +594,7 @@ impl Consensus {
 }
 
 impl Part {
-    /// Takes part in the history that the store is for.
+    /// Starts Raft, the transport and the background tasks for the store's membership epoch.
     async fn begin(settings: Settings, store: Store, ways: Ways, since: Option<Instant>) -> Result<Self, StartError> {
         let identity = Identity::read(&settings.folder)?;
         let tls = TlsSettings::new(&identity)?;
@@ -618,7 +623,7 @@ impl Part {
         let ticks = Arc::<Pulse>::default();
         let raft = Arc::clone(&ticks).pace(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
-        // Nobody is listened to before this. Until the log tells who is a member, those count who were there at the joining.
+        // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
         let known = state.borrow().members.clone();
         let known = if has_reached(&known, head.number) { known } else { head.members };
         transport.follow(&known);
@@ -672,7 +677,7 @@ impl Inner {
         let deadline = Deadline::now() + limit;
         loop {
             let begun = clock::now();
-            // A round has the time of one heartbeat only. A further one is as good, since it begins after the call too.
+            // A round times out after one heartbeat. A retry is equally valid, since it also starts after the call.
             match timeout_at(deadline, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => {
                     self.hear_majority(begun);
@@ -689,8 +694,8 @@ impl Inner {
         }
     }
 
-    /// Waits for what stood in the log when this reign began. A process that led, ended and leads again at once, in the same term, may
-    /// have written an entry that is still to commit, and openraft does not wait for that.
+    /// Waits until the entries from the start of this leadership are applied. A leader that restarts and resumes in the
+    /// same term may have an uncommitted entry, and openraft does not wait for that.
     async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
         let last_log = self.ways.leadership.borrow().reign.map(|reign| reign.last_log);
         let rest = deadline.saturating_duration_since(Deadline::now());
@@ -716,7 +721,8 @@ impl Inner {
                     return Ok(answer);
                 }
                 Err(error @ ProposeError::Unknown(_)) => return Err(error),
-                // It was not written, so it may be proposed again; elsewhere if this member has ended, or takes part in another history.
+                // The entry was not written, so a retry is safe. If this Raft instance has stopped, the caller must
+                // retry.
                 Err(_) if Deadline::now() >= deadline || self.has_ended() => return Err(ProposeError::NoLeader),
                 Err(_) => {}
             }
@@ -734,14 +740,15 @@ impl Inner {
         }
     }
 
-    /// Returns where the entry stands, too.
+    /// Commits an entry as the leader, with a timeout. Also returns its log index.
     async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_MAX:?}"));
         timeout(PROPOSAL_MAX, self.write(entry)).await.map_err(late)?
     }
 
     async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        // Raft gives the same answer to who does not lead and to who has lost the lead after writing. Only the former is harmless.
+        // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
+        // outcome.
         let is_leader = self.raft.with_raft_state(|state| state.server_state == openraft::ServerState::Leader);
         if !is_leader.await.unwrap_or(false) {
             return Err(ProposeError::NotLeader);
@@ -755,7 +762,7 @@ impl Inner {
         }
     }
 
-    /// Whether a member answers at one of its addresses.
+    /// Whether a member is reachable at one of its addresses.
     pub(super) fn reaches(&self, node: &str) -> bool {
         self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
     }
@@ -789,7 +796,7 @@ impl Inner {
         state.members.iter().map(status).collect()
     }
 
-    /// Tells the connections who is a member.
+    /// Keeps the transport's member list in step with the log.
     async fn follow_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
         let mut state = self.state.clone();
         let mut has_caught_up = false;
@@ -806,7 +813,8 @@ impl Inner {
         }
     }
 
-    /// Has this start written down. A later one, or one of a copy, ends it.
+    /// Records this incarnation in the log. Shuts Raft down if the log has a later one, or one from a copy of this
+    /// member.
     async fn announce(self: Arc<Self>) {
         let entry = Entry::Start { node: self.node.clone(), incarnation: self.incarnation };
         loop {
@@ -825,18 +833,18 @@ impl Inner {
     }
 }
 
-/// The id of a leader, as entries name it.
+/// Builds the leader id that log entries use.
 fn leader_id(term: u64, member: u64) -> LeaderId {
     LeaderId { term, member }
 }
 
-/// What is short goes where nothing long is in its way.
+/// Chooses the urgent lane for a short message, so that long ones do not delay it.
 fn lane_for(body: &[u8]) -> Lane {
     if body.len() <= URGENT_MAX { Lane::Urgent } else { Lane::Bulk }
 }
 
-/// Whether a log with these members has come as far as the joining of member `number`; numbers only grow. Who has joined is sent the log
-/// from its beginning, and by a list from before its time it would turn away the leader that has the rest.
+/// Whether a log with these members has reached the admission of member `number`; numbers only grow. A new member
+/// replays the log from the start, and an older member list could make it refuse the current leader.
 fn has_reached(members: &BTreeMap<String, Member>, number: u64) -> bool {
     members.values().any(|member| member.number >= number)
 }

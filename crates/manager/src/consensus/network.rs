@@ -1,4 +1,4 @@
-//! Raft's messages to other members.
+//! Sends Raft's messages to other members.
 
 #![expect(clippy::result_large_err, reason = "openraft's errors are what they are")]
 
@@ -25,34 +25,36 @@ use crate::transport::{CallError, Transport};
 use shimai_cluster::state::{Entry, Member};
 use shimai_io::clock;
 
-/// What raft sends by.
+/// The network implementation for openraft.
 #[derive(Clone, Debug)]
 pub(super) struct Network {
     pub(super) transport: Arc<Transport>,
     /// Members by name, as the transport knows them.
     pub(super) members: watch::Receiver<BTreeMap<String, Member>>,
     pub(super) timing: Timing,
-    /// Whether nothing is sent for now, and no answer counts.
+    /// Whether sending is suspended and replies are ignored.
     pub(super) is_aside: Arc<AtomicBool>,
-    /// Whether a majority answers this member.
+    /// Whether a majority replies to this member.
     pub(super) has_majority: watch::Receiver<bool>,
-    /// This member's number and store, which answers for its further ballots.
+    /// This member's number. Its store, `log`, replies for its additional ballots.
     pub(super) number: u64,
     pub(super) log: LogStore,
 }
 
-/// What a leader says.
+/// An AppendEntries request, with the leader's view of its connectivity.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Append {
     pub(super) request: AppendEntriesRequest<Types>,
-    /// Raft's leader does not step down when it is cut off, and those who are cut off with it could not tell.
+    /// Whether a majority replies to the leader. A partitioned leader does not step down, so its followers could not
+    /// tell otherwise.
     pub(super) has_majority: bool,
-    /// Its answers have not come for [`Timing::silence`]. It is about to be taken for lost, and could not tell either.
+    /// Whether the leader has received nothing from the recipient for [`Timing::silence`]. The recipient is about to be
+    /// declared lost, and could not tell otherwise.
     #[serde(default)]
     pub(super) is_unheard: bool,
 }
 
-/// The way to one ballot.
+/// The Raft client for one ballot.
 #[derive(Debug)]
 pub(super) struct Way {
     network: Network,
@@ -60,8 +62,8 @@ pub(super) struct Way {
     flight: Option<Flight>,
 }
 
-/// Entries on their way. Raft gives them the time of one heartbeat and then sends them again; if they are long, or the disk there is slow,
-/// they would never be answered in time. So who repeats them waits for the first answer.
+/// An AppendEntries request in flight. Raft resends entries after one heartbeat interval, which large entries or a slow
+/// disk would always exceed. So a repeated request waits for the reply to the first.
 #[derive(Debug)]
 struct Flight {
     vote: Vote<u64>,
@@ -70,7 +72,7 @@ struct Flight {
     answer: JoinHandle<Result<AppendEntriesResponse<u64>, Failure>>,
 }
 
-/// After that entries are sent anew.
+/// The timeout after which entries are really sent again.
 const FLIGHT_MAX: Duration = Duration::from_secs(10);
 
 type Failure<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
@@ -94,7 +96,8 @@ impl Way {
         ballots::member(self.target) == self.network.number
     }
 
-    /// A further ballot of this member agrees to what its store has made durable, and to nothing else.
+    /// Replies for an additional ballot of this member: it acknowledges only a vote and entries that the local store
+    /// has made durable.
     fn ask_store<E: std::error::Error>(&self, vote: &Vote<u64>, last: Option<LogId<u64>>) -> Result<(), Failure<E>> {
         let is_there = self.network.log.has(vote, last) && !self.network.is_aside.load(Ordering::Acquire);
         if is_there { Ok(()) } else { Err(not_yet()) }
@@ -119,13 +122,14 @@ impl Way {
         self.ask("append", body, FLIGHT_MAX).await
     }
 
-    /// Whose ballot this is.
+    /// The name of the member that owns the target ballot.
     fn node(&self) -> Option<String> {
         let members = self.network.members.borrow();
         members.iter().find(|(_, member)| member.number == ballots::member(self.target)).map(|(name, _)| name.clone())
     }
 
-    /// A member gets a state once, by its first ballot. The others have it when the member's log goes on from there.
+    /// Handles a snapshot for an additional ballot. Only a member's first ballot receives the data; the others succeed
+    /// once its log has reached the snapshot.
     async fn share_snapshot(
         &mut self,
         request: &InstallSnapshotRequest<Types>,
@@ -148,7 +152,7 @@ impl Way {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<A, Failure<E>> {
-        // Raft repeats at once what has failed, unless it is told that nobody is there.
+        // Raft retries a failure immediately, unless it is reported as `Unreachable`.
         let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
         let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
             true => {
@@ -192,7 +196,7 @@ impl RaftNetwork<Types> for Way {
         let Some(last) = last else {
             return self.ask("append", self.encode_append(request)?, option.hard_ttl()).await;
         };
-        // While entries are on their way the other one has to hear that its leader is well.
+        // The follower still needs heartbeats while entries are in flight.
         let sign = AppendEntriesRequest { entries: Vec::new(), ..request };
         let (vote, before) = (request.vote, request.prev_log_id);
         let is_same = |flight: &Flight| (flight.vote, flight.before, flight.last) == (vote, before, last);
@@ -228,7 +232,7 @@ impl RaftNetwork<Types> for Way {
         if self.target != ballots::member(self.target) {
             return self.share_snapshot(&request, option).await;
         }
-        // A state is text, which need not become a list of numbers.
+        // Append the data as raw bytes, because JSON would encode it as a list of numbers.
         let data = std::mem::take(&mut request.data);
         let mut body = encode(&request)?;
         body.push(b'\n');
@@ -249,7 +253,7 @@ impl RaftNetwork<Types> for Way {
     }
 }
 
-/// Takes a piece of a state apart again.
+/// Decodes a snapshot chunk: a JSON header, a newline and the raw data.
 pub(super) fn decode_snapshot(body: &[u8]) -> Option<InstallSnapshotRequest<Types>> {
     let end = body.iter().position(|byte| *byte == b'\n')?;
     let mut request: InstallSnapshotRequest<Types> = serde_json::from_slice(&body[..end]).ok()?;

@@ -1,4 +1,4 @@
-//! What others ask of this member, and who answers it.
+//! Dispatches incoming requests to Raft, to the join handlers or to the manager.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use crate::transport::{Caller, Question};
 use shimai_io::clock;
 
 impl Inner {
-    /// Takes questions until nobody can ask any more.
+    /// Handles incoming requests until the transport closes.
     pub(super) async fn receive(self: Arc<Self>, mut questions: mpsc::Receiver<Question>) {
         while let Some(Question { caller, topic, body, reply }) = questions.recv().await {
             if let (Caller::Member(from), Some(kind)) = (&caller, topic.strip_prefix("call ")) {
@@ -26,7 +26,7 @@ impl Inner {
             }
             let inner = Arc::clone(&self);
             tokio::spawn(async move {
-                // Who has lost patience needs no answer.
+                // The caller may have timed out.
                 let _ = reply.send(inner.answer(&caller, &topic, &body).await);
             });
         }
@@ -38,7 +38,7 @@ impl Inner {
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
-                // A slow disk does not make the leader's word newer.
+                // Take the time on arrival, so that a slow disk does not make the leader's message look newer.
                 let came = clock::now();
                 let network::Append { request, has_majority, is_unheard } = decode_large(body).await?;
                 let answer = self.raft.append_entries(request).await.map_err(words)?;

@@ -1,4 +1,4 @@
-//! Who leads, and since when this process does.
+//! Tracks the current leader, and this process's periods as leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,32 +10,33 @@ use shimai_cluster::state::LeaderId;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// Who leads, as far as this member knows.
+/// The current leader, as far as this member knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// Its name.
+    /// The leader's name.
     pub leader: Option<String>,
-    /// The term that this member is in.
+    /// This member's Raft term.
     pub term: u64,
-    /// If this member leads: its reign.
+    /// The current leader term, if this member is the leader.
     pub reign: Option<Reign>,
 }
 
-/// One time of this process as leader. What it remembers of an earlier one is worth nothing.
+/// One period in which this process is the leader. State from an earlier period is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
-    /// How many this process has had, this one among them.
+    /// The number of times that this process has become leader, including this one.
     pub number: u64,
-    /// What entries are written by, as long as it lasts.
+    /// The leader id of the entries written in this period.
     pub id: LeaderId,
-    /// When it was noticed here, which is never too early; or when the other voter was shot at, if this one went on alone.
+    /// When this process noticed its leadership, which is never too early. After `go_alone`, when fencing of the other
+    /// voter began.
     pub since: Instant,
-    /// The end of the log at that time.
+    /// The index of the last log entry when the period began.
     pub last_log: u64,
 }
 
 impl Leadership {
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     #[must_use]
     pub fn is_ours(&self) -> bool {
         self.reign.is_some()
@@ -49,7 +50,7 @@ fn lead_in(metrics: &RaftMetrics<u64, EmptyNode>) -> (u64, Option<u64>, bool) {
 }
 
 impl Inner {
-    /// Tells who leads whenever that changes.
+    /// Publishes every change of leadership.
     pub(super) async fn follow_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let mut state = self.state.clone();
@@ -66,7 +67,7 @@ impl Inner {
             let id = leader_id(term, self.number);
             self.ways.leadership.send_if_modified(|known| {
                 let reign = is_ours.then(|| match known.reign {
-                    // Nobody leads twice in a term, so this is still the same one.
+                    // A term has only one leader, so this is the same period.
                     Some(reign) if reign.id == id => reign,
                     _ => {
                         let number = self.ways.reigns.fetch_add(1, Ordering::Relaxed) + 1;
