@@ -1,9 +1,9 @@
-//! What operators say to the manager, and what it answers.
+//! The admin API: executes operators' commands, and returns their output.
 //!
-//! Words that change the configuration change it on any member: the new one is written if nobody has changed it meanwhile, else the
-//! words are followed once more from what holds then.
+//! Any member can change the configuration. A change is committed only if the configuration has not changed meanwhile;
+//! otherwise the command is applied again to the new one.
 //!
-//! Not here: what words mean (`cluster::words`).
+//! Not here: parsing commands (`cluster::words`).
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -30,63 +30,63 @@ use shimai_cluster::timeline::Happening;
 use shimai_cluster::words::{self, Change, Command, Wish, WordError};
 use shimai_io::clock;
 
-/// How often words are followed anew because somebody else was faster.
+/// The maximum number of attempts to apply a command against concurrent changes.
 const TRIES: u32 = 10;
 
-/// How long a member may take to leave until it is said that it has not yet.
+/// How long `dismiss` waits for a member to leave before it reports the removal as pending.
 const FAREWELL: Duration = Duration::from_secs(10);
 
-/// How long a token lasts.
+/// The lifetime of a join token.
 const TOKEN_LASTS: Duration = Duration::from_secs(600);
 
-/// Where is said what is waited for.
+/// A callback for progress messages while a command waits.
 pub type Tell = Arc<dyn Fn(String) + Send + Sync>;
 
-/// Why something was not done.
+/// The reason why an admin command failed.
 #[derive(Debug, Error)]
 pub enum DeskError {
-    /// The words mean nothing.
+    /// The command is invalid.
     #[error(transparent)]
     Words(#[from] WordError),
-    /// An agent would not take it.
+    /// A resource failed validation against its agent.
     #[error(transparent)]
     Agent(#[from] Objection),
-    /// A file means nothing.
+    /// A configuration file is invalid.
     #[error("{file}: {source}; nothing has changed")]
     Import {
-        /// Which.
+        /// The file's name.
         file: String,
-        /// Why.
+        /// The reason why the file was refused.
         source: Box<words::ImportError>,
     },
-    /// The members do not agree on anything now.
+    /// The change could not be committed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// It does not fit what holds.
+    /// The cluster state refused the log entry.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// It does not fit the state of a service.
+    /// The operation is not allowed in the service's current state.
     #[error(transparent)]
     Service(#[from] domain::Refusal),
-    /// No node is let in.
+    /// A join token cannot be created.
     #[error(transparent)]
     Admission(#[from] AdmissionError),
-    /// A number that nobody has given.
+    /// The configuration revision does not exist.
     #[error("there is no revision {0}; `shimai config history` lists them")]
     Revision(u64),
-    /// It does not fit what is so now.
+    /// The command is not possible in the current state, for the given reason.
     #[error("{0}")]
     Unfit(String),
-    /// Nobody could rely on what is done here.
+    /// This partition has no quorum.
     #[error("this partition has no quorum, so it cannot make changes")]
     NoMajority,
-    /// Others change the configuration all the time.
+    /// Concurrent changes to the configuration defeated every attempt.
     #[error("the configuration was changed concurrently {TRIES} times; try again")]
     Busy,
 }
 
 impl DeskError {
-    /// The command that helps, without the program's name. `typed`: what was not understood or not done.
+    /// A command to suggest next, without the program's name. `typed` is the command that failed.
     #[must_use]
     pub fn next(&self, typed: &[String]) -> Option<String> {
         match self {
@@ -102,7 +102,7 @@ impl DeskError {
         }
     }
 
-    /// Whether it is only a matter of what was typed.
+    /// Whether this is a usage error, caused only by the operator's input.
     #[must_use]
     pub const fn is_usage(&self) -> bool {
         matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
@@ -110,10 +110,10 @@ impl DeskError {
 }
 
 impl Manager {
-    /// Does what the words say; what there is to read afterwards. What it waits for meanwhile is told.
+    /// Executes an admin command for the user `by`, and returns its output. Progress messages go to `tell`.
     ///
     /// # Errors
-    /// It cannot be understood, or not be done.
+    /// The command is invalid, or it failed.
     pub async fn perform(self: &Arc<Self>, words: &[String], by: &str, tell: &Tell) -> Result<String, DeskError> {
         self.perform_boxed(words, by, tell).await
     }
@@ -160,7 +160,8 @@ impl Manager {
         })
     }
 
-    /// Which agents the words are about is known once they were read; with what these say they are read again.
+    /// Parses the command again with the metadata of its agents, which are known only after a first pass, and validates
+    /// it against them.
     async fn advised(&self, before: &Configuration, mut change: Change, words: &[String]) -> Result<Change, DeskError> {
         let catalogue = self.catalogue(before, &change.configuration).await;
         if let Command::Edit(advised) = words::read_advised(before, &catalogue, words)? {
@@ -170,7 +171,7 @@ impl Manager {
         Ok(change)
     }
 
-    /// Changes the configuration in a way for which there are no words.
+    /// Commits a configuration change that has no command.
     pub(super) async fn amend(
         &self,
         edit: impl Fn(&mut Configuration),
@@ -229,7 +230,7 @@ impl Manager {
                     .into(),
             )),
             Wish::Restart { service, node } => {
-                // Goes on if whoever has asked is gone: it must not stay stopped.
+                // Spawn it, so that a client's disconnect cannot leave the service stopped.
                 let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(tell));
                 said(tokio::spawn(restart).await.unwrap_or_else(|_| Err(DeskError::Busy))?)
             }
@@ -264,7 +265,7 @@ impl Manager {
                 said("the failures were cleared, and the services will be probed again".into())
             }
             Wish::Failures { services, node } => said(picture::failures(&state.status, &services, node.as_deref())),
-            // In which words, is decided where somebody reads them.
+            // The client formats the events, in its own language.
             Wish::Timeline(telling) => {
                 let happenings: Vec<&Happening> = state.timeline.after(telling.after).collect();
                 said(serde_json::to_string(&happenings).expect("happenings have text for keys"))
@@ -321,7 +322,7 @@ impl Manager {
         }
     }
 
-    /// Calls an agent here, whatever the plan says, and shows what it answers.
+    /// Runs an agent operation on this node, bypassing the scheduler, and formats its result.
     async fn call_by_hand(&self, all: &Configuration, service: &str, operation: &str) -> Result<String, DeskError> {
         let call = effective::call_by_hand(all, service, operation, self.consensus.node());
         let call = call.ok_or_else(|| DeskError::Unfit(format!("{service} is not a primitive resource")))?;
@@ -330,15 +331,15 @@ impl Manager {
         Ok(format!("{operation} of {service} returned {code}\n{}", answer.reason).trim_end().to_owned())
     }
 
-    /// A token for one more node.
+    /// Creates a token that lets one node join.
     ///
     /// # Errors
-    /// This member may not let anybody in, or too many are invited.
+    /// This member cannot admit nodes, or there are too many unused tokens.
     pub fn invite(&self, node: Option<String>) -> Result<String, DeskError> {
         Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LASTS })?.to_string())
     }
 
-    /// Gives a member so many votes, unless nobody could decide afterwards.
+    /// Sets a member's votes, unless the cluster would lose quorum.
     async fn weigh(&self, node: String, votes: usize) -> Result<String, DeskError> {
         let mut electorate = self.electorate(&self.consensus.latest());
         electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
@@ -352,10 +353,10 @@ impl Manager {
         Ok(format!("After the change:\n{}", electorate.explain()))
     }
 
-    /// Lets a member go for good.
+    /// Removes a member permanently.
     ///
     /// # Errors
-    /// There is no such member, or no majority, or services run there and it is not forced.
+    /// There is no such member or no quorum, or the member runs services and `is_forced` is false.
     pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, DeskError> {
         let members = self.consensus.members();
         let Some(member) = members.get(node) else {
@@ -386,7 +387,7 @@ impl Manager {
         ))
     }
 
-    /// Services that run on a node, as far as is known.
+    /// The services that are known to run on a node.
     #[must_use]
     pub fn running_on(&self, node: &str) -> Vec<String> {
         let (_, _, plan) = self.plan();
@@ -395,7 +396,7 @@ impl Manager {
     }
 }
 
-/// What a wish has come to.
+/// The result of an admin operation: text to print, or a change to commit.
 enum Outcome {
     Said(String),
     Change(Box<Change>),

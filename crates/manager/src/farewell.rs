@@ -1,11 +1,12 @@
-//! A daemon that ends in order: what runs on its node starts elsewhere first, and nobody misses it.
+//! Graceful shutdown: the node's services move elsewhere first, and the node is not declared lost.
 //!
 //! ```text
-//! "shutdown" is said about the node ─▶ a plan without it ─▶ nothing runs there ─▶ it has left
-//!                                  ─▶ the plan is through ─▶ (of two) its vote too ─▶ the daemon ends
+//! the "shutdown" attribute is set ─▶ a plan without the node ─▶ nothing runs there ─▶ it has left
+//!                                 ─▶ the plan completes ─▶ (two voters) it gives up its vote ─▶ the daemon exits
 //! ```
 //!
-//! Without a majority nobody can take anything over. Then the node stops by itself what it runs, as it always does, and ends after that.
+//! Without quorum, no other node can take over. The node then stops its own services, as on any loss of quorum, and
+//! exits.
 
 use std::time::Duration;
 
@@ -19,20 +20,22 @@ use shimai_cluster::history::{Report, SHUTDOWN};
 use shimai_cluster::overview::Work;
 use shimai_cluster::state::{ClusterState, Entry};
 
-/// How often is looked whether all has been stopped here.
+/// The polling interval during a shutdown.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// How long services may take to leave. Pacemaker gives them as much (`shutdown-escalation`).
+/// The timeout for services to leave the node, equal to Pacemaker's `shutdown-escalation`.
 const PATIENCE: Duration = Duration::from_secs(20 * 60);
 
-/// How long successors are waited for. They do not need this node, and a database may recover for longer than a machine should take to end.
+/// The longest wait for services to start elsewhere. They do not need this node, and a database's recovery may take
+/// longer than a shutdown should.
 const SUCCESSION_MAX: Duration = Duration::from_secs(10);
 
-/// How long giving the vote back may take: two agreements.
+/// The timeout for giving up the vote, which takes two commits.
 const VOTE_MAX: Duration = Duration::from_secs(10);
 
 impl Manager {
-    /// Returns when nothing runs here any more that the cluster looks after, or after twenty minutes.
+    /// Moves or stops this node's managed services for a graceful shutdown. Returns when none is left, or after twenty
+    /// minutes.
     pub async fn hand_over(&self) {
         let is_over = async {
             tokio::select! {
@@ -51,7 +54,7 @@ impl Manager {
         }
     }
 
-    /// Waits until a member that hears no majority has stopped what it can, or hears one after all. Says whether it may
+    /// Waits until a member without quorum has stopped what it can, or has regained quorum. Returns whether it may
     /// [`stand_down`](Self::stand_down).
     pub async fn retire(&self) -> bool {
         let mut quorum = self.consensus.has_quorum();
@@ -62,7 +65,8 @@ impl Manager {
         }
     }
 
-    /// Nothing runs here that a watchdog or another node would have to end.
+    /// Disarms the watchdog and stops polling poison-pill slots. Call it only when nothing runs here that would need
+    /// fencing.
     pub async fn stand_down(&self) {
         let (answer, outcome) = oneshot::channel();
         let _ = self.asks.send(Ask::StandDown { answer });
@@ -71,7 +75,7 @@ impl Manager {
 
     async fn leave_in_order(&self) {
         let node = self.consensus.node();
-        // Who is lost has not left: what it ran is still to be stopped.
+        // A lost node has not left, because its services still need to be stopped.
         let takes_part =
             |state: &ClusterState| state.status.nodes.get(node).is_some_and(|it| it.is_member || it.is_expected);
         if !takes_part(&self.consensus.latest()) {
@@ -80,7 +84,7 @@ impl Manager {
         while let state = self.consensus.latest()
             && takes_part(&state)
         {
-            // It is forgotten if this node joins anew meanwhile.
+            // A rejoin clears the attribute, so set it again if needed.
             if state.attribute(node, SHUTDOWN).is_none() {
                 let (node, name, value) = (node.to_owned(), SHUTDOWN.to_owned(), Some(now().0.to_string()));
                 if let Err(error) = self.consensus.propose(Entry::Report(Report::Attribute { node, name, value })).await
@@ -99,15 +103,16 @@ impl Manager {
         let _ = tokio::time::timeout(VOTE_MAX, gives_vote_back).await;
     }
 
-    /// A plan lets a node go as soon as all is stopped there. Whoever ends one daemon after the other must not find the next one in the
-    /// midst of taking over.
+    /// Waits until the cluster has no work in progress. A plan releases a node as soon as its services have stopped,
+    /// but a rolling shutdown must not reach the next node during its takeover.
     async fn see_plan_through(&self) {
         while *self.consensus.has_quorum().borrow() && self.work().await != Work::default() {
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// Then the other one decides nothing before it has the only vote.
+    /// Whether this member is one of exactly two voters. If so, the other can continue only after it becomes the sole
+    /// voter.
     fn is_one_of_two(&self) -> bool {
         let members = self.consensus.members();
         let voters = members.iter().filter(|(_, member)| member.votes > 0);

@@ -1,11 +1,11 @@
-//! The shell around `cluster`: members that agree, agents that are run, addresses that are held.
+//! The I/O layer for `cluster`: the Raft log, resource agents, virtual IPs and fencing.
 //!
 //! ```text
 //! let manager = Manager::start(settings, errands, words, …).await?;   // once the node belongs to a cluster (`joining`)
-//! manager.perform(&["resource", "create", …], "root", &tell).await?;  // what people type
+//! manager.perform(&["resource", "create", …], "root", &tell).await?;  // an admin command
 //! ```
 //!
-//! Not here: decisions (`cluster`), data (`daemon` brings the two together).
+//! Not here: decisions (`cluster`), and replication (`daemon` connects it to the manager).
 
 pub mod address;
 pub mod agents;
@@ -65,37 +65,37 @@ pub use volumes::DEFINITION_QUESTION;
 /// here, and not again after each edit of the daemon.
 type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Something to do with a replicated resource, for whoever runs it.
+/// A request from the manager to the component that runs a replicated resource.
 #[derive(Debug)]
 pub struct Errand {
-    /// Which.
+    /// The resource's name.
     pub resource: String,
-    /// What.
+    /// The action to perform.
     pub order: Order,
-    /// Told when it is done, or why it cannot be.
+    /// Receives the result when the action has completed or failed.
     pub done: oneshot::Sender<Result<(), String>>,
 }
 
-/// How often giving copies up is tried, and how long to wait before the next time: three seconds in all.
+/// The number of retries for a forced promotion. With the pauses, they take three seconds.
 const FORCE_TRIES: u32 = 30;
 const FORCE_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a manager needs to start.
+/// The settings for starting a manager.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Where the member keeps its certificate and its log; `joining` has made it.
+    /// The directory with the member's certificate and log, created by `joining`.
     pub folder: PathBuf,
-    /// Where other members call it.
+    /// The addresses to listen on for other members.
     pub listen: Vec<SocketAddr>,
-    /// How patient members are with each other: the same on all of them.
+    /// The heartbeat and election timeouts, which must be the same on all members.
     pub patience: consensus::Timing,
-    /// How long a lease lasts: the same on all of them.
+    /// The lease timing, which must be the same on all members.
     pub timing: Timing,
-    /// Where agents are.
+    /// The local paths for running agents.
     pub host: Host,
 }
 
-/// The manager of this node.
+/// The cluster manager of this node.
 #[derive(Debug)]
 pub struct Manager {
     consensus: Consensus,
@@ -106,15 +106,16 @@ pub struct Manager {
     readiness: watch::Receiver<Readiness>,
     local_results: watch::Receiver<LocalResults>,
     work: ControllerThread,
-    /// Where `consensus` runs: no plan, agent or question of an operator makes a heartbeat late.
+    /// The dedicated thread of `consensus`, so that scheduling, agents and admin commands cannot delay a heartbeat.
     _thread: UrgentThread,
 }
 
 impl Manager {
-    /// Starts it. `errands` and calls of the kind [`ROLLOUT`] go to whoever runs the replicated volumes, and `words` come from there.
+    /// Starts the manager. It sends volume requests to `errands` and calls of the kind [`ROLLOUT`] to `rollouts`, both
+    /// for the component that runs the replicated volumes. That component sends replica events through `words`.
     ///
     /// # Errors
-    /// The folder or the addresses cannot be used.
+    /// The directory or the addresses cannot be used.
     pub async fn start(
         settings: Settings,
         errands: mpsc::UnboundedSender<Errand>,
@@ -168,16 +169,17 @@ impl Manager {
         })
     }
 
-    /// The log, and who takes part in it.
+    /// The cluster log and its membership.
     #[must_use]
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 
-    /// Declares the data of a replicated resource good that this node has; other copies are given up.
+    /// Forces the grant for a replicated resource to this node: its data is declared good, and the other copies are
+    /// discarded.
     ///
     /// # Errors
-    /// There is no leader, or no good disk here; or it is not granted, as while its holder lives.
+    /// There is no leader or no usable local disk, or the grant is refused, as while its holder is alive.
     pub async fn force(&self, resource: &str) -> Result<(), DeskError> {
         self.ask_to_force(resource).await?;
         let holder = |state: &ClusterState| state.grants.record(resource)?.holder.clone();
@@ -202,7 +204,7 @@ impl Manager {
             let (answer, outcome) = oneshot::channel();
             let _ = self.asks.send(Ask::Force { resource: resource.to_owned(), answer });
             match outcome.await.unwrap_or_else(|_| Err("the manager has stopped".into())) {
-                // The disk has only just been declared good, and a leader may be about to be elected.
+                // The disk was only just marked good, or an election may be in progress.
                 Err(_) if tries < FORCE_TRIES => tokio::time::sleep(FORCE_PAUSE).await,
                 outcome => return outcome.map_err(DeskError::Unfit),
             }
@@ -210,7 +212,7 @@ impl Manager {
         }
     }
 
-    /// Ends it as it stands: what runs here goes on, and others see a node that is lost.
+    /// Stops the manager without a handover. Local services keep running, and other members see a lost node.
     pub async fn stop(&self) {
         self.work.stop();
         self.consensus.clone().stop().await;

@@ -1,5 +1,5 @@
-//! Members that really run, each with threads of its own, on addresses of the loopback interface. A member is killed by ending its
-//! threads wherever they are.
+//! Tests with real members on loopback addresses, each with its own runtime. A member is killed by shutting that
+//! runtime down abruptly.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -21,25 +21,25 @@ use shimai_cluster::history::Report;
 use shimai_cluster::state::Revision;
 use shimai_cluster::status::Moment;
 
-/// Nothing takes so long unless it never happens.
+/// A timeout that is reached only if the event never happens.
 const LONG: Duration = Duration::from_secs(120);
 
 struct Node {
     name: &'static str,
     kind: MemberKind,
     address: SocketAddr,
-    /// By which the others reach it; without any, they do so directly.
+    /// The proxies through which other members reach this one. With none, they connect directly.
     cables: Vec<Cable>,
     timing: Timing,
     folder: TempDir,
     running: Option<(Runtime, Consensus)>,
 }
 
-/// A way to a member that can be cut. Who uses it notices nothing but silence.
+/// A TCP proxy to a member that can be cut. A cut stalls the connection without closing it.
 struct Cable {
     address: SocketAddr,
     is_whole: watch::Sender<bool>,
-    /// Whether answers get through; questions may, all the same.
+    /// Whether replies pass. Requests may pass regardless.
     is_whole_back: watch::Sender<bool>,
     _threads: Runtime,
 }
@@ -83,7 +83,7 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gates: Vec<w
     }
 }
 
-/// One that nobody else uses: each has a whole network of addresses.
+/// An unused loopback address. Each test process has its own /24.
 fn new_address() -> SocketAddr {
     static COUNT: AtomicU8 = AtomicU8::new(1);
     let [.., high, low] = std::process::id().to_be_bytes();
@@ -121,7 +121,7 @@ impl Node {
     fn kill(&mut self) {
         let (runtime, consensus) = self.running.take().expect("it runs");
         runtime.shutdown_timeout(LONG);
-        // Only now, since it would end in order otherwise.
+        // Drop it last, or it would shut down gracefully.
         drop(consensus);
     }
 
@@ -145,7 +145,7 @@ impl Node {
         });
     }
 
-    /// Has something written that can be told from everything else.
+    /// Commits an entry that is identified by `word`.
     fn say(&self, word: &str) {
         self.have_written(&attribute(word));
     }
@@ -153,7 +153,7 @@ impl Node {
     fn have_written(&self, entry: &Entry) {
         block_on(async {
             let deadline = Deadline::now() + LONG;
-            // Said twice it is the same.
+            // The entry is idempotent, so a retry is safe.
             while let Err(error) = self.run().propose(entry.clone()).await.map(Result::unwrap) {
                 assert!(Deadline::now() < deadline, "{} is not heard: {error}", self.name);
                 sleep(Duration::from_millis(20)).await;
@@ -182,7 +182,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-/// A cluster of these, each with a vote.
+/// Starts a cluster of these members, and waits until each has its vote.
 fn cluster(kinds: &[(&'static str, MemberKind)]) -> Vec<Node> {
     cluster_of(kinds.iter().map(|(name, kind)| Node::new(name, *kind)).collect())
 }
@@ -207,7 +207,7 @@ fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
 fn wait_for_voters(node: &Node, count: usize) {
     node.wait("has all voters", |consensus| {
         let members = consensus.members();
-        // While a voter is added, both the old and the new set must have a majority.
+        // While a voter is added, both the old and the new set need a majority.
         let metrics = consensus.inner().raft.metrics();
         let is_settled = metrics.borrow().membership_config.membership().get_joint_config().len() == 1;
         is_settled && members.len() == count && members.values().all(|member| member.votes > 0)
@@ -240,7 +240,7 @@ fn three_members_follow_one_log_through_the_death_of_their_leader() {
         assert!(is_news);
         heard.push(entry);
     }
-    // Starts are written by themselves, and a word may be said twice.
+    // Ignore the automatic `Start` entries, and duplicates from retries.
     heard.retain(|entry| matches!(entry, Entry::Report(_)));
     heard.dedup();
     assert_eq!(heard, TRIO.map(|(name, _)| attribute(name)));
@@ -312,7 +312,7 @@ fn one_of_two_goes_on_alone_and_the_other_comes_back_as_somebody_new() {
     nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
     let (start, reign) = (nodes[0].run().incarnation(), nodes[0].run().leadership().borrow().reign);
     let (mut entries, charter) = (nodes[0].run().entries(), Charter { number: 2, random: 5 });
-    // Once more if it is not known whether it has worked.
+    // Call it twice, as a caller would after an unknown outcome.
     (0..2).for_each(|_| block_on(nodes[0].run().go_alone(charter, Some("b".into()), clock::now())).unwrap());
     nodes[0].say("alone");
     let consensus = nodes[0].run();
@@ -358,7 +358,7 @@ fn another_cluster_and_an_uninvited_node_are_turned_away() {
     let guest = Node::new("b", MemberKind::Node);
     let join =
         |token: &joining::Token, newcomer: Newcomer| block_on(joining::join(guest.folder.path(), token, &newcomer));
-    // The right address, with another cluster's authority.
+    // The right address, with another cluster's certificate authority.
     let (place, authority) = (own.to_string(), foreign.to_string());
     let (place, authority): (Vec<_>, Vec<_>) = (place.split('/').collect(), authority.split('/').collect());
     let mixed = [&place[..3], &authority[3..6]].concat().join("/");
@@ -422,7 +422,7 @@ fn hosts_that_call_and_say_nothing_keep_no_other_out() {
         for host in (10..20).cycle().take(400) {
             silent.push(call(host).await.unwrap());
         }
-        // More than it may have at a time: places are given back.
+        // More than one host's concurrent limit, so slots must be released.
         for _ in 0..40 {
             greet(3).await.expect("there is room");
         }
@@ -478,7 +478,7 @@ fn what_was_answered_is_there_after_all_have_died_at_once() {
     nodes[0].say("again");
 }
 
-/// Changes the configuration as often as it can. Returns what was answered, and what nobody knows.
+/// Proposes a series of configuration changes. Returns the committed ones, and those with an unknown outcome.
 fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) {
     let (mut done, mut unknown) = (Vec::new(), Vec::new());
     for count in 0..12 {
@@ -588,13 +588,13 @@ fn a_leader_is_missed_before_an_election_is_overdue_and_before_it_gives_others_u
 
 #[test]
 fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
-    // A vote has to reach a disk that others may be using.
+    // Use long timeouts, because a vote is written to a disk that may be busy.
     let timing = patient(seconds(1), seconds(3));
     let nodes = cluster_of(TRIO.map(|(name, kind)| Node { timing, ..Node::new(name, kind) }).into());
     let leader = leader_of(&nodes);
     nodes[leader].run().inner().log.close();
     let error = block_on(nodes[leader].run().propose_here(attribute("lost"))).unwrap_err();
-    // It may have written something of its own before, and lead no longer.
+    // An earlier write of its own may already have ended its leadership.
     assert!(matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader), "{error}");
     nodes[leader].wait("has failed", |consensus| consensus.failure().is_some());
     nodes[(leader + 1) % 3].say("on");
@@ -625,7 +625,7 @@ fn a_second_cable_serves_and_who_hears_nobody_deposes_nobody() {
     other.wait_to_hear("by the other way");
     nodes[leader].wait("sees which is cut", |consensus| !is_up(consensus, 0) && is_up(consensus, 1));
 
-    // Nobody reaches it any more, while it reaches the others.
+    // No member can connect to it now, but it can still connect to them.
     cut(1, false);
     other.wait("misses the leader", |consensus| !*consensus.has_quorum().borrow());
     nodes[leader].say("without it");
@@ -656,11 +656,11 @@ fn who_hears_a_leader_that_does_not_hear_it_has_no_quorum() {
         other.cables[0].is_whole_back.send_replace(true);
         believed.is_none_or(|believed| believed.since(heard) > other.timing.silence * 5 / 4)
     };
-    // On a busy machine a word is late now and then, and taken for newer than it is.
+    // On a busy machine, a delayed message sometimes looks newer than it is, so retry.
     assert!(!(0..10).all(|_| believes_too_long()), "it believes until the connection is given up");
 }
 
-/// Until then it answers no renewal of the grant that it has proposed.
+/// Until the outcome is known, the leader must not renew the lease of a grant that it has proposed.
 #[test]
 fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() {
     let mut nodes = cluster(&TRIO);
@@ -668,7 +668,7 @@ fn a_leader_waits_for_the_fate_of_its_entry_however_long_the_majority_is_away() 
     nodes.rotate_left(leader);
     nodes[1..].iter_mut().for_each(Node::kill);
     let proposal = async { timeout(PROPOSAL_MAX + seconds(1), nodes[0].run().propose_here(attribute("late"))).await };
-    // On a busy machine the lead may have been lost just before.
+    // On a busy machine, leadership may have been lost just before.
     assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "it is given up");
 }
 
@@ -682,7 +682,7 @@ fn impossible_times_are_refused_by_name() {
     assert!(error.contains("the heartbeat 150ms and the election timeouts 150ms and 300ms"), "{error}");
 }
 
-/// Gives a member so many votes, and waits until all know.
+/// Sets a member's votes, and waits until all running members have the change.
 fn weigh(nodes: &[Node], node: &str, votes: usize) {
     nodes[0].have_written(&Entry::Votes { node: node.into(), votes });
     for other in nodes.iter().filter(|other| other.running.is_some()) {

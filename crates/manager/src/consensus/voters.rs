@@ -1,10 +1,10 @@
-//! The list of members becomes the set of voters.
+//! Reconciles Raft's voter set with the member list.
 //!
-//! Whoever leads looks again and again at the first difference between the two, and removes it. So nothing has to be remembered
-//! about a change under way, and a change that was interrupted goes on under the next leader. A new member gets the log first, and
-//! its vote once it has it: until then nobody waits for it.
+//! The leader repeatedly finds the first difference between the two, and removes it. A change in progress therefore
+//! needs no extra state, and the next leader resumes an interrupted one. A new member starts as a learner and gets its
+//! vote once it has the log, so no commit waits for it.
 //!
-//! Of two voters without a third neither can do without the other. So whoever ends its daemon in order gives its vote back while it is
+//! With only two voters, each needs the other. So a member that shuts down gracefully gives up its vote while it is
 //! away.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +17,13 @@ use tokio::time::{sleep, timeout};
 use super::{Inner, Leadership, ballots};
 use shimai_cluster::state::{ClusterState, Entry};
 
-/// How long one change is waited for, before it is looked at again.
+/// The timeout for one voter change, after which the state is examined again.
 const CHANGE_MAX: Duration = Duration::from_secs(5);
 
-/// A member that lacks no more entries than this has the log.
+/// A learner that lags by at most this many entries counts as caught up.
 const LAG_MAX: u64 = 16;
 
-/// The next thing to do.
+/// The next step towards the wanted voter set.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Change(ChangeMembers<u64, EmptyNode>),
@@ -31,7 +31,7 @@ enum Step {
 }
 
 impl Inner {
-    /// Keeps the voters as the list of members wants them, whenever this member leads.
+    /// Keeps the voter set in line with the member list, whenever this member is the leader.
     pub(super) async fn keep_voters(self: Arc<Self>) {
         let metrics = self.raft.metrics();
         let (mut leadership, mut states) = (self.ways.leadership.subscribe(), self.state.clone());
@@ -44,15 +44,16 @@ impl Inner {
                 None if !has_learners => _ = timeout(CHANGE_MAX, states.changed()).await,
                 None => {}
                 Some(Step::Dismiss(node)) => {
-                    // If it is not known whether it was followed, it is seen at the next look.
+                    // If the outcome is unknown, the next iteration shows it.
                     let _ = self.propose_here(Entry::Dismiss { node }).await;
                 }
                 Some(Step::Change(change)) => {
                     tracing::info!("changing the voters: {change:?}");
-                    // Who has only lost its vote goes on hearing the log; a leader that ends goes on leading, and sees its plan through.
+                    // A member that only loses its vote stays a learner. A leader that is shutting down thus keeps
+                    // leading, and finishes its plan.
                     let stays = self.stays_member(&change);
                     match timeout(CHANGE_MAX, self.raft.change_membership(change, stays)).await {
-                        // A leader that is out steps down at its next tick.
+                        // A removed leader steps down at its next tick.
                         Ok(Ok(_)) => self.beat(),
                         Ok(Err(error)) => tracing::warn!("cannot change the voters: {error}"),
                         Err(_) => tracing::warn!("the voter change did not complete within {CHANGE_MAX:?}"),
@@ -85,7 +86,7 @@ fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Opt
         are_few && ended.is_some() && ended == found.and_then(|(_, member)| member.incarnation)
     };
     if membership.get_joint_config().len() > 1 {
-        // Somebody was interrupted between the two halves of a change.
+        // A change was interrupted in the joint configuration, so finish it.
         return Some(Step::Change(ChangeMembers::ReplaceAllVoters(voters.clone())));
     }
     let surplus: BTreeSet<u64> =
@@ -107,7 +108,7 @@ fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Opt
         let matching = metrics.replication.as_ref().and_then(|progress| progress.get(number).copied().flatten());
         matching.is_some_and(|matching| matching.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
     };
-    // One member at a time, so that each is there when it is needed for the next.
+    // Add one member at a time, so that each is present when the next change needs it.
     if let Some(first) = wanted.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
         let all = wanted.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
         return Some(Step::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
@@ -124,8 +125,8 @@ mod tests {
     use shimai_cluster::state::{Incarnation, Member, MemberKind};
     use shimai_cluster::status::NodeStatus;
 
-    /// What follows from members 1, 2 and so on, `a` being the first, these of whom leave; from the voters, two sets during a change;
-    /// and from how much of a log with 100 entries those others have that get it.
+    /// Asserts the next step. The members are numbered from 1 and named from `a`. `voters` has two sets during a
+    /// change, and `logs` has each learner's progress in a log of 100 entries.
     fn check(members: u64, leaving: &[&str], voters: &[&[u64]], logs: &[(u64, u64)], expected: Option<Step>) {
         let (state, metrics) = scene(members, leaving, voters, logs);
         assert_eq!(next_step(&state, &metrics), expected);

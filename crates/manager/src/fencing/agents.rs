@@ -1,6 +1,6 @@
-//! Fence agents: programs `fence_*` that are told on their standard input what to do.
+//! Runs fence agents: `fence_*` programs that read their parameters from standard input.
 //!
-//! Secrets come from files at the moment in which they are needed, and go through a pipe: no list of processes, log or answer has them.
+//! Secrets are read from files when needed and passed through a pipe, so they appear in no process list, log or result.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,81 +19,81 @@ use shimai_cluster::fencing::device::Device;
 use shimai_cluster::fencing::metadata::{Metadata, MetadataError};
 use shimai_cluster::fencing::parameters::{Parameters, is_secret, secret_file};
 
-/// Where agents are installed.
+/// The directories that are searched for fence agents.
 const FOLDERS: &[&str] = &["/usr/sbin", "/sbin", "/usr/local/sbin"];
 
-/// Names one more folder, which comes first: for agents that no package has.
+/// The environment variable that names an extra directory, searched first, for unpackaged agents.
 const OWN_FOLDER: &str = "SHIMAI_FENCE_AGENTS";
 
-/// What agents find their tools with.
+/// The `PATH` of fence agents.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin";
 
-/// How long an agent may take to say what it is.
+/// The timeout for an agent's `metadata` action.
 const INTRODUCTION: Duration = Duration::from_secs(20);
 
-/// Why an agent is not there.
+/// The reason why a fence agent cannot be used.
 #[derive(Debug, Error)]
 pub enum AgentError {
-    /// The name could lead anywhere.
+    /// The name is invalid, and could refer to an arbitrary program.
     #[error("invalid fence agent name {0:?}: it must start with fence_ and contain only letters, digits, - and _")]
     Name(String),
-    /// It is in none of the folders.
+    /// The agent is in none of the directories.
     #[error("{0} is not installed on this node")]
     Missing(String),
-    /// It does not say what it can do.
+    /// The agent's `metadata` action failed.
     #[error("{agent} did not return its meta-data: {answer}")]
     Silent {
-        /// Which agent.
+        /// The agent's name.
         agent: String,
-        /// What it says instead.
+        /// The result of the action.
         answer: Answer,
     },
-    /// What it says makes no sense.
+    /// The agent's metadata is invalid.
     #[error("{agent} returned invalid meta-data: {source}")]
     Metadata {
-        /// Which agent.
+        /// The agent's name.
         agent: String,
-        /// Why not.
+        /// The parse error.
         source: MetadataError,
     },
 }
 
-/// The agents of this node. Clones share what is known about them.
+/// The fence agents of this node. Clones share the metadata cache.
 #[derive(Clone, Debug)]
 pub struct Agents {
     node: String,
     folders: Vec<PathBuf>,
     known: Arc<Mutex<BTreeMap<String, Metadata>>>,
-    /// By which other nodes' watchdogs are known.
+    /// The cluster log, which the watchdog agent uses to reach other nodes.
     cluster: Option<Consensus>,
 }
 
 impl Agents {
-    /// Those that are installed on this node.
+    /// The agents in this node's standard directories.
     #[must_use]
     pub fn new(node: &str) -> Self {
         let own = std::env::var_os(OWN_FOLDER).map(PathBuf::from);
         Self::in_folders(node, own.into_iter().chain(FOLDERS.iter().map(PathBuf::from)).collect())
     }
 
-    /// Those in other folders.
+    /// The agents in the given directories.
     #[must_use]
     pub fn in_folders(node: &str, folders: Vec<PathBuf>) -> Self {
         Self { node: node.to_owned(), folders, known: Arc::default(), cluster: None }
     }
 
-    /// Those that are installed on a member of this cluster.
+    /// The agents in the standard directories, with access to the cluster for watchdog fencing.
     #[must_use]
     pub fn of_member(cluster: &Consensus) -> Self {
         Self { cluster: Some(cluster.clone()), ..Self::new(cluster.node()) }
     }
 
-    /// Where they run.
+    /// The name of the local node.
     pub(super) fn node(&self) -> &str {
         &self.node
     }
 
-    /// The names of all agents, built-in ones among them.
+    /// The names of all agents, including the built-in ones.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {
         let entries = self.folders.iter().filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
@@ -104,10 +104,10 @@ impl Agents {
         names
     }
 
-    /// What an agent says about itself. It is asked once.
+    /// Returns an agent's metadata, which is cached after the first success.
     ///
     /// # Errors
-    /// If it is not there, or does not say it.
+    /// If the agent is missing, or returns no valid metadata.
     pub async fn describe(&self, agent: &str) -> Result<Metadata, AgentError> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(agent).cloned();
         if let Some(metadata) = known.or_else(|| Device::read("", agent, &BTreeMap::new()).ok()?.metadata) {
@@ -124,7 +124,7 @@ impl Agents {
         Ok(metadata)
     }
 
-    /// Adds to each device what its agent says about itself, and tells which agents say nothing.
+    /// Adds its agent's metadata to each device, and returns the errors of the agents that gave none.
     pub async fn equip(&self, devices: &mut [Device]) -> Vec<AgentError> {
         let mut errors = Vec::new();
         for device in devices {
@@ -136,7 +136,7 @@ impl Agents {
         errors
     }
 
-    /// Does what the machine asks for.
+    /// Runs one agent call that the fencing state machine requested.
     pub async fn run(&self, call: &Call) -> Answer {
         match call.agent.as_str() {
             POISON_PILL => pill::run(&self.node, call).await,
@@ -178,7 +178,7 @@ async fn talk(path: PathBuf, input: Vec<u8>, limit: Duration) -> Answer {
     }
 }
 
-/// What the agent reads, and the secrets in it.
+/// Builds an agent's standard input, and also returns the secrets in it.
 fn input(parameters: &Parameters) -> Result<(Vec<u8>, Vec<String>), String> {
     let (mut input, mut secrets) = (Vec::new(), Vec::new());
     for (name, value) in &parameters.0 {
@@ -200,7 +200,7 @@ fn input(parameters: &Parameters) -> Result<(Vec<u8>, Vec<String>), String> {
     Ok((input, secrets))
 }
 
-/// An agent may repeat what it was told when it complains.
+/// Masks secrets in an agent's output, since error messages may echo its input.
 fn hide(answer: Answer, secrets: &[String]) -> Answer {
     let hide = |text: String| secrets.iter().fold(text, |text, secret| text.replace(secret, "********"));
     match answer {

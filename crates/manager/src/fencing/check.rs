@@ -1,4 +1,4 @@
-//! Whether fencing would work, asked while nobody needs it: devices that answer, nodes that they know, secrets that are there.
+//! Checks fencing without fencing a node: devices respond, they know their nodes, and their secrets exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -15,17 +15,17 @@ use shimai_cluster::fencing::hosts::{HostCheck, Listing};
 use shimai_cluster::fencing::machine::Fencing;
 use shimai_cluster::fencing::parameters::secret_file;
 
-/// How long a device may take if it says nothing else.
+/// The default timeout for a device action.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Something that was found out.
+/// One result of the fencing check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// About which device or node.
+    /// The device or node that was checked.
     pub subject: String,
-    /// Whether it is as it should be.
+    /// Whether the check passed.
     pub is_good: bool,
-    /// What.
+    /// A description of the result.
     pub words: String,
 }
 
@@ -35,14 +35,14 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Looks at every device and every node. One device after the other, since many take only one visitor.
+/// Checks every device and every node. Devices are queried one at a time, because many allow only one session.
 pub(super) async fn check(
     agents: &Agents,
     fencing: &Fencing,
     nodes: &BTreeMap<String, BTreeMap<String, String>>,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
-    // Whom each device has answered about.
+    // The nodes that each device has recognized.
     let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for device in fencing.devices() {
         let mut tell = |is_good, words| findings.push(Finding { subject: device.name.clone(), is_good, words });
@@ -84,7 +84,7 @@ pub(super) async fn check(
                     tell(true, format!("{node} is {word}"));
                     known.entry(&device.name).or_default().insert(node);
                 }
-                // A device that asks for everybody's status need not know everybody.
+                // With `pcmk_host_check=status`, a device need not know every node.
                 None if device.host_check() == HostCheck::Status => {}
                 None => tell(false, format!("the device does not recognize {node}: {answer}")),
             }
@@ -96,7 +96,7 @@ pub(super) async fn check(
     findings
 }
 
-/// Whether one device answers; why not. What could be better about it is for [`check`] to say.
+/// Checks that one device responds. Configuration advice is left to [`check`].
 pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration) -> Result<(), String> {
     device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
     if device.lacks_unfencing() {
@@ -111,7 +111,7 @@ pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration
     if answer.is_success() { Ok(()) } else { Err(format!("the device does not respond: {answer}")) }
 }
 
-/// Whether there is a way to fence the node in which every device has answered about it.
+/// Reports whether a node can be fenced: a level works if all its devices have recognized the node.
 fn judge_node(
     fencing: &Fencing,
     node: &str,
@@ -134,7 +134,7 @@ fn judge_node(
     Finding { subject: node.to_owned(), is_good: good.len() == ways.len() && !ways.is_empty(), words }
 }
 
-/// Tells a device one thing, for which it has that long if it says nothing else.
+/// Runs one action on a device. `limit` is the timeout unless the device configures its own.
 pub(super) async fn ask(
     agents: &Agents,
     device: &Device,
@@ -154,7 +154,7 @@ pub(super) async fn ask(
     agents.run(&call).await
 }
 
-/// Files with secrets that are missing, or that anybody can read; a disk that others may not see.
+/// Reports secret files that are missing or world-readable, and a poison-pill disk without direct I/O.
 fn secrets(device: &Device) -> Vec<String> {
     let mut faults = Vec::new();
     for (name, path) in device.parameters.0.iter().filter_map(|(name, value)| Some((name, secret_file(value)?))) {

@@ -1,9 +1,9 @@
-//! Feeds the own watchdog, for as long as it is told that the node may live.
+//! Feeds this node's watchdog until a deadline that the main loop keeps extending.
 //!
-//! The main loop says again and again until when: while the lease is live, a pair is frozen, or nothing runs here. If it hangs, or
-//! finds no reason any more, nobody has to do anything: the time passes, and the machine is reset.
+//! The main loop extends it while the lease is valid, a two-node cluster is frozen, or nothing runs here. If the loop
+//! hangs or stops extending, the deadline passes and the watchdog resets the machine.
 //!
-//! Invariant: the watchdog is stopped only by [`Keeper::stop`]. A daemon that dies leaves it running.
+//! Invariant: only [`Keeper::stop`] disarms the watchdog. A daemon that dies leaves it armed.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -13,10 +13,10 @@ use shimai_io::clock;
 use shimai_io::watchdog::{Watchdog, WatchdogError};
 use shimai_model::time::Instant;
 
-/// How many meals there are in a time-out: some may come late.
+/// The number of feeds per watchdog timeout, so that some may be late.
 const MEALS: u32 = 5;
 
-/// Has the watchdog.
+/// A handle to the thread that feeds the watchdog.
 #[derive(Debug)]
 pub struct Keeper {
     orders: Sender<Order>,
@@ -30,10 +30,10 @@ enum Order {
 }
 
 impl Keeper {
-    /// Takes over a watchdog. It is fed until `until`, and then no more unless somebody says so.
+    /// Starts a thread that feeds `watchdog` until `until`, or until a later deadline is set.
     ///
     /// # Errors
-    /// If no thread can be begun.
+    /// If the thread cannot be started.
     pub fn start(watchdog: Watchdog, until: Instant) -> std::io::Result<Self> {
         let (orders, heard) = channel();
         let timeout = watchdog.timeout();
@@ -41,22 +41,22 @@ impl Keeper {
         Ok(Self { orders, thread, timeout })
     }
 
-    /// The node may live until then. The machine ends one time-out after that, at the latest.
+    /// Sets the deadline for feeding. The machine resets at most one watchdog timeout after it.
     pub fn feed_until(&self, until: Instant) {
-        // The thread ends only when it is told to.
+        // The thread runs until it is told to stop.
         let _ = self.orders.send(Order::Until(until));
     }
 
-    /// After how long without food the machine is reset.
+    /// The time without a feed after which the watchdog resets the machine.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Ends the watch: the daemon ends, and nothing is left running here that would need one.
+    /// Disarms the watchdog. Call it when the daemon exits and nothing that needs fencing still runs here.
     ///
     /// # Errors
-    /// If the watchdog does not hear. Then the machine is reset.
+    /// If the watchdog cannot be disarmed. It then resets the machine.
     pub fn stop(self) -> Result<(), WatchdogError> {
         let _ = self.orders.send(Order::Stop);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -71,7 +71,7 @@ fn keep(mut watchdog: Watchdog, orders: &Receiver<Order>, mut until: Instant) ->
             Ok(Order::Until(later)) => until = later,
             Ok(Order::Stop) => return watchdog.stop(),
             Err(RecvTimeoutError::Timeout) => {}
-            // Its owner is gone without a word. The machine follows.
+            // The `Keeper` was dropped without `stop`, so the watchdog will reset the machine.
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         let now = clock::now();

@@ -1,8 +1,9 @@
-//! Fencing with real parts: agents are run, slots on a shared disk are read and written, the own watchdog is fed.
+//! The I/O layer of fencing: fence agents, slots on a shared disk, and this node's watchdog.
 //!
-//! [`service::Service`] is the way in: it takes events of `cluster::fencing`, runs what its machine asks for, and gives reports back.
+//! [`service::Service`] is the entry point. It feeds events to `cluster::fencing`, performs the resulting actions, and
+//! returns reports.
 //!
-//! Not here: which device is used when, and what its answers mean (`cluster::fencing`).
+//! Not here: choosing devices and interpreting their results (`cluster::fencing`).
 
 pub mod agents;
 pub mod check;

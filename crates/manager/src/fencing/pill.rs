@@ -1,14 +1,14 @@
-//! The poison pill: a node is told on a shared disk to end itself, and is believed only if it does.
+//! Poison-pill fencing: a request on a shared disk tells a node to fence itself, and its heartbeat shows that it did.
 //!
 //! ```text
-//! killer: order ─▶ disk          victim, each second: reads its order, writes its life
-//!         watches the life  ◀──  "taken", then nothing more       ─▶ done after 5 s of silence
-//!                           ◀──  another start                    ─▶ done: the old one has ended
-//!                           ◀──  nothing, for so long that its    ─▶ done, but only if it has said that it has a watchdog
-//!                                patience and its watchdog are over
+//! fencer: request ─▶ disk            target, each second: reads the request, writes its heartbeat
+//!         polls the heartbeat  ◀──  acknowledged, then silence      ─▶ done after 5 s of silence
+//!                              ◀──  another incarnation             ─▶ done: the old one has ended
+//!                              ◀──  silence beyond its disk and     ─▶ done, but only if it has announced a watchdog
+//!                                   watchdog timeouts
 //! ```
 //!
-//! Not here: the victim's side (`watcher`), the bytes (`cluster::fencing::slot`).
+//! Not here: the target's side (`watcher`), the on-disk format (`cluster::fencing::slot`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,71 +24,72 @@ use shimai_io::buffer::BufferPool;
 use shimai_io::{clock, random};
 use shimai_model::time::Instant;
 
-/// How often a node reads its slot.
+/// The interval at which a node reads its slot.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a node that has taken an order must be silent until it is believed. If it cannot end itself it speaks again before that.
+/// The silence after an acknowledgement that counts as proof of fencing. A node that fails to fence itself writes again
+/// before that.
 pub(super) const SILENCE: Duration = Duration::from_secs(5);
 
-/// How often the killer looks.
+/// The interval at which the fencing node polls the target's slot.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// For how long a node that lives may be silent: it beats each second, and the disk may be busy.
+/// The longest expected silence of a live node. It writes each second, but the disk may be busy.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// How often a block with a wrong checksum is read: its writer may have been at it.
+/// The number of attempts to read a block with a bad checksum, which a concurrent write can cause.
 const LOOKS: usize = 5;
 
-/// The size of a new file: places for all names that fit.
+/// The size of a newly created file, with slots for as many names as the directory can hold.
 const FILE_BYTES: u64 = 16 << 20;
 
-/// What can go wrong with a poison-pill disk.
+/// An error from a poison-pill disk.
 #[derive(Debug, Error)]
 pub enum PillError {
-    /// The disk does not work.
+    /// The disk cannot be opened, read or written.
     #[error(transparent)]
     Disk(#[from] BlockFileError),
-    /// What it says makes no sense.
+    /// A block on the disk is invalid.
     #[error("{path}: {source}", path = path.display())]
     Slot {
-        /// Which disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Why not.
+        /// The decoding error.
         source: SlotError,
     },
-    /// Something else is on it.
+    /// The disk contains other data.
     #[error("{path}: it contains other data, which preparing it would destroy", path = path.display())]
     InUse {
-        /// Which disk.
+        /// The disk's path.
         path: PathBuf,
     },
-    /// It is too small.
+    /// The disk is too small.
     #[error("{path}: it has {found} bytes, and needs {needed}", path = path.display())]
     Small {
-        /// Which disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Its size.
+        /// The disk's size in bytes.
         found: u64,
-        /// What so many nodes need.
+        /// The bytes needed for the slots.
         needed: u64,
     },
-    /// The node has no place there.
+    /// The disk has no slot for a node.
     #[error("{path}: it has no slot for {node}, only for {names}", path = path.display())]
     Stranger {
-        /// Which disk.
+        /// The disk's path.
         path: PathBuf,
-        /// Who.
+        /// The node without a slot.
         node: String,
-        /// Who has one.
+        /// The nodes that have a slot.
         names: String,
     },
-    /// What is read there may be old.
+    /// The disk does not support direct I/O, so reads may be stale.
     #[error("{path}: its file system does not support direct I/O, so writes by other machines may not be visible", path = path.display())]
     Cached {
-        /// Which disk.
+        /// The disk's path.
         path: PathBuf,
     },
-    /// A number could not be drawn, or a thread not begun.
+    /// Getting random bytes or starting a thread failed.
     #[error("cannot get random bytes or start a thread: {0}")]
     System(#[from] std::io::Error),
 }
@@ -101,10 +102,10 @@ pub struct Disk {
     directory: Directory,
 }
 
-/// Gives nodes places on a disk; who has one keeps it. A file that is missing is made.
+/// Allocates a slot on a disk for each node that has none. Creates the file if it is missing.
 ///
 /// # Errors
-/// If the disk does not work, is too small, or has other data and `overwrites` is not said.
+/// If the disk fails, is too small, or has other data and `overwrites` is false.
 pub fn prepare(path: &Path, nodes: &[String], overwrites: bool) -> Result<Directory, PillError> {
     let file = open(path, Create::IfMissing { bytes: FILE_BYTES }, 0)?;
     let pool = BufferPool::with_limit(0);
@@ -133,7 +134,7 @@ impl Disk {
     /// Opens a disk that was prepared.
     ///
     /// # Errors
-    /// If it does not work, or is none.
+    /// If the disk fails, or is not a poison-pill disk.
     pub fn open(path: &Path) -> Result<Self, PillError> {
         let (file, pool) = (open(path, Create::Never, 0)?, BufferPool::with_limit(1 << 16));
         let directory = looked(|| Ok(Directory::decode(&read(&file, &pool, 0)?)));
@@ -141,44 +142,44 @@ impl Disk {
         Ok(Self { file, pool, directory })
     }
 
-    /// Who has a place.
+    /// The nodes that have a slot.
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.directory.names
     }
 
-    /// Whether other machines see what is written here: what goes through the page cache may stay there.
+    /// Whether the disk uses direct I/O. Otherwise writes may stay in the page cache, unseen by other machines.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.file.is_direct()
     }
 
-    /// What a node is told.
+    /// Reads the fencing request in a node's slot.
     pub(super) fn order(&self, node: &str) -> Result<Option<Order>, PillError> {
         let block = self.block(node)?;
         self.judged(looked(|| Ok(Order::decode(&read(&self.file, &self.pool, block)?)))?)
     }
 
-    /// The last that a node has said.
+    /// Reads a node's latest heartbeat.
     pub(super) fn life(&self, node: &str) -> Result<Option<Life>, PillError> {
         let block = self.block(node)? + 1;
         self.judged(looked(|| Ok(Life::decode(&read(&self.file, &self.pool, block)?)))?)
     }
 
-    /// Tells a node.
+    /// Writes a fencing request to a node's slot.
     pub(super) fn put_order(&self, node: &str, order: &Order) -> Result<(), PillError> {
         write(&self.file, &self.pool, self.block(node)?, &order.encode())
     }
 
-    /// Says that a node listens.
+    /// Writes a node's heartbeat.
     pub(super) fn put_life(&self, node: &str, life: &Life) -> Result<(), PillError> {
         write(&self.file, &self.pool, self.block(node)? + 1, &life.encode())
     }
 
-    /// Writes a node's mark, durably, and then reads the other one's (`grants::Mark`).
+    /// Durably writes `node`'s quorum-disk mark (`grants::Mark`), and then reads that of `other`.
     ///
     /// # Errors
-    /// The disk does not work, one of the two has no place on it, or the write of a daemon that was killed is still on its way.
+    /// The disk fails, either node has no slot, or a write of a killed daemon is still in flight.
     pub fn exchange(&self, node: &str, mark: Mark, other: &str) -> Result<Option<Mark>, PillError> {
         let (own, other) = (self.block(node)? + 2, self.block(other)? + 2);
         let file = open(self.file.path(), Create::Never, own)?;
@@ -200,9 +201,9 @@ impl Disk {
     }
 }
 
-/// `block` is what a lock would be for.
+/// Opens the disk for direct I/O. A later `lock` covers only `block`.
 fn open(path: &Path, create: Create, block: u64) -> Result<BlockFile, PillError> {
-    // A part of it: the process may have it open several times, and others keep away from the device all the same.
+    // Claim only a range, so that this process can open the disk several times while other users are still kept off.
     let claim = Claim::Part { start: block * BLOCK as u64, bytes: BLOCK as u64 };
     Ok(BlockFile::open(path, Mode { direct: true, create, claim, ..Mode::default() })?)
 }
@@ -218,7 +219,7 @@ fn write(file: &BlockFile, pool: &BufferPool, block: u64, bytes: &[u8]) -> Resul
     Ok(file.sync()?)
 }
 
-/// Reads again what may have been read while it was written.
+/// Retries a read on a checksum error, which a concurrent write can cause.
 fn looked<T>(
     mut look: impl FnMut() -> Result<Result<T, SlotError>, PillError>,
 ) -> Result<Result<T, SlotError>, PillError> {
@@ -231,10 +232,10 @@ fn looked<T>(
     look()
 }
 
-/// Answers like an agent would.
+/// Runs a call of the built-in poison-pill agent, and returns a fence agent's result.
 pub(super) async fn run(own: &str, call: &Call) -> Answer {
     let (own, call, limit) = (own.to_owned(), call.clone(), call.timeout);
-    // The disk may never answer. The thread is then lost, and the call is not.
+    // The disk may hang. The thread then leaks, but the call still times out.
     let work = tokio::task::spawn_blocking(move || act(&own, &call));
     match tokio::time::timeout(limit, work).await {
         Ok(Ok(Ok((code, output)))) => Answer::Ended { code, output, errors: String::new() },
@@ -272,7 +273,7 @@ impl Disk {
 
     fn shoot(&self, own: &str, node: &str, ending: Ending, limit: Duration) -> Result<(i32, String), PillError> {
         let Some(first) = self.life(node)? else { return Ok((1, format!("{node} has never polled this disk"))) };
-        // Zero is what a node writes that has taken none.
+        // Zero means "no request acknowledged".
         let number = random::random_u64()?.max(1);
         let begun = clock::now();
         self.put_order(node, &Order { number, incarnation: first.incarnation, ending, by: own.to_owned() })?;
@@ -286,7 +287,7 @@ impl Disk {
             if let Some(why) = watch.verdict(now) {
                 return Ok((0, why.into()));
             }
-            // The answer must leave before the call's time is up.
+            // Return before the call's timeout expires.
             if now.since(begun) + LOOK * 4 > limit {
                 return Ok((1, watch.excuse(now).into()));
             }
@@ -294,14 +295,14 @@ impl Disk {
     }
 }
 
-/// What the killer has seen.
+/// The fencing node's observations of the target's heartbeat.
 struct Watch {
     number: u64,
     first: Life,
     last: Life,
-    /// When the order was on the disk.
+    /// When the request was written.
     written: Instant,
-    /// When the node last said something new.
+    /// When the target's heartbeat last changed.
     heard: Instant,
 }
 
@@ -312,7 +313,7 @@ impl Watch {
         }
     }
 
-    /// Why the node has certainly ended; `None`: it may not have.
+    /// The evidence that the target is fenced, or `None` if it may still be running.
     fn verdict(&self, now: Instant) -> Option<&'static str> {
         let silence = now.since(self.heard.max(self.written));
         if self.last.incarnation != self.first.incarnation {
@@ -350,7 +351,8 @@ mod tests {
         Life { incarnation: Incarnation { counter, random: 0 }, beat, patience_ms: 10_000, watchdog_ms, taken }
     }
 
-    /// A node that was at `first` when it was told, says `last` at once, and then nothing for so many seconds.
+    /// Asserts the verdict for a node whose heartbeat changes from `first` to `last`, and then stops for `silence`
+    /// seconds.
     fn check(first: Life, last: Life, silence: u64, is_certain: bool) {
         let start = Instant::from_nanos(0);
         let mut watch = Watch { number: 7, first, last: first, written: start, heard: start };

@@ -1,4 +1,4 @@
-//! The machine of `cluster::fencing` with its clock and its agents, as a task that is told and that reports.
+//! The task that drives the `cluster::fencing` state machine with a clock and fence agents.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use shimai_cluster::fencing::report::Report;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// How long nothing may happen. What is slept through while the machine is suspended is noticed after that.
+/// The longest sleep. A deadline that passes during a system suspend is noticed after at most this time.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
-/// Fencing on this node. Clones speak to the same machine; when the last one is dropped, it ends.
+/// A handle to this node's fencing task, which ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Service {
-    // Without a limit: orders and reports are a few for each node that is lost, and nobody could wait because of a full queue.
+    // Unbounded: there are only a few messages per lost node, and senders cannot wait.
     orders: mpsc::UnboundedSender<Order>,
     agents: Agents,
-    /// How many there were: an older one that is ready later is not used.
+    /// The number of configurations so far. An older one that becomes ready later is discarded.
     configurations: Arc<AtomicU64>,
 }
 
@@ -36,7 +36,7 @@ enum Order {
 }
 
 impl Service {
-    /// Begins, on the runtime that is entered. What becomes of requests arrives at the receiver.
+    /// Starts the task on the current runtime. The receiver gets the results of fencing requests.
     #[must_use]
     pub fn start(agents: Agents) -> (Self, mpsc::UnboundedReceiver<Report>) {
         let (orders, heard) = mpsc::unbounded_channel();
@@ -45,14 +45,15 @@ impl Service {
         (Self { orders, agents, configurations: Arc::default() }, received)
     }
 
-    /// Tells the machine what has happened.
+    /// Sends an event to the fencing state machine.
     pub fn tell(&self, event: Event) {
-        // The task ends only after us.
+        // The task outlives all handles.
         let _ = self.orders.send(Order::Event(event));
     }
 
-    /// There is a new configuration. Agents that are not known yet are asked what they can do; until that is done the old one holds.
-    /// What comes back are agents that did not say it: their devices are not used until they do, and they are asked again and again.
+    /// Applies a new fencing configuration, after fetching the metadata of new agents. The old one stays in effect
+    /// until then. Returns the errors of agents that gave no metadata; their devices are unused until a periodic retry
+    /// succeeds.
     pub async fn configure(&self, mut setup: Setup) -> Vec<AgentError> {
         let number = self.configurations.fetch_add(1, Ordering::AcqRel) + 1;
         let errors = self.agents.equip(&mut setup.devices).await;
@@ -68,7 +69,7 @@ impl Service {
         errors
     }
 
-    /// Looks at the machine.
+    /// Runs a read-only query on the fencing state machine.
     pub async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Fencing, Instant) -> T + Send + 'static) -> T {
         let (answer, answered) = oneshot::channel();
         let look: Look = Box::new(move |fencing, now| {
@@ -78,13 +79,14 @@ impl Service {
         answered.await.expect("the task ends only after us")
     }
 
-    /// Asks every device whether it works and knows its nodes. Nobody is fenced. `nodes`: all nodes with their attributes.
+    /// Checks that every device works and knows its nodes, without fencing any. `nodes` has all nodes with their
+    /// attributes.
     pub async fn check(&self, nodes: &BTreeMap<String, BTreeMap<String, String>>) -> Vec<Finding> {
         let fencing = self.look(|fencing, _| fencing.clone()).await;
         check(&self.agents, &fencing, nodes).await
     }
 
-    /// What agents there are, one a line: `fence_ipmilan - Fence agent for IPMI`.
+    /// Lists the installed agents, one per line: `fence_ipmilan - Fence agent for IPMI`.
     pub async fn agent_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for agent in self.agents.installed() {
@@ -96,22 +98,22 @@ impl Service {
         lines
     }
 
-    /// Asks one device, and no other, whether it works.
+    /// Checks that one device works.
     ///
     /// # Errors
-    /// Why it does not.
+    /// The reason why it does not.
     pub async fn monitor(&self, device: Device, limit: Duration) -> Result<(), String> {
         monitor(&self.agents, device, limit).await
     }
 
-    /// The agents that it runs.
+    /// The fence agents that this service runs.
     #[must_use]
     pub const fn agents(&self) -> &Agents {
         &self.agents
     }
 }
 
-/// An agent may be installed later, or was slow while the node began.
+/// Retries fetching missing metadata, since an agent may be installed later or have been slow at boot.
 async fn ask_again(
     agents: Agents,
     orders: mpsc::WeakUnboundedSender<Order>,
@@ -156,7 +158,7 @@ async fn serve(agents: Agents, mut orders: mpsc::UnboundedReceiver<Order>, repor
             match action {
                 Action::Report(report) => {
                     tracing::info!("{report}");
-                    // Who does not listen does not need it.
+                    // The receiver may have been dropped.
                     let _ = reports.send(report);
                 }
                 Action::Run(call) => {

@@ -1,4 +1,4 @@
-//! This node lets itself in at devices that have to do that; `cluster::fencing::unfencing` has the rules.
+//! Unfences this node on the devices that require it. `cluster::fencing::unfencing` has the rules.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,19 +9,20 @@ use super::check::ask;
 use shimai_cluster::fencing::call::Power;
 use shimai_cluster::fencing::device::{Device, Verb};
 
-/// Why a node is not let in.
+/// The reason why this node is not unfenced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ShutOut {
-    /// A device does not do it now; in words.
+    /// A device failed, with this message.
     Failed(String),
-    /// It was in, and somebody has put it out. What runs here does not know that.
+    /// The node was unfenced, and has been fenced since. Its running services are unaware of that.
     Fenced,
 }
 
-/// Has every device let this node in; an action may take `limit`.
+/// Unfences this node on every device. `limit` is the timeout for each action.
 ///
-/// `notes` names those that have done so before, and does not outlive the machine's run. If the node `was_away`, they are only asked whether
-/// it is still in. Else nobody can have fenced it, and what they say now is about parameters that have changed.
+/// The file `notes` lists the devices that have done so since boot. If the node `was_away`, those are only asked
+/// whether it is still unfenced. Otherwise it cannot have been fenced, and a different status only reflects changed
+/// parameters.
 pub(crate) async fn let_in(
     agents: &Agents,
     devices: Vec<Device>,

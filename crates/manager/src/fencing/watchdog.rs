@@ -1,12 +1,13 @@
-//! Counting on another node's watchdog.
+//! Fences another node by relying on its watchdog.
 //!
 //! ```text
-//! has it said that it has one? ─▶ the log says: feed no more ─▶ its time-out passes ─▶ is it silent, and has it not joined anew?
+//! has it announced one? ─▶ log entry: stop feeding ─▶ its timeout passes ─▶ is it silent, and has it not rejoined?
 //! ```
 //!
-//! A node that reads the order stops feeding; one that cannot has no majority, and feeds only when nothing runs there.
+//! A node that applies the entry stops feeding. A node that cannot has no quorum, and then feeds only if it runs
+//! nothing.
 //!
-//! Not here: the own watchdog (`keeper`).
+//! Not here: this node's own watchdog (`keeper`).
 
 use std::time::Duration;
 
@@ -19,16 +20,16 @@ use shimai_cluster::history::Report;
 use shimai_cluster::state::Entry;
 use shimai_io::clock;
 
-/// The attribute by which a node says that its watchdog is open: the time-out that the driver has taken, in milliseconds.
+/// The node attribute that announces an open watchdog: the timeout that the driver accepted, in milliseconds.
 pub(crate) const TIMEOUT: &str = "#watchdog";
 
-/// The attribute by which a node says that it knows of `whole-node`.
+/// The node attribute that confirms that the node has applied `whole-node`.
 pub(crate) const WHOLE: &str = "#whole-node";
 
-/// The attribute by which a node is told to feed no more.
+/// The node attribute that tells a node to stop feeding its watchdog.
 pub(crate) const STARVE: &str = "#starve";
 
-/// Answers like an agent would.
+/// Runs a call of the built-in watchdog agent, and returns a fence agent's result.
 pub(super) async fn run(cluster: Option<&Consensus>, call: &Call) -> Answer {
     let done = match (timeout_of(&call.input), call.verb, cluster.zip(call.target.as_deref())) {
         (None, ..) => Err("timeout must be set to the timeout of the watchdogs".to_owned()),

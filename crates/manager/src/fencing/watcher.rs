@@ -1,10 +1,11 @@
-//! The victim's side of the poison pill: a node reads its slot each second, and ends itself if that says so.
+//! The target's side of poison-pill fencing: a node reads its slot each second, and fences itself on request.
 //!
-//! It also ends itself if it has not reached its slot for so long that others count on it, unless it has a lease: then it is the
-//! others who cannot decide anything. Two threads do that, because the one that reads may hang with the disk for ever; a machine
-//! that hangs as a whole is its watchdog's matter.
+//! It also fences itself if it cannot reach its slot for so long that others assume it dead. A node with a lease does
+//! not, because the others then cannot decide anything. Two threads are used, because the reader may hang on the disk
+//! forever. A machine that hangs entirely is left to its watchdog.
 //!
-//! Not here: the killer's side (`pill`), how a machine is ended (`io::watchdog::end_machine`; the caller says what is done).
+//! Not here: the fencing node's side (`pill`), and resetting the machine (`io::watchdog::end_machine`; the caller
+//! supplies the action).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,26 +20,26 @@ use shimai_cluster::state::Incarnation;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// How long a node without a lease goes on without its slot.
+/// How long a node without a lease may fail to reach its slot before it fences itself.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How often it is looked at whether that is over.
+/// The interval for checking that timeout.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Who listens, and where.
+/// The settings for polling a poison-pill slot.
 #[derive(Clone, Debug)]
 pub struct Listener {
     /// The shared disk.
     pub disk: PathBuf,
     /// The name of this node.
     pub node: String,
-    /// This start of it.
+    /// The incarnation of this node's daemon.
     pub incarnation: Incarnation,
-    /// The time-out of its watchdog; zero: it has none. Others believe its silence only if it has one.
+    /// The timeout of this node's watchdog, or zero without one. Others accept silence as proof only with a watchdog.
     pub watchdog: Duration,
 }
 
-/// A node that listens. Dropped, it says that it does so no more.
+/// A handle to the threads that poll this node's slot. Dropping it records on the disk that the polling has stopped.
 #[derive(Debug)]
 pub struct Watcher {
     news: Sender<News>,
@@ -48,21 +49,21 @@ pub struct Watcher {
 enum News {
     /// The slot was read and written at that time.
     Reached(Instant),
-    /// The lease lasts until then.
+    /// The lease is valid until this time.
     Lease(Instant),
-    /// An order was found.
+    /// A fencing request was found.
     Order(Ending, String),
-    /// Nobody listens any more.
+    /// The `Watcher` was dropped.
     Over,
 }
 
 impl Watcher {
-    /// Begins to listen. When this returns, others can count on it: only then may the node take part.
+    /// Starts polling the slot. Other nodes can rely on it once this returns, and only then may the node take part.
     ///
-    /// `end` ends the machine; if it returns, that has not worked, and it is called again.
+    /// `end` fences the machine. If it returns, it has failed, and it is called again.
     ///
     /// # Errors
-    /// If the disk does not work or has no place for the node.
+    /// If the disk fails or has no slot for the node.
     pub fn start(listener: Listener, end: impl FnMut(Ending, &str) + Send + 'static) -> Result<Self, PillError> {
         let disk = Disk::open(&listener.disk)?;
         let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
@@ -82,9 +83,9 @@ impl Watcher {
         Ok(Self { news, is_over })
     }
 
-    /// The node has a lease until then.
+    /// Reports that this node's lease is valid until `until`.
     pub fn leased_until(&self, until: Instant) {
-        // The judge ends only when we do.
+        // The `judge` thread outlives this handle.
         let _ = self.news.send(News::Lease(until));
     }
 }
@@ -96,7 +97,7 @@ impl Drop for Watcher {
     }
 }
 
-/// Reads orders, and writes that it does.
+/// The thread that reads fencing requests and writes the heartbeat.
 struct Reader {
     disk: Disk,
     node: String,
@@ -116,7 +117,7 @@ impl Reader {
                 }
                 Ok(Some(news)) => {
                     let _ = self.news.send(news);
-                    // If we are still there then, whoever has sent the order must learn it before he believes our silence.
+                    // If self-fencing fails, write again before the sender takes the silence as proof.
                     clock::pause(SILENCE - INTERVAL);
                 }
                 Err(error) => {
@@ -125,7 +126,7 @@ impl Reader {
                 }
             }
         }
-        // From now on silence means nothing.
+        // Clear the watchdog and the acknowledgement, so that silence no longer proves anything.
         self.life = Life { beat: self.life.beat + 1, watchdog_ms: 0, taken: 0, ..self.life };
         let _ = self.disk.put_life(&self.node, &self.life);
     }
@@ -139,7 +140,7 @@ impl Reader {
     }
 }
 
-/// Ends the machine when that is ordered, or when others count on it.
+/// Fences this machine on request, or when its slot is unreachable for too long and it has no lease.
 fn judge(news: &Receiver<News>, mut end: impl FnMut(Ending, &str)) {
     let (mut reached, mut lease) = (clock::now(), clock::now());
     loop {
@@ -185,7 +186,7 @@ mod tests {
             let listener = Listener { disk: disk.clone(), node: "n2".into(), incarnation, watchdog: Duration::ZERO };
             let end = move |ending, why: &str| {
                 let _ = ended.send((ending, why.to_owned()));
-                // The machine is gone: no thread of it goes on.
+                // Simulate a dead machine by never returning.
                 loop {
                     thread::park();
                 }
@@ -198,7 +199,7 @@ mod tests {
         let killer = thread::spawn(move || ask(&order, Verb::Reboot));
         let (ending, why) = ends.recv_timeout(Duration::from_secs(30)).unwrap();
         assert_eq!((ending, why.as_str()), (Ending::Reboot, "n1 requested it through the shared disk"));
-        // It starts again, and is left alone.
+        // The node restarts, and ignores the old request.
         std::mem::forget(watcher);
         let (_watcher, ends) = start(2);
         let answer = killer.join().unwrap();

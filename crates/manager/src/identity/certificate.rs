@@ -1,4 +1,4 @@
-//! Making certificates: the cluster's authority, and who asks it.
+//! Creates certificates: the cluster's certificate authority, and signing requests.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use rcgen::{
 use super::{ANY_MEMBER, IdentityError, check_name, content_error, file_error};
 use crate::store::{create_folder, replace};
 
-/// Who signs the members' certificates.
+/// The cluster's certificate authority, which signs the members' certificates.
 #[derive(Debug)]
 pub(crate) struct Authority {
     certificate: String,
@@ -18,7 +18,7 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    /// The authority of a new cluster.
+    /// Creates the certificate authority of a new cluster.
     pub(crate) fn found(cluster: &str) -> Result<Self, IdentityError> {
         let mut parameters = timeless(&format!("shimai cluster {cluster}"));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -28,7 +28,7 @@ impl Authority {
         Ok(Self { certificate, issuer: Issuer::new(parameters, key) })
     }
 
-    /// The authority, if this member has its key.
+    /// Loads the certificate authority. Fails if this member lacks its key.
     pub(crate) fn read(folder: &Path) -> Result<Self, IdentityError> {
         let path = folder.join("authority.key");
         if !path.exists() {
@@ -42,17 +42,17 @@ impl Authority {
         Ok(Self { certificate, issuer })
     }
 
-    /// Its own certificate, as PEM.
+    /// The authority's certificate, as PEM.
     pub(crate) fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// Its key, as PEM.
+    /// The authority's private key, as PEM.
     pub(crate) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for whoever has the key of the request. Only that is taken from the request; the name is the caller's.
+    /// Issues a certificate for `name`. Only the public key is taken from `request`.
     pub(crate) fn sign(&self, name: &str, request: &str) -> Result<String, IdentityError> {
         check_name(name)?;
         let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
@@ -66,12 +66,12 @@ impl Authority {
     }
 }
 
-/// Who wants a certificate. The key never leaves its folder.
+/// The key pair of a node that requests a certificate. The private key never leaves its directory.
 #[derive(Debug)]
 pub(crate) struct Applicant(KeyPair);
 
 impl Applicant {
-    /// The key of this folder, made if there is none: who asks again is known by it.
+    /// Loads the key in `folder`, or creates it. The key identifies the node when it retries a join.
     pub(crate) fn open(folder: &Path) -> Result<Self, IdentityError> {
         let path = folder.join("member.key");
         if path.exists() {
@@ -84,15 +84,15 @@ impl Applicant {
         Ok(Self(key))
     }
 
-    /// The request, as PEM.
+    /// A certificate signing request, as PEM.
     pub(crate) fn request(&self) -> Result<String, IdentityError> {
-        // The key is all that counts in it.
+        // The signer uses only the key.
         let request = CertificateParams::default().serialize_request(&self.0).map_err(IdentityError::Request)?;
         request.pem().map_err(IdentityError::Request)
     }
 }
 
-/// The key that a request was made with, to know who asks again.
+/// The fingerprint of a signing request's key, used to recognize a retry.
 pub(crate) fn key_of(request: &str) -> Result<String, IdentityError> {
     let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
     Ok(super::fingerprint(request.public_key.der_bytes()))

@@ -1,11 +1,11 @@
-//! How members know each other: each has a certificate that the cluster's own authority has signed.
+//! Member authentication: each member has a certificate signed by the cluster's own certificate authority.
 //!
-//! Certificates do not end, and nothing here asks the time of day: a clock that is wrong by a year cuts nobody off. What is given up
-//! is that a stolen key becomes useless by itself. It does when its member is dismissed, or joins anew: who speaks must have the
-//! very certificate that the list of members names, so the authority's signature alone opens nothing.
+//! Certificates never expire and the wall clock is not used, so a wrong clock locks no member out. The cost is that a
+//! stolen key does not expire. It becomes useless when its member is dismissed or joins again, because a peer must
+//! present the exact certificate in the member list; the authority's signature alone is not enough.
 //!
-//! The authority's key is on every full member, so that nodes can be replaced after the first one is gone. That gives away
-//! little: a full member may have the list of members changed anyway. An arbiter does not get it.
+//! Every full member has the authority's key, so that nodes can be replaced after the founder is gone. That adds little
+//! risk, since a full member can change the member list anyway. An arbiter does not get the key.
 
 mod certificate;
 mod tls;
@@ -22,48 +22,49 @@ use super::store::{create_folder, remove, replace};
 pub(super) use certificate::{Applicant, Authority, key_of};
 pub(super) use tls::{Pinned, TlsSettings, any_member, is_named, unjudged};
 
-/// Every member's certificate has this name besides its own, for a newcomer that does not know yet who is who. Nobody is called so.
+/// An extra name in every member's certificate, for a joining node that knows no member names yet. No node may have
+/// this name.
 const ANY_MEMBER: &str = "any.member.shimai.invalid";
 
-/// Why a node has no identity.
+/// An error with a member's certificates or keys.
 #[derive(Debug, Error)]
 pub enum IdentityError {
-    /// The file system says no.
+    /// A file operation failed.
     #[error("cannot {action} {path}: {source}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// What was attempted.
+        /// The operation that failed.
         action: &'static str,
-        /// Why not.
+        /// The I/O error.
         source: io::Error,
     },
-    /// What is in a file is no certificate or key.
+    /// A file contains no valid certificate or key.
     #[error("{path} has no {what}")]
     Content {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// What was looked for.
+        /// The expected content: `certificate` or `key`.
         what: &'static str,
     },
-    /// Another member has sent something that is no certificate.
+    /// Another member sent text that is not a certificate.
     #[error("a certificate is missing")]
     Text,
-    /// A name that no certificate can have.
+    /// The node name is not valid in a certificate.
     #[error("invalid node name {0:?}: use letters, digits, `-`, `_` and `.` as in a domain name, and not only digits")]
     Name(String),
-    /// Somebody has sent something that is no request for a certificate.
+    /// A signing request is invalid, or a key or certificate cannot be generated.
     #[error("cannot sign the certificate request: {0}")]
     Request(rcgen::Error),
-    /// The libraries do not agree with what was made here.
+    /// The TLS library rejected the certificates.
     #[error("the certificates cannot be used: {0}")]
     Tls(#[from] rustls::Error),
-    /// Only who has the authority's key can sign.
+    /// This member lacks the authority's key, so it cannot sign.
     #[error("this member does not have the certificate authority's key; use a full member")]
     NoAuthority,
 }
 
-/// Who this member is.
+/// This member's certificate and key, and the authority's certificate.
 #[derive(Debug)]
 pub(super) struct Identity {
     certificate: CertificateDer<'static>,
@@ -87,7 +88,8 @@ impl Identity {
         Ok(Self { certificate: certificate("member.pem")?, authority: certificate("authority.pem")?, key })
     }
 
-    /// Keeps what makes a member, all of it as PEM. The key is there already.
+    /// Stores the member's and the authority's certificates, and the authority's key if `signs` has it, all as PEM. The
+    /// member's key already exists.
     pub(super) fn write(
         folder: &Path,
         member: &str,
@@ -98,19 +100,19 @@ impl Identity {
         let files = [("authority.key", signs), ("authority.pem", Some(authority)), ("member.pem", Some(member))];
         for (name, text) in files {
             let path = folder.join(name);
-            // What an earlier attempt has left belongs to another authority.
+            // A key left by an earlier attempt belongs to another authority, so remove it.
             let done = text.map_or_else(|| remove(&path), |text| replace(&path, text.as_bytes()));
             done.map_err(file_error(&path, "write"))?;
         }
         Ok(())
     }
 
-    /// SHA-256 of its certificate.
+    /// The SHA-256 of this member's certificate.
     pub(super) fn fingerprint(&self) -> String {
         fingerprint(&self.certificate)
     }
 
-    /// SHA-256 of the authority's certificate: which cluster it is.
+    /// The SHA-256 of the authority's certificate, which identifies the cluster.
     pub(super) fn cluster(&self) -> String {
         fingerprint(&self.authority)
     }
@@ -121,18 +123,18 @@ pub(super) fn fingerprint(certificate: &[u8]) -> String {
     hexadecimal(&Sha256::digest(certificate))
 }
 
-/// The same of a certificate that is text.
+/// The SHA-256 of a certificate given as PEM.
 pub(super) fn fingerprint_of_pem(text: &str) -> Result<String, IdentityError> {
     let certificate = CertificateDer::from_pem_slice(text.as_bytes());
     certificate.map(|certificate| fingerprint(&certificate)).map_err(|_| IdentityError::Text)
 }
 
-/// Two digits for each byte.
+/// Encodes bytes as lowercase hexadecimal.
 pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether a node may be called so: by a domain name, since that is what certificates have.
+/// Checks that a node name is a valid DNS name, as certificates require.
 pub(super) fn check_name(name: &str) -> Result<(), IdentityError> {
     let is_good = matches!(ServerName::try_from(name), Ok(ServerName::DnsName(_)));
     if is_good && !name.ends_with('.') && name != ANY_MEMBER {

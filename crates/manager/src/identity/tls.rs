@@ -1,4 +1,5 @@
-//! TLS 1.3 between members: both ends show a certificate of the cluster's authority. Only a newcomer may come without one.
+//! Mutual TLS 1.3 between members, with certificates from the cluster's authority. Only a joining node may connect
+//! without one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use rustls::{
 
 use super::{ANY_MEMBER, Identity, IdentityError, fingerprint};
 
-/// The moment at which every certificate is looked at.
+/// The fixed time at which all certificates are validated.
 const ALWAYS: Duration = Duration::from_secs(2_000_000_000);
 
-/// A clock that is never wrong.
+/// A time source that always returns `ALWAYS`, so that a wrong system clock has no effect.
 #[derive(Debug)]
 struct NoClock;
 
@@ -29,7 +30,7 @@ impl TimeProvider for NoClock {
     }
 }
 
-/// What ciphers are made of.
+/// The cryptography provider for TLS.
 #[expect(
     deprecated,
     reason = "it knows nothing against quantum computers, and nothing secret here is of use in ten years"
@@ -38,23 +39,23 @@ fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 
-/// How a member calls, and is called.
+/// The TLS client and server configurations of a member.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsSettings {
-    /// For calls to members.
+    /// The configuration for connections to members.
     pub(crate) client: Arc<ClientConfig>,
-    /// For calls from members and newcomers.
+    /// The configuration for connections from members and joining nodes.
     pub(crate) server: Arc<ServerConfig>,
 }
 
 impl TlsSettings {
-    /// With the certificate of this member.
+    /// Builds both configurations from this member's identity.
     pub(crate) fn new(identity: &Identity) -> Result<Self, IdentityError> {
         let provider = Arc::new(provider());
         let mut roots = RootCertStore::empty();
         roots.add(identity.authority.clone())?;
         let roots = Arc::new(roots);
-        // A newcomer pins the authority's certificate, so it has to see it.
+        // A joining node pins the authority's certificate, so the chain must include it.
         let chain = vec![identity.certificate.clone(), identity.authority.clone()];
         let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock));
         let client = client.with_protocol_versions(&[&TLS13])?.with_root_certificates(Arc::clone(&roots));
@@ -70,13 +71,13 @@ impl TlsSettings {
     }
 }
 
-/// Whether a certificate, whose signature was looked at before, is for a member of this name.
+/// Whether an already verified certificate is valid for the member `name`.
 pub(crate) fn is_named(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let parsed = ParsedCertificate::try_from(certificate);
     parsed.is_ok_and(|parsed| ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()))
 }
 
-/// What a newcomer trusts: a member of the cluster whose authority has this fingerprint.
+/// The certificate verifier of a joining node: it trusts members whose authority has the given fingerprint.
 #[derive(Debug)]
 pub(crate) struct Pinned {
     authority: String,
@@ -84,7 +85,7 @@ pub(crate) struct Pinned {
 }
 
 impl Pinned {
-    /// Settings for a call without a certificate, and the name to call.
+    /// A client configuration without a certificate, and the server name to use with it.
     pub(crate) fn client(authority: String) -> Result<(Arc<ClientConfig>, ServerName<'static>), IdentityError> {
         let provider = Arc::new(provider());
         let verifier = Arc::new(Self { authority, provider: Arc::clone(&provider) });
@@ -96,7 +97,7 @@ impl Pinned {
     }
 }
 
-/// The name that every member answers to.
+/// The server name for which every member's certificate is valid.
 pub(crate) fn any_member() -> ServerName<'static> {
     ServerName::try_from(ANY_MEMBER).expect("it is a domain name")
 }
@@ -144,11 +145,12 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-/// Takes any certificate.
+/// A verifier that accepts any certificate.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 
-/// For a server that is only asked whether it works: whether its certificate is good, its clients see.
+/// A client configuration that accepts any certificate, for health checks. Validating it is left to the server's real
+/// clients.
 pub(crate) fn unjudged() -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(provider());
     let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;

@@ -1,4 +1,4 @@
-//! The member that takes others in.
+//! The side of an existing member in a join: it issues tokens and admits nodes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,63 +15,63 @@ use shimai_io::clock;
 use shimai_io::random::fill_random;
 use shimai_model::time::Instant;
 
-/// Invitations that are open at a time.
+/// The maximum number of unexpired tokens.
 const INVITATIONS_MAX: usize = 64;
 
-/// Attempts to get a number, if others join at the same moment.
+/// The number of retries for a member number that a concurrent join has taken.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Why a node is not taken in.
+/// The reason why a node cannot be admitted.
 #[derive(Debug, Error)]
 pub enum AdmissionError {
-    /// Nobody has invited it, or too long ago.
+    /// The token is unknown, already used or expired.
     #[error("the token is unknown, already used or expired; create a new one with `shimai cluster token`")]
     Uninvited,
-    /// The token is for somebody else.
+    /// The token is for another node.
     #[error("the token is for {expected}, not for {found}")]
     Name {
-        /// Whom it is for.
+        /// The node that the token is for.
         expected: String,
-        /// Who came.
+        /// The node that presented the token.
         found: String,
     },
-    /// It would push somebody out.
+    /// A member of this name exists, and the token does not allow replacing it.
     #[error("{0} is already a member; to replace it, create a token for that name")]
     Taken(String),
-    /// The member that comes back knows better than this one.
+    /// The returning member knows a newer membership epoch than this one.
     #[error("this member is out of date: the cluster is in membership epoch {0}")]
     Behind(u64),
-    /// A copy of a machine would push its original out.
+    /// The member is still active, so the caller may be a clone that would displace it.
     #[error("{0} is already an active member; is this machine a clone of it?")]
     Alive(String),
-    /// Too many tokens are open.
+    /// There are too many unexpired tokens.
     #[error("there are {INVITATIONS_MAX} unused tokens; use them, or wait until they expire")]
     TooMany,
-    /// No certificate can be made here.
+    /// This member cannot issue a certificate.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The others cannot be asked.
+    /// The admission could not be committed, or its outcome is unknown.
     #[error(transparent)]
     Proposal(#[from] ProposeError),
-    /// The others do not agree.
+    /// The cluster state refused the admission.
     #[error(transparent)]
     Refusal(#[from] Refusal),
-    /// The kernel gives no secret.
+    /// The kernel gave no random bytes for the secret.
     #[error("cannot get random bytes: {0}")]
     Random(#[from] std::io::Error),
 }
 
-/// For whom a token is.
+/// The scope and lifetime of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Invitation {
-    /// Only for a node of this name, which may replace a member; `None`: for any that is new.
+    /// The only node that may use the token, and it may replace a member. `None` allows any new node.
     pub node: Option<String>,
-    /// How long it lasts.
+    /// The token's lifetime.
     pub lasts: Duration,
 }
 
-/// Open invitations, by the digest of their secret: how long it takes to look one up tells nothing of another. They are known
-/// to the member that has made them, and forgotten with its daemon.
+/// The open invitations, keyed by the hash of their secret so that lookup timing reveals nothing. Only the issuing
+/// daemon knows them, and they end with it.
 #[derive(Debug, Default)]
 pub(crate) struct Invitations(Mutex<BTreeMap<String, Open>>);
 
@@ -79,7 +79,7 @@ pub(crate) struct Invitations(Mutex<BTreeMap<String, Open>>);
 struct Open {
     node: Option<String>,
     until: Instant,
-    /// The key that it was used with. The same one may try again, since its answer may have been lost.
+    /// The key that used the token. That key may retry, because its reply may have been lost.
     used_by: Option<String>,
 }
 
@@ -96,7 +96,7 @@ impl Invitations {
         Ok(())
     }
 
-    /// Uses an invitation up. Returns whether this one may take the place of a member of its name.
+    /// Redeems an invitation. Returns whether the node may replace a member of the same name.
     fn take(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
@@ -107,14 +107,14 @@ impl Invitations {
         }
         let may_replace = open.node.is_some() || open.used_by.is_some();
         open.used_by = Some(key.to_owned());
-        // From now on it is for nobody else, and its own earlier attempt is what it replaces.
+        // Bind the token to this node, so that a retry replaces only its own earlier attempt.
         open.node = Some(node.to_owned());
         Ok(may_replace)
     }
 }
 
 impl Consensus {
-    /// Lets one node join. Who has the token can do so until it is used, or over.
+    /// Creates a token with which one node can join, until it is used or expires.
     ///
     /// # Errors
     /// This member cannot sign, or there are too many tokens.
@@ -131,17 +131,18 @@ impl Consensus {
         Ok(Token { addresses, authority: fingerprint_of_pem(authority.certificate())?, secret, is_tight })
     }
 
-    /// Lets a member go for good: first its vote, then its place. It has gone when it is no longer in the state's list of members.
+    /// Begins to remove a member permanently: first its vote, then its entry. It has left when the state's member list
+    /// no longer has it.
     ///
     /// # Errors
-    /// It is not known whether it will go.
+    /// There is no leader, or the outcome is unknown.
     pub async fn dismiss(&self, node: &str) -> Result<Result<(), Refusal>, ProposeError> {
         self.propose(Entry::Leave { node: node.to_owned() }).await
     }
 }
 
 impl Inner {
-    /// Takes a newcomer in that has a token.
+    /// Admits a new node that presents a token, and issues its certificate.
     pub(crate) async fn admit(&self, application: &Application) -> Result<Welcome, AdmissionError> {
         let Application { newcomer, secret, request } = application;
         let authority = Authority::read(&self.settings.folder)?;
@@ -151,13 +152,13 @@ impl Inner {
         }
         let certificate = authority.sign(&newcomer.node, request)?;
         let number = self.enlist(newcomer, fingerprint_of_pem(&certificate)?).await?;
-        // An arbiter votes and does nothing else, so it does not take in others either.
+        // An arbiter only votes and admits no nodes, so it does not get the authority's key.
         let signs = (newcomer.kind == MemberKind::Node).then(|| authority.key());
         let papers = Papers { member: certificate, authority: authority.certificate().to_owned(), signs };
         Ok(self.welcome(number, Some(papers)))
     }
 
-    /// Takes a member in that needs a new store. Its certificate is as good as ever.
+    /// Readmits a member that needs a new store. It keeps its certificate.
     pub(crate) async fn readmit(&self, node: &str, comeback: &Comeback) -> Result<Welcome, AdmissionError> {
         if let Some(known) = comeback.charter.filter(|known| known.number > self.charter.number) {
             return Err(AdmissionError::Behind(known.number));
@@ -177,7 +178,7 @@ impl Inner {
         Ok(self.welcome(number, None))
     }
 
-    /// Has a member written down under a number that nobody ever had.
+    /// Commits a member under a number that was never used, and returns that number.
     async fn enlist(&self, newcomer: &Newcomer, fingerprint: String) -> Result<u64, AdmissionError> {
         let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };

@@ -1,16 +1,16 @@
-//! How a node becomes a member.
+//! Creating, joining and rejoining a cluster.
 //!
 //! ```text
-//! found                                   a new cluster with one member
-//! Consensus::invite ──> Token ──> join    a further one: it gets a certificate, a number, and who else is there
-//! rejoin                                  a member whose store is lost, or does not count any more: it gets a new number
-//! Consensus::dismiss                      it loses its vote, then its place
-//! Consensus::go_alone                     the other of two voters is dead: this one goes on by itself
+//! found                                   creates a cluster with one member
+//! Consensus::invite ──> Token ──> join    adds a member: it gets a certificate, a number and the member list
+//! rejoin                                  gives a member with a lost or obsolete store a new number
+//! Consensus::dismiss                      removes a member's vote, then the member
+//! Consensus::go_alone                     continues alone when the other of two voters is dead
 //! ```
 //!
-//! All of it may be interrupted anywhere and done again. A node belongs to a cluster once its store is there, which is written last. A
-//! number that was given to somebody who never heard of it is replaced by the next attempt; nobody waits for it, since a
-//! member gets its vote only after the log.
+//! Each can be interrupted at any point and repeated. A node belongs to a cluster once its store exists, and that is
+//! written last. If a node never learns its assigned number, the next attempt replaces it. No commit waits for that
+//! number, because a member gets its vote only after it has the log.
 
 mod host;
 mod token;
@@ -41,59 +41,59 @@ use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;
 pub use token::{Token, TokenError};
 
-/// How long a member may take to answer: the others have to agree.
+/// The timeout for a member's reply, which needs a commit.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// Longest answer: a list of members.
+/// The maximum size of a reply, which contains the member list.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Who a node wants to be.
+/// The description of a node that founds or joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newcomer {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// What it is there for.
+    /// Whether it becomes a full node or an arbiter.
     pub kind: MemberKind,
-    /// Where the others reach it, the best way first.
+    /// The addresses at which other members reach it, in order of preference.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// Why a node has not become a member. It may try again.
+/// The reason why a node has not become a member. It may retry.
 #[derive(Debug, Error)]
 pub enum JoinError {
-    /// It is in a cluster.
+    /// The node already belongs to a cluster.
     #[error("{path} exists: this node already belongs to a cluster")]
     Member {
-        /// What shows it.
+        /// The path of the existing cluster log.
         path: String,
     },
-    /// Others have to reach it.
+    /// The node has no address that other members can connect to.
     #[error("{0} has no address that other members can reach")]
     NoAddress(String),
-    /// Something about certificates.
+    /// A certificate or key cannot be created or read.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Something about the store.
+    /// The cluster store cannot be created or read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// Nobody could be asked.
+    /// No member could be reached.
     #[error("no member replied: {0}")]
     Unreachable(String),
-    /// A member has said no.
+    /// A member refused the request.
     #[error("the cluster refused this node: {0}")]
     Refused(String),
 }
 
-/// What a newcomer says.
+/// The join request of a new node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Application {
     pub(super) newcomer: Newcomer,
     pub(super) secret: String,
-    /// For a certificate, as PEM.
+    /// The certificate signing request, as PEM.
     pub(super) request: String,
 }
 
-/// What a member says that needs a new store.
+/// The rejoin request of a member that needs a new store.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Comeback {
     pub(super) addresses: Option<Vec<SocketAddr>>,
@@ -103,7 +103,7 @@ pub(super) struct Comeback {
     pub(super) lost_in: Option<Charter>,
 }
 
-/// What makes a member of either.
+/// The reply to a successful join or rejoin.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Welcome {
     pub(super) number: u64,
@@ -112,7 +112,7 @@ pub(super) struct Welcome {
     pub(super) papers: Option<Papers>,
 }
 
-/// Certificates, as PEM.
+/// The certificates for a new member, as PEM.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Papers {
     pub(super) member: String,
@@ -121,11 +121,11 @@ pub(super) struct Papers {
     pub(super) signs: Option<String>,
 }
 
-/// Begins a cluster whose only member is this node. Nothing is asked and nothing runs; start it with
-/// `Consensus::start`.
+/// Creates the files of a new cluster whose only member is this node. It uses no network and starts nothing; call
+/// `Consensus::start` next.
 ///
 /// # Errors
-/// The node belongs to a cluster, or its folder cannot be written.
+/// The node belongs to a cluster, or its directory cannot be written.
 pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), JoinError> {
     check(folder, founder)?;
     let authority = Authority::found(cluster)?;
@@ -151,10 +151,10 @@ pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), Joi
     Ok(Store::create(folder, head, entries)?)
 }
 
-/// Makes this node a member of the cluster that has made the token. Start it with `Consensus::start`; it gets the log then.
+/// Joins this node to the cluster that issued the token. It receives the log after `Consensus::start`.
 ///
 /// # Errors
-/// The node belongs to a cluster, or the cluster does not take it.
+/// The node belongs to a cluster, or the cluster does not admit it.
 pub async fn join(folder: &Path, token: &Token, newcomer: &Newcomer) -> Result<(), JoinError> {
     join_boxed(folder, token, newcomer).await
 }
@@ -172,13 +172,13 @@ fn join_boxed<'a>(folder: &'a Path, token: &'a Token, newcomer: &'a Newcomer) ->
     })
 }
 
-/// Gives a member a new store: its own is lost, damaged, restored, or of a history that the others have left behind. `through` are
-/// addresses of other members; `addresses` are its own, if they have changed.
+/// Gives a member a new store, because its own is lost, damaged, restored from a backup, or from an old membership
+/// epoch. `through` has addresses of other members; `addresses` has its own, if they have changed.
 ///
-/// What the old store has is gone after that, so this is right only where it does not count.
+/// This destroys the old store, so use it only if that store no longer counts.
 ///
 /// # Errors
-/// It is no member any more, or no other can be asked.
+/// The node is no longer a member, or no other member can be reached.
 pub async fn rejoin(
     folder: &Path,
     through: &[SocketAddr],
@@ -219,7 +219,8 @@ fn check(folder: &Path, newcomer: &Newcomer) -> Result<(), JoinError> {
     if log.exists() { Err(JoinError::Member { path: log.display().to_string() }) } else { Ok(()) }
 }
 
-/// The last step: with this store the node is a member. Its starts are counted on, since others may remember them.
+/// Creates the store, the last step that makes the node a member. Keeps the earlier incarnations, since other members
+/// may remember them.
 fn settle(folder: &Path, node: &str, welcome: Welcome, starts: Vec<Incarnation>) -> Result<(), JoinError> {
     let cluster = Identity::read(folder)?.cluster();
     let mut head = Head::new(cluster, node.to_owned(), welcome.number, welcome.charter);
@@ -229,7 +230,7 @@ fn settle(folder: &Path, node: &str, welcome: Welcome, starts: Vec<Incarnation>)
 
 type Client = (Arc<ClientConfig>, ServerName<'static>);
 
-/// Asks the first member that can be reached.
+/// Sends a request to the first member that can be reached.
 async fn ask(
     addresses: &[SocketAddr],
     client: &Client,

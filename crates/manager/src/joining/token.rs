@@ -1,14 +1,14 @@
-//! What lets one node join, once, and for a short time.
+//! The join token, which admits one node within a short time.
 //!
-//! It is one line that a person carries from a member to the new node, and as good as a key as long as it lasts:
+//! An operator copies it from a member to the new node. It is one line, and as sensitive as a key until it expires:
 //!
 //! ```text
 //! shimai-join/1/ADDRESS,ADDRESS/AUTHORITY/SECRET/PACE/SUM
 //! ```
 //!
-//! AUTHORITY is the fingerprint of the cluster's authority, by which the new node knows that it talks to the right cluster. PACE says how
-//! patient members are with each other, which must be the same everywhere. SUM is over all that is before it: a line that was not copied whole
-//! is told as such.
+//! AUTHORITY is the fingerprint of the certificate authority, with which the new node authenticates the cluster. PACE
+//! selects the timeouts, which must be the same on all members. SUM is a checksum of the rest, to detect an incomplete
+//! copy.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use thiserror::Error;
 
 const PREFIX: &str = "shimai-join/1/";
 
-/// What lets a node join. Shown by `Display`, read by `FromStr`; nobody else may see it.
+/// A secret join token. `Display` formats it, and `FromStr` parses it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     pub(super) addresses: Vec<SocketAddr>,
@@ -27,30 +27,30 @@ pub struct Token {
     pub(super) is_tight: bool,
 }
 
-/// What PACE says.
+/// The values of PACE, indexed by `is_tight`.
 const PACES: [&str; 2] = ["ordinary", "tight"];
 
 impl Token {
-    /// Whether members of the cluster lose patience early.
+    /// Whether the cluster uses the short timeouts of `--tight`.
     #[must_use]
     pub fn is_tight(&self) -> bool {
         self.is_tight
     }
 
-    /// Where the member is reached that has made it.
+    /// The addresses of the member that issued the token.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 }
 
-/// Why a line is no token.
+/// The reason why a text is not a valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It is something else.
+    /// The text lacks the token prefix.
     #[error("invalid token: a token starts with {PREFIX}")]
     Foreign,
-    /// Something is missing, or changed.
+    /// The token is truncated or altered.
     #[error("the token is incomplete; copy the whole line")]
     Incomplete,
 }

@@ -1,4 +1,4 @@
-//! When this node asks devices to let it in: whenever it has joined, or there are other devices, and again after a failure.
+//! Decides when to unfence this node: after each join, when the devices change, and again after a failure.
 
 use std::time::Duration;
 
@@ -9,27 +9,27 @@ use shimai_cluster::fencing::unfencing::{self, NOT_UNFENCED};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// How long after a failure the devices are asked again.
+/// The delay before a failed unfencing is retried.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// The note of the devices that have let this node in since the machine has started.
+/// The file that lists the devices that have unfenced this node since boot.
 const UNFENCED: &str = "unfenced";
 
-/// How far this node is let in.
+/// The unfencing state of this node.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// Those that the configuration wants asked.
+    /// The configured devices that require unfencing.
     devices: Vec<Device>,
     is_asking: bool,
     last: Option<Attempt>,
-    /// How often the node had joined when it was last found to be in.
+    /// The node's join count when it was last found to be unfenced.
     admitted: Option<u64>,
 }
 
-/// One time that the devices were asked.
+/// One attempt to unfence this node.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    /// How often the node had joined before.
+    /// The node's join count when the attempt began.
     joins: u64,
     devices: Vec<Device>,
     ended: Instant,
@@ -43,7 +43,7 @@ impl Member {
     }
 
     pub(super) fn settle_admission(&mut self) {
-        // A log that is read again tells of joins that are over.
+        // Wait for quorum, because a replayed log shows obsolete joins.
         let Some(joins) = self.joins().filter(|_| self.has_quorum) else { return };
         let Admission { devices, is_asking, last, .. } = &self.admission;
         let current = last.as_ref().filter(|last| last.joins == joins && last.devices == *devices);

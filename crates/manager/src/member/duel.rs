@@ -1,10 +1,12 @@
-//! Two voters and no third: while both are there they agree that one may go on without the other, and when one is lost the other has
-//! its power cut before it does, or claims the vote of a disk that they share.
+//! Two-node failover. While both voters are present, they agree that one may continue without the other. When one is
+//! lost, the survivor first powers it off, or claims the vote of a shared disk.
 //!
-//! Until the power is certainly cut this node is *frozen*: nothing is answered, and address and services stay, since nobody can follow
-//! before this node is dead. With a disk somebody can, so all goes as with an arbiter.
+//! Until the power-off is confirmed, this node is *frozen*: it acknowledges nothing, and keeps its addresses and
+//! services, since no successor is possible while it lives. With a quorum disk a successor is possible, so the cluster
+//! behaves as with an arbiter.
 //!
-//! Not here: who shoots when (`grants::Pair`), with what (`cluster::fencing`), the history that follows (`consensus`).
+//! Not here: which node fences when (`grants::Pair`), the devices (`cluster::fencing`), and the new membership epoch
+//! (`consensus`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,45 +26,47 @@ use shimai_io::clock;
 use shimai_io::random::random_u64;
 use shimai_model::time::Instant;
 
-/// How long who has less to lose spares its peer: longer than most power switches need. `priority-fencing-delay` says another time.
+/// How long the node with less to lose waits before it fences its peer. It exceeds what most power switches need;
+/// `priority-fencing-delay` overrides it.
 const HEAD_START: Duration = Duration::from_secs(5);
 
-/// How often is looked whether there are devices that end both nodes' runs: an agent may be installed later.
+/// The interval for checking that both nodes can be powered off, since an agent may be installed later.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// How long to wait before the log is rewritten again, if a disk was full.
+/// The delay before retrying the log rewrite, for example after a full disk.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Why an operator's word is not followed.
+/// The error for an operator's confirmation when the peer has claimed the quorum disk.
 const OVERTAKEN: &str = "the quorum disk shows that the other node continued alone, so it has writes that this node lacks; bring it \
      back, or discard them with `shimai cluster promote RESOURCE --alone NODE`";
 
-/// What is known about the other one.
+/// This node's state for two-node failover.
 pub(super) struct Duel {
     pair: Pair,
-    /// Whether each of the two can have the other's power cut, and when that was looked at.
+    /// Whether each node can power off the other. `looked` is the time of that check.
     is_possible: bool,
     looked: Option<Instant>,
     /// The node with the other half of the votes.
     other: Option<String>,
-    /// By what this one could go on without it.
+    /// The mechanism by which this node could continue without its peer.
     means: Option<Means>,
-    /// Whether this run may use them now.
+    /// That mechanism, if this incarnation may use it now.
     ready: Option<Means>,
-    /// What went wrong when the shared disk was used last.
+    /// The error from the last access to the quorum disk.
     disk_error: Option<String>,
-    /// Until when a pair that is cut stays frozen, if nothing is decided: long enough for the one that has gone on alone to renew its lease.
+    /// The end of the freeze, unless it is extended. It gives a node that has continued alone time to renew its lease.
     frozen_until: Option<Instant>,
-    /// The daemon ends: what runs here is stopped if nobody can take it over. It is said again and again as long as it is so.
+    /// When the daemon last reported that it is shutting down, which it repeats meanwhile. Services that cannot move
+    /// are then stopped.
     ending: Option<Instant>,
-    /// When the other one was heard last, and whether its silence was told.
+    /// When the peer's last message arrived. `is_told` is whether its loss was reported to `pair`.
     heard: Option<Instant>,
     is_told: bool,
-    /// Whom the machine wants to be dead, and the number of that wish.
+    /// The request number and the target of the fencing that `pair` has requested.
     victim: Option<(u64, Grantee)>,
     /// Whether this node is becoming the only voter because the other one has lost its store.
     is_replacing_peer: bool,
-    /// Operators who have buried the other one, and wait until this one has gone on.
+    /// Reply channels of operators who confirmed that the peer is off, and wait for this node to continue alone.
     mourners: Vec<oneshot::Sender<Result<(), String>>>,
 }
 
@@ -92,22 +96,22 @@ impl Duel {
 }
 
 impl Member {
-    /// Whether all stands still until it is certain that the other one is dead, or it is heard again.
+    /// Whether this node is frozen: without quorum, and waiting until its peer is confirmed dead or returns.
     pub(super) fn is_frozen(&self) -> bool {
         !self.has_quorum && self.freezes()
     }
 
-    /// Whether it would be, without a majority.
+    /// Whether this node freezes if it loses quorum.
     pub(super) fn freezes(&self) -> bool {
         self.duel.frozen_until.is_some()
     }
 
-    /// Nobody can take over what runs here, and the daemon ends: it is not kept any longer.
+    /// Ends the freeze because the daemon is shutting down, so that services that cannot move are stopped.
     pub(super) fn thaw(&mut self) {
         self.duel.ending = Some(clock::now());
     }
 
-    /// There may be other devices.
+    /// Schedules a new check of the fence devices, which may have changed.
     pub(super) fn look_at_switches(&mut self) {
         self.duel.looked = None;
     }
@@ -154,8 +158,9 @@ impl Member {
         self.state.configuration()?.tiebreakers.disk.as_ref()
     }
 
-    /// Both must use the same: who shoots and who claims could both go on, and so could two who claim different disks. What the other one
-    /// has followed is stored here, though it may not be followed yet.
+    /// The tie-breaker that this node may use, if any. Both nodes must use the same one: if one fenced while the other
+    /// claimed a disk, or they claimed different disks, both could continue. A change that the peer has applied is in
+    /// the local log, though perhaps not applied yet.
     fn means(&self) -> Option<Means> {
         self.duel
             .other
@@ -198,9 +203,10 @@ impl Member {
         }
     }
 
-    /// As soon as there is a third vote, somebody may follow while this node lives.
+    /// Extends or ends the freeze. Once there is a third vote, a successor is possible while this node lives, so it
+    /// must not freeze.
     fn freeze_or_thaw(&mut self, now: Instant) {
-        // No voters are known for a moment after they were rewritten.
+        // For a moment after the rewrite, no voters are known.
         let is_alone = || self.consensus.members().iter().all(|(name, it)| it.votes == 0 || *name == self.node);
         let longer = now + self.timing.lease();
         self.duel.frozen_until = match self.duel.frozen_until {
@@ -249,7 +255,7 @@ impl Member {
             match action {
                 PairAction::Arm { starts } => {
                     let consensus = self.consensus.clone();
-                    // If it is lost, it is asked for again.
+                    // If the proposal is lost, `pair` requests it again.
                     tokio::spawn(async move { consensus.propose_here(Entry::Arm { starts }).await });
                 }
                 PairAction::StopConsensus => self.consensus.stand_aside(true),
@@ -272,7 +278,8 @@ impl Member {
         }
     }
 
-    /// The disk may hang; then nothing else is written there until it answers.
+    /// Writes this node's mark to the quorum disk and reads the peer's, on a blocking thread. If the disk hangs, no
+    /// further mark is written until it responds.
     fn mark(&self, mark: Mark) {
         let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
         let (node, other, events) =
@@ -290,7 +297,7 @@ impl Member {
         self.tell_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
     }
 
-    /// What became of a node matters here if it is the other one of two.
+    /// Passes the result of fencing the peer to `pair`, and ignores other reports.
     pub(super) fn tell_pair_of_fencing(&mut self, report: &Report) {
         let Some((request, victim)) = &self.duel.victim else { return };
         let (request, Grantee { node: wanted, incarnation }) = (*request, victim.clone());
@@ -304,7 +311,7 @@ impl Member {
         self.tell_pair(PairEvent::Fenced { request, is_confirmed });
     }
 
-    /// A person has made sure that the other one is dead.
+    /// Handles an operator's confirmation that the peer is off.
     pub(super) fn bury(&mut self, answer: oneshot::Sender<Result<(), String>>) {
         self.duel.mourners.push(answer);
         self.tell_pair(PairEvent::Buried);

@@ -1,6 +1,6 @@
-//! Nodes that nobody can ask any more: the leader has them fenced, and the log hears when they do nothing.
+//! Requests the fencing of unreachable nodes, and records the results in the cluster log.
 //!
-//! Not here: which device is used when (`cluster::fencing`), whether a node must be fenced (`schedule`).
+//! Not here: choosing devices (`cluster::fencing`), and deciding whether to fence (`schedule`).
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use shimai_cluster::timeline::{Fencing, Stage};
 use shimai_io::clock;
 
 impl Member {
-    /// The devices are those of the configuration that holds now.
+    /// Reloads the fence devices from the current configuration.
     pub(super) fn equip(&mut self) {
         self.guard.has_news();
         self.look_at_switches();
@@ -43,14 +43,14 @@ impl Member {
         });
     }
 
-    /// A plan cannot go on before a node does nothing any more.
+    /// Fences a node for a plan that waits for it.
     pub(super) fn fence(&mut self, node: String, how: &str, delay: Duration, ticket: Ticket) {
         let incarnation = self.state.start_of(&node);
         self.shoot(&node, incarnation, how, delay, false);
         self.fenced.insert(node, ticket);
     }
 
-    /// Has a node's run ended by whatever device does it; `is_persistent`: until it works.
+    /// Requests the fencing of a node with any suitable device. With `is_persistent`, retries until it succeeds.
     pub(super) fn shoot(
         &self,
         node: &str,
@@ -73,13 +73,13 @@ impl Member {
         self.tell_of_fencing(node.to_owned(), Stage::Begun);
     }
 
-    /// People hear how it goes.
+    /// Records a stage of fencing in the log, for operators.
     fn tell_of_fencing(&self, node: String, stage: Stage) {
         let (by, at) = (self.node.clone(), outlook::now());
         self.insist(Entry::Fencing(Fencing { node, by, at, stage }), || None);
     }
 
-    /// What was done, and when, as this node remembers it.
+    /// Replies to a call with this node's fencing history.
     pub(super) fn tell_fenced(&self, call: consensus::Call) {
         let fencing = self.fencing.clone();
         tokio::spawn(async move {
@@ -110,12 +110,12 @@ impl Member {
         }
     }
 
-    /// A daemon has started: what was wanted or found out about the one before it does not hold for this one.
+    /// Reports a node's new incarnation, to which earlier fencing requests and results do not apply.
     pub(super) fn on_started(&self, node: &str, incarnation: Incarnation) {
         self.fencing.tell(Event::Heard { node: node.to_owned(), incarnation });
     }
 
-    /// Plans of this node count no more.
+    /// Withdraws the fencing requests of this node's plans, which are obsolete.
     pub(super) fn withdraw_fencing(&self) {
         for node in self.fenced.keys().filter(|node| !self.duel.aims_at(node)) {
             self.fencing.tell(Event::Withdrawn { node: node.clone() });
@@ -128,14 +128,15 @@ impl Member {
         }
     }
 
-    /// A device "runs" where it is watched; nothing is started for it.
+    /// Runs an operation of a fence device resource. A device "runs" on the node that monitors it; no process is
+    /// started.
     pub(super) fn run_device(&mut self, number: i64, call: Call) {
         let (operation, service) = (call.operation.clone(), call.service.clone());
         let is_watched = self.watched.contains(&service);
         let answer = match operation.as_str() {
             "start" => {
                 self.watched.insert(service);
-                // A broken one that started all the same would be recovered without end.
+                // Test the device, or a broken one would start and be recovered forever.
                 return self.ask_device(number, &call);
             }
             "stop" => {

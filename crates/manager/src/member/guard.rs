@@ -1,9 +1,10 @@
-//! What ends this node when it has no right to go on: its watchdog, and its slot on a shared disk.
+//! Manages this node's self-fencing mechanisms: its watchdog, and its slots on shared disks.
 //!
-//! Others count on both, so both begin as soon as the configuration names them for this node, and end only when nothing runs here that
-//! would need them.
+//! Other nodes rely on both. So they start as soon as the configuration names them for this node, and stop only when
+//! nothing that needs them runs here.
 //!
-//! Not here: feeding in time (`fencing::keeper`), reading the slot (`fencing::watcher`), counting on them (`cluster::fencing`).
+//! Not here: timely feeding (`fencing::keeper`), polling the slot (`fencing::watcher`), and relying on them
+//! (`cluster::fencing`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,35 +23,35 @@ use shimai_io::clock;
 use shimai_io::watchdog::{Watchdog, end_machine};
 use shimai_model::time::Instant;
 
-/// How long to wait before something that has not begun is tried again.
+/// The delay before retrying a watchdog or slot that failed to start.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// For how long a node that runs nothing may live without being asked again.
+/// How far ahead the feeding deadline is set while the node runs nothing.
 const REST: Duration = Duration::from_secs(2);
 
-/// What guards this node.
+/// The state of this node's watchdog and poison-pill slots.
 #[derive(Debug, Default)]
 pub(super) struct Guard {
     keeper: Option<Keeper>,
-    /// Another manager runs things here, so the node is never empty.
+    /// Whether `whole-node` is set: another manager runs services here, so the node never counts as empty.
     is_whole: bool,
-    /// By the disk; `None`: it is being reached.
+    /// The slot watchers by disk. `None` while one is starting.
     slots: BTreeMap<PathBuf, Option<Watcher>>,
-    /// When was last looked at what is wanted.
+    /// When the configuration was last checked.
     looked: Option<Instant>,
-    /// The daemon ends: nothing begins any more.
+    /// The daemon is exiting, so nothing more is started.
     is_over: bool,
 }
 
 impl Guard {
-    /// The configuration has changed: what it wants is looked at at once.
+    /// Makes the next pass check the configuration immediately.
     pub(super) fn has_news(&mut self) {
         self.looked = None;
     }
 }
 
 impl Member {
-    /// Begins what the configuration wants and is not there yet.
+    /// Starts the configured watchdog and slot watchers that are not running yet.
     pub(super) fn stand_guard(&mut self) {
         let now = clock::now();
         if self.guard.is_over || self.guard.looked.is_some_and(|at| now.since(at) < AGAIN) {
@@ -61,8 +62,8 @@ impl Member {
         let dogs = || devices.iter().filter(|device| device.agent == WATCHDOG && device.hosts.names(&self.node));
         self.guard.is_whole = dogs().any(|device| guards_whole_node(&device.parameters));
         match dogs().filter_map(|device| timeout_of(&device.parameters)).min().filter(|_| self.guard.keeper.is_none()) {
-            // Opening feeds it; and a node that starts alone would be reset again and again. Its slots wait too: they say once
-            // whether there is a watchdog.
+            // Opening the watchdog arms it, so a node that boots alone would reset in a loop. The slots wait too,
+            // because they announce the watchdog only once.
             Some(_) if self.guard.is_whole && !self.is_in_good_standing() => return self.guard.has_news(),
             Some(timeout) => self.open_watchdog(timeout),
             None => {}
@@ -79,12 +80,13 @@ impl Member {
         }
     }
 
-    /// Nobody can be waiting for this node's watchdog.
+    /// Whether no node can be waiting for this node's watchdog: it recently had quorum, and was not told to stop
+    /// feeding.
     fn is_in_good_standing(&self) -> bool {
         clock::now() < self.quorate_until && self.state.attribute(&self.node, STARVE).is_none()
     }
 
-    /// It is not fed before this node is known to have a right to live.
+    /// Opens the watchdog. It is not fed until `tell_guard` allows that.
     fn open_watchdog(&mut self, timeout: Duration) {
         let path = &self.host.watchdog;
         let opened = Watchdog::open(path, timeout).map_err(|error| error.to_string());
@@ -100,7 +102,7 @@ impl Member {
         }
     }
 
-    /// The disk may hang.
+    /// Starts polling a slot, on a blocking thread because the disk may hang.
     fn listen_at(&self, disk: PathBuf, watchdog: Duration) {
         let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
         let (events, program) = (self.events.clone(), self.host.self_fence.clone());
@@ -115,7 +117,7 @@ impl Member {
     pub(super) fn on_listens(&mut self, disk: PathBuf, watcher: Result<Watcher, String>) {
         match watcher {
             Ok(watcher) if self.guard.slots.contains_key(&disk) => _ = self.guard.slots.insert(disk, Some(watcher)),
-            // The configuration has changed meanwhile.
+            // The disk was removed from the configuration meanwhile.
             Ok(_) => {}
             Err(error) => {
                 tracing::error!("this node cannot be fenced through the shared disk: {error}");
@@ -124,7 +126,7 @@ impl Member {
         }
     }
 
-    /// Says for how long this node may live, and tells the others what they can count on.
+    /// Updates the deadlines of the watchdog and the slots, and announces the watchdog to the other members.
     pub(super) fn tell_guard(&mut self) {
         let (now, lent) = (clock::now(), self.quorate_until);
         let is_wanted = self.state.attribute(&self.node, STARVE).is_some();
@@ -147,7 +149,7 @@ impl Member {
         tokio::task::spawn_blocking(move || end(program.as_deref(), Ending::Reboot, why));
     }
 
-    /// Nothing runs here any more, and the daemon ends.
+    /// Stops the slot watchers and disarms the watchdog, when the daemon exits with nothing running.
     pub(super) fn stand_down(&mut self) {
         self.guard.slots.clear();
         self.guard.is_over = true;
@@ -162,7 +164,7 @@ impl Member {
     }
 }
 
-/// Ends the machine, or what stands for it.
+/// Fences this machine, with `program` if there is one and otherwise through the kernel.
 fn end(program: Option<&Path>, ending: Ending, why: &str) {
     tracing::error!("this node is fencing itself: {why}");
     let is_reboot = ending == Ending::Reboot;

@@ -1,4 +1,4 @@
-//! What a node does with its own hands: agents are called, and what they say is told.
+//! The agent runner: executes operations on this node, returns their results, and renews the leases of virtual IPs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use shimai_cluster::status::code;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// The note that an agent was called since the machine has started.
+/// The marker file that shows that an agent was called since boot.
 pub(super) const TOUCHED: &str = "called";
 
 impl Member {
@@ -39,12 +39,12 @@ impl Member {
                 self.answer_with(number, async move { host.run_recorded(&call).await });
             }
             Performer::Address => self.run_address(number, call),
-            // A device is only looked at; it fences when it has to.
+            // Operations on a fence device only monitor it.
             Performer::Device => self.run_device(number, call),
         }
     }
 
-    /// Only agents have processes.
+    /// Kills the processes of a service. Volumes, virtual IPs and fence devices have none.
     pub(super) fn kill(&self, call: Call) {
         if performer(&call) != Performer::Agents {
             return;
@@ -58,17 +58,18 @@ impl Member {
         });
     }
 
-    /// The call ends with what a task brings.
+    /// Runs `work` in a task, and completes call `number` with its result.
     pub(super) fn answer_with(&self, number: i64, work: impl Future<Output = Answer> + Send + 'static) {
         self.come_back_with(async move { Some(controller::Event::Ended { number, answer: work.await }) });
     }
 
-    /// The call ends at once. Whoever has asked for it hears that when it has said all else.
+    /// Completes a call with a known result. The controller receives it after its current actions are done.
     pub(super) fn end_call(&self, number: i64, answer: Answer) {
         self.answer_with(number, async { answer });
     }
 
-    /// An operation of the agent for addresses. They are lent as long as this node hears a majority, and is heard.
+    /// Runs an operation of the `vip` agent. The addresses are leased for as long as this node is in contact with a
+    /// majority.
     pub(super) fn run_address(&mut self, number: i64, call: Call) {
         let Some(addresses) = self.addresses.clone() else {
             let why = "this node is not permitted to change IP addresses";
@@ -100,7 +101,7 @@ impl Member {
         });
     }
 
-    /// Begins a loan, and tells until when it lasts.
+    /// Starts the address lease of a service, and returns a receiver for its end time.
     fn lend(&mut self, service: &str) -> watch::Receiver<Instant> {
         let now = clock::now();
         let until = self.heard(now).map_or(now, |heard| self.controller.addresses_until(service, now, heard));
@@ -110,7 +111,7 @@ impl Member {
         lent
     }
 
-    /// When a majority was heard last; now, if nobody can follow.
+    /// When this node last had contact with a majority. While it is frozen, now, because no successor is possible.
     fn heard(&self, now: Instant) -> Option<Instant> {
         match self.is_frozen() {
             true => Some(now),
@@ -118,7 +119,7 @@ impl Member {
         }
     }
 
-    /// A majority is heard, or nobody can follow: what is lent to this node stays a while longer.
+    /// Extends the leases of this node and its addresses, while it has contact with a majority or is frozen.
     pub(super) fn prolong(&mut self) {
         let now = clock::now();
         let Some(heard) = self.heard(now) else { return };
@@ -126,11 +127,13 @@ impl Member {
         let mut has_lapsed = false;
         for (service, loan) in &mut self.held {
             let until = self.controller.addresses_until(service, now, heard).max(loan.until);
-            // Or else this process is not heard; or it stood still, and is about to learn that it has no majority.
+            // A lease may also lapse because the leader does not receive from this process, or because the process was
+            // paused and has lost its majority.
             has_lapsed |= until > now && std::mem::replace(&mut loan.until, until) <= now;
         }
         if has_lapsed && !self.is_frozen() {
-            // They are gone, and may be elsewhere by now. Who has followed an entry of its own knows all that was decided before.
+            // The addresses expired, and may be elsewhere by now. Applying an entry of its own shows this node all
+            // earlier decisions.
             self.lapses += 1;
             let (node, incarnation) = (self.node.clone(), self.consensus.incarnation());
             self.insist(Entry::Start { node, incarnation }, || Some(Event::CaughtUp));
@@ -146,14 +149,14 @@ impl Member {
         }
     }
 
-    /// Addresses whose time was over come back, unless this node was given up meanwhile.
+    /// Lets expired addresses be renewed again, unless this node was declared lost meanwhile.
     pub(super) fn on_caught_up(&mut self) {
         let joins = self.joins();
         self.held.retain(|_, loan| joins.is_some() && loan.joins == joins);
         self.lapses -= 1;
     }
 
-    /// A node is back, and with it a part of the network that may remember the addresses elsewhere.
+    /// Announces the addresses when a node returns, because its part of the network may have stale neighbour entries.
     pub(super) fn on_healed(&self) {
         if let Some(addresses) = self.addresses.clone().filter(|_| !self.held.is_empty()) {
             tokio::spawn(async move { addresses.announce().await });
@@ -161,22 +164,23 @@ impl Member {
     }
 }
 
-/// The time that the addresses of a service have here.
+/// The lease of one service's virtual IPs on this node.
 pub(super) struct Loan {
-    /// How often this node had joined when the service was started.
+    /// This node's join count when the service was started.
     joins: Option<u64>,
     until: Instant,
-    /// The same, as the addresses were told last.
+    /// The end time that was last sent to the virtual IP task.
     extended: Instant,
     /// The same, for a start that is still retrying. After the time has run out, neither is extended until this node knows
     /// that it was not declared lost: the address may be on another node.
     for_start: watch::Sender<Instant>,
 }
 
-/// One renewal is several events, and wakes whoever holds the addresses once.
+/// The smallest extension worth sending. One renewal causes several events, but should wake the virtual IP task only
+/// once.
 const EXTENSION_LEAST: Duration = Duration::from_millis(5);
 
-/// How long somebody else may still have an address that is moving here: its host was lost, and lets it go by itself.
+/// How long a start retries, because a lost node may still hold the address until it expires there.
 const LINGER: Duration = Duration::from_secs(4);
 
 async fn take(
@@ -196,7 +200,7 @@ async fn take(
     }
 }
 
-/// What built-in agents say to an operation that means nothing to them.
+/// The result of a built-in agent for an operation that it does not implement.
 pub(super) fn unsupervised(operation: &str) -> Answer {
     match operation {
         "notify" | "validate-all" => Answer::of(code::OK),

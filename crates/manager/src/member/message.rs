@@ -1,33 +1,33 @@
-//! What members ask each other besides the log.
+//! The kinds and encoding of calls between members, outside the log.
 
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// How long an answer is waited for that needs no disk and no agent.
+/// The timeout for a reply that needs no disk access and no agent.
 pub(crate) const PROMPT: Duration = Duration::from_secs(1);
 
-/// A holder asks the leader for its leases; answered by `grants::Answer`, or not at all.
+/// A grant holder asks the leader to renew its leases. The reply is a `grants::Answer`, or there is none.
 pub(super) const RENEW: &str = "renew";
-/// The leader wants something of a node's executor.
+/// The leader sends a request to a node's executor.
 pub(super) const DEMAND: &str = "demand";
-/// A new leader asks what is under way.
+/// A new leader asks which operations are in flight.
 pub(super) const IN_FLIGHT: &str = "in-flight";
-/// A node tells the leader that it will not do something.
+/// A node tells the leader that it declines a request.
 pub(super) const DECLINE: &str = "decline";
-/// An operator gives copies up.
+/// An operator forces a grant, and discards the other copies.
 pub(super) const FORCE: &str = "force";
-/// Somebody wants to know what the leader does; answered by `overview::Work`.
+/// Asks the leader for its work in progress. The reply is an `overview::Work`.
 pub(crate) const WORK: &str = "work";
 
-/// Somebody wants to know who was fenced from this node; answered by lines.
+/// Asks a node for its fencing history. The reply is a list of lines.
 pub(crate) const FENCED: &str = "fenced";
 
-/// Somebody wants to know what is on this machine; see `manager::survey`.
+/// Asks a node about its machine; see `manager::survey`.
 pub(crate) const SURVEY: &str = "survey";
 
-/// The kind of calls by which daemons adjust a resource together; the manager only carries them.
+/// The kind of call with which daemons adjust a resource together. The manager only forwards it.
 pub const ROLLOUT: &str = "rollout";
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {

@@ -1,12 +1,12 @@
-//! A member at work: one task that joins its controller to the world.
+//! The main task of a member: it feeds events to the controller, and performs the controller's actions.
 //!
 //! ```text
-//!   consensus: state, entries, who leads, calls of others ─▶ Controller ─▶ perform ─┬─▶ consensus
-//!   whoever runs the replicas: words ───────────────────────▶                       ├─▶ whoever runs the replicas: errands
-//!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                       └─▶ hands: agents, addresses · fence · news
+//!   consensus: state, entries, leader, incoming calls ──────▶ Controller ─▶ perform ─┬─▶ consensus
+//!   replicas: events (`Word`) ──────────────────────────────▶                        ├─▶ replicas: requests (`Errand`)
+//!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                        └─▶ hands (agents, addresses), fence, news
 //! ```
 //!
-//! Whatever takes time is a task of its own that comes back with an event. Nothing waits here, so a lease is renewed on time however
+//! Slow work runs in separate tasks that return an event. This task never blocks, so leases are renewed on time however
 //! busy agents and disks are.
 //!
 //! Not here: decisions (`cluster`).
@@ -53,63 +53,64 @@ pub(super) use thread::ControllerThread;
 /// waits in the same queue.
 const RESULTS_IN_FLIGHT_MAX: usize = 4;
 
-/// What comes back from a task.
+/// The result of a background task.
 #[derive(Debug)]
 enum Event {
-    /// What the controller has asked for has ended.
+    /// An action that the controller requested has finished.
     Controller(Box<controller::Event<'static>>),
     /// The scheduler has finished.
     Planned(Box<ComputedPlan>),
-    /// What it has insisted on is in the log.
+    /// An entry proposed with `insist` is in the log.
     Written(Box<Entry>),
-    /// Whether each of two voters can have the other's power cut.
+    /// Whether each of two voters can power off the other.
     Switches { is_possible: bool },
-    /// This node's mark is on that shared disk, and the other one's was read after it; or why not.
+    /// The result of writing this node's mark to the quorum disk, and then reading the peer's.
     Marked { disk: String, found: Result<Option<Mark>, String> },
-    /// Why this node must not act, as a look has found that began then.
+    /// The result of a `quorum-ping` and `quorum-exec` check that started at `begun`. `why` is the failure, if any.
     Looked { begun: Instant, why: Option<String> },
-    /// All is known here that was decided while no majority was heard.
+    /// This node has applied everything that was committed while it had no contact with a majority.
     CaughtUp,
-    /// Devices have let this node in, or not.
+    /// An unfencing attempt has finished.
     Admission(admission::Attempt),
-    /// This node is the only voter now.
+    /// This node is now the only voter.
     Alone,
-    /// This node can be told on that disk to end, or why not.
+    /// The result of starting to poll this node's slot on a shared disk.
     Listens { disk: PathBuf, watcher: Result<Watcher, String> },
 }
 
-/// What an operator wants of this member.
+/// A request from the admin API or the shutdown code to the member task.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// The data here is good, and other copies are given up.
+    /// Force the grant to this node, and discard the other copies.
     Force { resource: String, answer: oneshot::Sender<Result<(), String>> },
-    /// The manager is about to end: what is left here, if no majority is heard and all is done that follows from that.
+    /// The manager is about to exit. The reply says what is left on this node, once it has no quorum and has finished
+    /// reacting to that.
     Rest { answer: oneshot::Sender<Option<Rest>> },
-    /// The other one of two voters is dead.
+    /// An operator confirms that the other of two voters is off.
     Bury { answer: oneshot::Sender<Result<(), String>> },
-    /// The daemon ends, and nothing runs here that somebody would have to end.
+    /// The daemon is exiting, and nothing that would need fencing runs here.
     StandDown { answer: oneshot::Sender<()> },
 }
 
-/// What a member needs besides the log.
+/// The settings and channels of the member task, other than the log.
 pub(super) struct Surroundings {
     pub(super) timing: Timing,
     pub(super) host: Host,
-    /// To whoever runs the replicas.
+    /// Sends requests to the component that runs the replicas.
     pub(super) errands: mpsc::UnboundedSender<Errand>,
-    /// To the same, what other daemons ask of it.
+    /// Forwards other daemons' rollout calls to that component.
     pub(super) rollouts: mpsc::UnboundedSender<Call>,
-    /// What makes sure that a node does nothing any more, and what becomes of that.
+    /// The fencing service, and the receiver of its reports.
     pub(super) fencing: (Service, mpsc::UnboundedReceiver<fencing::Report>),
-    /// What operators want.
+    /// Receives operators' requests.
     pub(super) asks: mpsc::UnboundedReceiver<Ask>,
-    /// Where they read how the tie-breakers do.
+    /// Publishes the state of the tie-breakers.
     pub(super) readiness: watch::Sender<Readiness>,
     /// Where they read what runs on this node while it has no quorum.
     pub(super) results: watch::Sender<shimai_cluster::isolation::LocalResults>,
 }
 
-/// The task.
+/// The state of the member task.
 pub(super) struct Member {
     consensus: Consensus,
     node: String,
@@ -124,20 +125,20 @@ pub(super) struct Member {
     host: Arc<Host>,
     controller: Controller,
     fencing: Service,
-    /// Nodes that a plan has fenced, for its answer.
+    /// The nodes being fenced for a plan, each with the id of the plan's operation.
     fenced: BTreeMap<String, execution::Ticket>,
-    /// Fencing devices that are watched from here.
+    /// The fence devices that this node monitors.
     watched: BTreeSet<String>,
     addresses: Option<Addresses>,
-    /// Services that have addresses here.
+    /// The address leases on this node, by service.
     held: BTreeMap<String, hands::Loan>,
-    /// How often their time was over, and it is not known yet what the others did meanwhile.
+    /// The number of lease lapses after which this node has not yet caught up with the log.
     lapses: usize,
-    /// The configuration that devices go by.
+    /// The configuration revision from which the fence devices were loaded.
     revision: Option<u64>,
-    /// Until when this node may live by what it has heard.
+    /// Until when this node may keep running, based on its last contact with a majority.
     quorate_until: Instant,
-    /// Holders that wait for the renewal of their leases.
+    /// The pending lease renewal calls, by holder.
     renewing: BTreeMap<String, Call>,
     timing: Timing,
     has_quorum: bool,
@@ -150,7 +151,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Runs until consensus ends.
+    /// Runs the member task until the consensus layer stops.
     pub(super) async fn run(
         consensus: Consensus,
         mut calls: mpsc::Receiver<Call>,
@@ -216,7 +217,7 @@ impl Member {
             let deadline = member.controller.next_deadline();
             tokio::select! {
                 Some(event) = inbox.recv() => {
-                    // What a majority has confirmed, or the log decided, is in the state that the event is judged by.
+                    // Refresh the state, so that it includes whatever the event confirms or reports as committed.
                     member.state = Arc::clone(&states.borrow_and_update());
                     member.on_event(event);
                 }
@@ -226,7 +227,7 @@ impl Member {
                 }
                 followed = entries.recv() => match followed {
                     Some(followed) => {
-                        // An entry is judged by the state that it has led to.
+                        // Handle an entry with a state that already includes it.
                         member.state = member.consensus.latest();
                         member.on_entry(&followed);
                     }
@@ -260,7 +261,7 @@ impl Member {
         }
     }
 
-    /// What has become possible, or due.
+    /// Runs all work that has become possible or due, after each event.
     fn settle(&mut self) {
         self.follow_configuration();
         self.settle_duel();
@@ -286,7 +287,8 @@ impl Member {
         }
     }
 
-    /// By the state and not by entries: a member that was long away hears of none.
+    /// Reloads the devices when the revision changes. It uses the state, because a member that installs a snapshot
+    /// receives no entries.
     fn follow_configuration(&mut self) {
         if self.revision.replace(self.state.revision()) != self.revision {
             self.equip();
@@ -311,7 +313,7 @@ impl Member {
     fn on_entry(&mut self, Followed { entry, is_news, .. }: &Followed) {
         self.tell_controller(controller::Event::Followed { entry, is_news: *is_news });
         match entry {
-            // A plan that has heard the report waits for nothing any more.
+            // If the report has satisfied the plan, the plan ignores this.
             Entry::Report(Report::Fenced { node, .. }) => {
                 self.give_up(node, "the node has restarted in the meantime".to_owned())
             }
@@ -344,7 +346,7 @@ impl Member {
         }
     }
 
-    /// A call whose answer says only that it was understood.
+    /// Decodes a call, acknowledges it with an empty reply, and passes it to the controller.
     fn pass_on<T: DeserializeOwned>(&mut self, call: Call, event: fn(T) -> controller::Event<'static>) {
         match message::decode(&call.body) {
             Ok(said) => {
@@ -389,12 +391,12 @@ impl Member {
     }
 
     fn on_quorum(&mut self, has_quorum: bool) {
-        // What held until now counts, however long ago it was looked at.
+        // First extend the leases under the previous quorum state, however long ago they were last extended.
         self.prolong();
         self.has_quorum = has_quorum;
     }
 
-    /// How often this node has joined, if this start of it takes part as far as the log was followed.
+    /// This node's join count, if the applied log shows this incarnation as taking part.
     fn joins(&self) -> Option<u64> {
         self.state.joins_of(&self.node, self.consensus.incarnation())
     }
@@ -403,7 +405,8 @@ impl Member {
         self.tell_controller(controller::Event::Attribute { name, value });
     }
 
-    /// Has an entry followed, whoever leads, and does not let go before that is certain. It must do no harm if it is followed twice.
+    /// Proposes an entry repeatedly until it is committed, then sends the event from `after`. The entry must be safe to
+    /// apply twice.
     fn insist(&self, entry: Entry, after: impl FnOnce() -> Option<Event> + Send + 'static) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         let slots = matches!(entry, Entry::Report(Report::Operation { .. })).then(|| Arc::clone(&self.result_slots));
@@ -425,7 +428,7 @@ impl Member {
     }
 }
 
-/// A copy, so that no lock is held while it is looked at: who takes that a second time waits behind a writer that waits for the first.
+/// Clones a watched value, so that no read lock is held. A second read lock would deadlock behind a waiting writer.
 fn seen<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
     watched.borrow_and_update().clone()
 }

@@ -1,6 +1,7 @@
-//! What this node tells programs of: its own results at once, also when nobody hears it, and of the log what is news.
+//! Raises alerts on this node: for its own operation results immediately, even without quorum, and for new events in
+//! the log.
 //!
-//! Not here: who is told what (`cluster::alert`), running the programs (`manager::alerts`).
+//! Not here: choosing the alerts and their data (`cluster::alert`), and running the programs (`manager::alerts`).
 
 use tokio::sync::watch;
 
@@ -14,12 +15,12 @@ use shimai_cluster::state::{ClusterState, MemberKind};
 use shimai_cluster::storage;
 use shimai_io::{clock, date};
 
-/// What was told so far.
+/// Tracks which events this node has raised alerts for.
 pub(super) struct Herald {
     alerts: Alerts,
-    /// How many things this node has told of.
+    /// The number of events that this node has raised alerts for.
     sequence: u64,
-    /// The last happening that was looked at.
+    /// The number of the last timeline event that was processed.
     seen: u64,
     /// Whether this member has applied the log up to the start of its daemon.
     has_caught_up: bool,
@@ -27,7 +28,7 @@ pub(super) struct Herald {
 }
 
 impl Herald {
-    /// What happened before `state` is known already.
+    /// Starts alerting. Events that are already in `state` count as processed.
     pub(super) fn begin(state: &ClusterState, results: watch::Sender<LocalResults>) -> Self {
         Self { alerts: Alerts::start(), sequence: 0, seen: state.timeline.last(), has_caught_up: false, results }
     }
@@ -60,7 +61,7 @@ impl Member {
         }
     }
 
-    /// An attribute has changed: one node tells of it.
+    /// Raises the alerts for a changed node attribute. Only the leader does this.
     pub(super) fn tell_of_attribute(&mut self, report: &Report) {
         if self.controller.is_leading()
             && let Report::Attribute { node, name, value } = report
@@ -71,7 +72,7 @@ impl Member {
         }
     }
 
-    /// An operation of this node has ended.
+    /// Records the result of a local operation, and raises its alerts.
     pub(super) fn tell_of_result(&mut self, report: &Report) {
         self.news.results.send_modify(|results| results.note(report));
         if let Report::Operation { node, service, record, took, .. } = report

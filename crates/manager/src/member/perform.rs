@@ -1,4 +1,4 @@
-//! What the controller asks for is begun here: entries, calls of other members, orders to replicas.
+//! Starts the controller's actions: log entries, calls to other members, and requests to replicas.
 
 use tokio::sync::oneshot;
 
@@ -14,7 +14,8 @@ use shimai_cluster::state::Entry;
 use shimai_io::clock;
 use shimai_model::ids::Ticket;
 
-/// How often a demand is offered to a node to which there is no path: one is made within a second of its daemon's start.
+/// The number of attempts to send a request to an unreachable node. A connection is made within a second of its
+/// daemon's start.
 const DEMAND_TRIES: usize = 15;
 
 impl Member {
@@ -50,7 +51,7 @@ impl Member {
         }
     }
 
-    /// The controller hears what a task brings, if it brings anything.
+    /// Runs `work` in a task, and passes its event, if any, to the controller.
     pub(super) fn come_back_with(
         &self,
         work: impl Future<Output = Option<controller::Event<'static>>> + Send + 'static,
@@ -80,7 +81,7 @@ impl Member {
             match &outcome {
                 Ok(Ok(())) => tracing::info!(resource, "granted"),
                 Ok(Err(refusal)) => tracing::info!(resource, "not granted: {refusal}"),
-                // It may still be followed; but this reign is over, or about to be.
+                // It may still be committed, but this leader term is over or about to end.
                 Err(error) => tracing::warn!(resource, "outcome unknown, the grant may still be committed: {error}"),
             }
             outcome.is_ok().then_some(controller::Event::Decided(resource))
@@ -145,7 +146,7 @@ impl Member {
         });
     }
 
-    /// If the leader has gone, its successor asks anew.
+    /// Tells the leader that this node declines a request. If that leader is gone, its successor asks again.
     fn decline(&self, declined: &controller::Declined) {
         let Some(leader) = self.leader() else { return };
         let (consensus, body) = (self.consensus.clone(), message::encode(declined));

@@ -1,7 +1,7 @@
-//! What cannot remember may only forbid: a node that reaches none of `quorum-ping`, or on which `quorum-exec` fails, may be the one that
-//! clients do not reach either. It fences nobody, claims no disk, and takes no volume over. What it has it keeps.
+//! Runs `quorum-ping` and `quorum-exec`. They are stateless, so they can block a takeover but never count as a vote.
 //!
-//! Passing gives nothing: both sides of a cut may reach the same router.
+//! A node that fails either may also be unreachable for clients. It fences no node, claims no disk and takes over no
+//! volume, but keeps what it has. Passing proves nothing, because both sides of a partition may reach the same router.
 
 use std::time::Duration;
 
@@ -15,40 +15,41 @@ use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// From the beginning of one look to the next.
+/// The interval between the starts of two checks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a program may take: less than the head start of a pair that fences.
+/// The timeout for a check's program. It is shorter than the fencing delay of a two-node cluster.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What was found.
+/// The state of the `quorum-ping` and `quorum-exec` checks.
 #[derive(Debug, Default)]
 pub(super) struct Veto {
     is_looking: bool,
-    /// When the last look began that has ended.
+    /// When the last completed check started.
     looked: Option<Instant>,
-    /// What began before this says nothing: the network has changed.
+    /// Checks that started before this time are stale, because the network has changed.
     doubted: Instant,
-    /// What it has found.
+    /// The reason why the last check failed, if it did.
     pub(super) why: Option<String>,
 }
 
 impl Veto {
-    /// It is looked again before anything is done.
+    /// Invalidates earlier results, so that the node acts only after a new check.
     pub(super) fn doubt(&mut self, now: Instant) {
         self.doubted = now;
     }
 }
 
 impl Member {
-    /// An arbiter has no clients, and may stand where it reaches none of them.
+    /// The tie-breaker settings, if a check applies to this member. An arbiter is exempt: it has no clients, and may be
+    /// unable to reach them.
     fn heuristics(&self) -> Option<&Tiebreakers> {
         self.state.members.get(&self.node).filter(|own| own.kind == MemberKind::Node)?;
         let wanted = &self.state.configuration()?.tiebreakers;
         (!wanted.ping.is_empty() || wanted.exec.is_some()).then_some(wanted)
     }
 
-    /// Whether this node must not act, or does not know yet that it may.
+    /// Whether a check has failed, or its result is stale, so that this node must not fence or take over.
     pub(super) fn is_vetoed(&self) -> bool {
         self.heuristics().is_some() && (self.veto.why.is_some() || self.veto.looked < Some(self.veto.doubted))
     }
@@ -81,7 +82,7 @@ impl Member {
     }
 }
 
-/// Why nobody has answered; all are asked at once, and the first answer is enough.
+/// Pings all addresses concurrently. Returns `None` on the first reply, or else the failures.
 async fn ping(wanted: &Tiebreakers) -> Option<String> {
     let lines = wanted.ping.iter().map(|address| format!("ping -n -q -c 1 -i 0.3 -w 1 {address}"));
     let (mut asked, mut whys): (JoinSet<_>, _) = (lines.map(failure).collect(), Vec::new());
@@ -96,7 +97,7 @@ async fn exec(wanted: &Tiebreakers) -> Option<String> {
     Some(format!("quorum-exec: {}", failure(wanted.exec.clone()?.0).await?))
 }
 
-/// How a line for the shell has ended, unless it has with 0.
+/// Runs a shell command, and returns its failure unless it exits with 0.
 async fn failure(line: String) -> Option<String> {
     program::run_line(&line, Vec::new(), PATIENCE).await.err()
 }
