@@ -1,6 +1,6 @@
-//! What people and programs are shown about the cluster.
+//! Collects the cluster status for operators and programs.
 //!
-//! Not here: how it looks (`cluster::{picture, overview, quorum}`).
+//! Not here: formatting (`cluster::{picture, overview, quorum}`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use shimai_cluster::{differences, doubt, effective, picture, schedule, why_as_wr
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
-/// How long a member may be silent and still count as heard. Leaders judge earlier; a person looks at a picture that is older anyway.
+/// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
+/// stale anyway.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 pub(super) fn now() -> Moment {
@@ -28,7 +29,7 @@ pub(super) fn now() -> Moment {
 }
 
 impl Manager {
-    /// What is agreed on, what plans are made from, and what would be done now.
+    /// The committed state, the effective configuration, and the plan that the scheduler would produce now.
     pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
         let state = self.consensus().state().borrow().clone();
         let configuration = effective::configuration(&state);
@@ -43,7 +44,7 @@ impl Manager {
         differences::objection_to_move(&configuration, &status, &schedule(&configuration, &status, now()))
     }
 
-    /// The status that plans are made from, as it looks from here.
+    /// The scheduler's input status, as seen from this member.
     pub(super) fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
         let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
         let leader = self.consensus().leadership().borrow().leader.clone();
@@ -54,7 +55,7 @@ impl Manager {
         status
     }
 
-    /// What runs where, and who is there. Words name what is shown of it; without any, everything is.
+    /// The text of `status`: the services and members. `words` selects sections or services; empty selects all.
     #[must_use]
     pub fn status(&self, words: &[String]) -> String {
         let (state, configuration, plan) = self.plan();
@@ -78,13 +79,13 @@ impl Manager {
         }
     }
 
-    /// Everything as values.
+    /// The whole cluster status as structured data, including the leader's work in progress.
     pub async fn overview(&self) -> Overview {
         let seen = self.glance();
         Overview { work: self.work().await, ..seen }
     }
 
-    /// The same but for what the leader does: nobody is asked.
+    /// The cluster status from local data only, without the leader's work in progress.
     #[must_use]
     pub fn glance(&self) -> Overview {
         let (state, configuration, plan) = self.plan();
@@ -112,7 +113,7 @@ impl Manager {
         overview
     }
 
-    /// What the leader does, in its own words.
+    /// Asks the leader for its work in progress.
     pub(super) async fn work(&self) -> Work {
         // A leader that is cut off still calls itself the leader.
         let leader = self.consensus().leadership().borrow().leader.clone();
@@ -133,28 +134,29 @@ impl Manager {
         Electorate::of(state, &voters, self.readiness.borrow().clone())
     }
 
-    /// Members that are not heard here.
+    /// The members from which this one has received nothing recently.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let members = self.consensus().members().into_iter();
         members.filter(|(_, member)| !is_heard(clock::now(), member)).map(|(name, _)| name).collect()
     }
 
-    /// Who has a vote, who is missing; explained, what would follow if one more were lost.
+    /// The quorum status as text: the votes and missing members. With `is_explained`, also the effect of losing one
+    /// more.
     #[must_use]
     pub fn votes(&self, is_explained: bool) -> String {
         let electorate = self.electorate(&self.consensus().latest());
         if is_explained { electorate.explain() } else { electorate.status() }
     }
 
-    /// What would follow if members were lost, did not hear each other, or had disks that fail.
+    /// Predicts the effect of lost members, cut links and failed disks, as text.
     pub(super) fn forecast(&self, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<String, String> {
         let state = self.consensus().state().borrow().clone();
         let trouble = Trouble::parse(&state, lost, cuts, bad_disks)?;
         Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
     }
 
-    /// Whether grants say who writes to this replicated resource; `None` if no service looks after it.
+    /// Whether grants control the writes to this replicated resource. `None` if no service manages it.
     #[must_use]
     pub fn has_grants(&self, resource: &str) -> Option<bool> {
         let state = self.consensus().latest();
@@ -163,7 +165,7 @@ impl Manager {
         Some(effective::granted_volumes(configuration).contains_key(&service))
     }
 
-    /// Why a service is where it is, or runs nowhere; `None` if there is no such service.
+    /// Explains why a service runs where it does, or nowhere. `None` if there is no such service.
     #[must_use]
     pub fn why(&self, service: &str) -> Option<String> {
         let state = self.consensus().state().borrow().clone();

@@ -1,9 +1,9 @@
-//! What operators say about fencing: cut a node off, say that it is dead, ask whether it would work.
+//! The admin commands for fencing: fence a node, confirm that it is off, and check the devices.
 //!
-//! Whoever is asked does it, with the devices of the configuration; the log hears when the node does nothing any more, and services are
-//! started elsewhere because of that.
+//! The member that receives the command runs it with the configured devices. The result is recorded in the log, which
+//! lets the node's services start elsewhere.
 //!
-//! Not here: which device is used when (`cluster::fencing`).
+//! Not here: choosing devices (`cluster::fencing`).
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,14 +25,14 @@ use shimai_cluster::state::Entry;
 use shimai_cluster::timeline::{self, Stage};
 use shimai_io::clock;
 
-/// How often is looked at how far it is.
+/// The interval for polling the progress of fencing.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// How long a single voter may take to elect itself.
+/// The timeout for a sole voter to elect itself.
 const ELECTION: Duration = Duration::from_secs(10);
 
 impl Manager {
-    /// Cuts a node off, and waits until it does nothing any more, or nothing has helped.
+    /// Fences a node, and waits until that has succeeded or every attempt has failed.
     pub(super) async fn fence(
         &self,
         node: String,
@@ -62,7 +62,7 @@ impl Manager {
             is_persistent: false,
             chance: self.consensus().incarnation().random ^ begun.as_nanos(),
         }));
-        // It is done whether people hear of it or not.
+        // Fencing proceeds even if this timeline entry is not committed.
         let (by, at) = (by.to_owned(), outlook::now());
         let fencing = timeline::Fencing { node: node.clone(), by, at, stage: Stage::Begun };
         let _ = self.consensus().propose(Entry::Fencing(fencing)).await;
@@ -89,7 +89,7 @@ impl Manager {
         }
     }
 
-    /// An operator has made sure that a node is dead.
+    /// Records an operator's confirmation that a node is off.
     pub(super) async fn confirm(&self, node: String, by: &str) -> Result<String, DeskError> {
         let members = self.consensus().members();
         if members.get(&node).is_some_and(|member| outlook::is_heard(clock::now(), member)) {
@@ -111,7 +111,7 @@ impl Manager {
         Ok(format!("{node} is confirmed dead; its services will start on other nodes"))
     }
 
-    /// The other half is dead, as an operator says: this node is the only voter from now on.
+    /// Makes this node the only voter, after an operator has confirmed that its peer is off.
     async fn survive(&self) -> Result<(), DeskError> {
         let (answer, outcome) = oneshot::channel();
         let _ = self.asks.send(Ask::Bury { answer });
@@ -123,7 +123,7 @@ impl Manager {
         if leads { Ok(()) } else { Err(DeskError::NoMajority) }
     }
 
-    /// What was fenced, as each member remembers it.
+    /// The fencing history, collected from every reachable member.
     pub(super) async fn fencing_history(&self, node: Option<&str>) -> String {
         let mut lines = Vec::new();
         for (name, member) in self.consensus().members() {
@@ -135,7 +135,7 @@ impl Manager {
             let told = answer.ok().and_then(|body| message::decode::<Vec<String>>(&body).ok()).unwrap_or_default();
             let mut is_meant = true;
             for line in told {
-                // What was tried stands below the node that it is about.
+                // The attempts are indented below the line of their node.
                 if !line.starts_with(' ') {
                     is_meant = node.is_none_or(|node| line.starts_with(&format!("{node}: ")));
                 }
@@ -145,7 +145,7 @@ impl Manager {
         if lines.is_empty() { "no node has been fenced since the daemons started".to_owned() } else { lines.join("\n") }
     }
 
-    /// Whether fencing would work.
+    /// Checks that fencing would work, and returns the findings. Any problem makes it an error.
     pub(super) async fn check_fencing(&self) -> Result<String, DeskError> {
         let mut findings = self.fencing.check(&self.nodes()).await;
         let written = effective::written(&self.consensus().state().borrow());
@@ -165,7 +165,7 @@ impl Manager {
         }
     }
 
-    /// The devices, how each node is fenced, and what was done.
+    /// Lists the fence devices, each node's levels and the fencing history.
     pub(super) async fn fencing_devices(&self) -> String {
         let nodes = self.nodes();
         let lines = self.fencing.look(move |fencing, _| {
@@ -175,13 +175,13 @@ impl Manager {
         format!("{}\n{}", lines.await.join("\n"), self.fencing_history(None).await)
     }
 
-    /// All nodes with what is said about them.
+    /// All configured nodes with their attributes.
     fn nodes(&self) -> BTreeMap<String, BTreeMap<String, String>> {
         let written = effective::written(&self.consensus().state().borrow());
         written.nodes.into_iter().map(|node| (node.name, node.attributes)).collect()
     }
 
-    /// Which agents there are here.
+    /// Lists the fence agents on this node.
     pub(super) async fn fencing_agents(&self) -> String {
         let lines = self.fencing.agent_lines().await;
         if lines.is_empty() {
@@ -191,13 +191,13 @@ impl Manager {
         }
     }
 
-    /// What is done without a majority would count for nobody.
+    /// Fails without quorum, because the result could not be committed.
     fn need_majority(&self) -> Result<(), DeskError> {
         if *self.consensus().has_quorum().borrow() { Ok(()) } else { Err(DeskError::NoMajority) }
     }
 }
 
-/// Gives nodes places on a shared disk.
+/// Allocates poison-pill slots for nodes on a shared disk.
 pub(super) fn prepare(disk: &str, nodes: &[String], is_forced: bool) -> Result<String, DeskError> {
     let prepared = pill::prepare(Path::new(disk), nodes, is_forced);
     let directory = prepared.map_err(|error| DeskError::Unfit(error.to_string()))?;

@@ -1,9 +1,9 @@
-//! A program that is run for its answer: an agent, a fence agent, an alert.
+//! Runs an external program with a timeout and captures its result: a resource agent, a fence agent or an alert.
 //!
-//! It is the leader of a process group, and when its time is up the whole group is killed: what an agent has started to look after
-//! something does not outlive it by accident. What it prints is kept up to a limit, and read to the end, so that nobody hangs on a
-//! full pipe. What it leaves running on purpose (a server that it has started) is not waited for, even if it holds the pipes.
-//! The pipes stay readable for as long as that server runs (`output`), also after the daemon has exited (`drain`).
+//! The program leads its own process group, and a timeout kills the whole group, so that its helpers do not outlive it
+//! by accident. Output is kept up to a limit and read to the end, so that no writer blocks on a full pipe. A server
+//! that the program leaves running is not waited for, even if it holds the pipes. The pipes stay readable for as long
+//! as that server runs (`output`), also after the daemon has exited (`drain`).
 
 mod drain;
 mod output;
@@ -23,50 +23,50 @@ use tokio::time::{Instant, timeout_at};
 use self::output::Capture;
 pub(crate) use self::output::Label;
 
-/// How long the pipes are read after the program itself has ended: what it wrote is there by then.
+/// How long to keep reading the pipes after the program has exited. Its own output has arrived by then.
 const LAST_WORDS: Duration = Duration::from_millis(100);
 
-/// What to run.
+/// A program to run, with its arguments, environment and input.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// Its file.
+    /// The path of the executable.
     pub path: PathBuf,
-    /// Its arguments.
+    /// The arguments, without the program's name.
     pub arguments: Vec<OsString>,
-    /// All of its environment.
+    /// The complete environment. Nothing is inherited.
     pub environment: Vec<(OsString, OsString)>,
-    /// What it reads from its standard input.
+    /// The bytes for standard input.
     pub input: Vec<u8>,
 }
 
-/// How it ended.
+/// How a program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// With this code.
+    /// The program exited with this code.
     Exited(i32),
-    /// By a signal that we have not sent.
+    /// The program was killed by this signal, not by the timeout.
     Signalled(i32),
-    /// We have killed it: its time was up.
+    /// The program was killed because it timed out.
     TimedOut,
 }
 
-/// What it said.
+/// The result of running a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// How it ended.
+    /// How the program ended.
     pub ending: Ending,
-    /// Its standard output.
+    /// The captured standard output.
     pub output: Vec<u8>,
-    /// Its standard error.
+    /// The captured standard error.
     pub errors: Vec<u8>,
-    /// How long it ran.
+    /// The program's running time.
     pub took: Duration,
 }
 
-/// Runs a line for the shell that an operator has configured, and brings what it prints.
+/// Runs a shell command from the configuration, and returns its standard output.
 ///
 /// # Errors
-/// How it has ended, in words, unless it has with 0.
+/// A description of the failure, unless the command exits with 0.
 pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec<u8>, String> {
     let program = Program {
         path: "/bin/sh".into(),
@@ -85,7 +85,7 @@ pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec
     Err(format!("`{line}` {how}"))
 }
 
-/// Runs a program, at most for `limit`.
+/// Runs a program, and kills it after `limit`.
 ///
 /// # Errors
 /// If it cannot be started.

@@ -1,10 +1,10 @@
-//! While a leader is well, whatever a member does from time to time is done at its heartbeats.
+//! Aligns a member's periodic work with the heartbeats while the leader is healthy.
 //!
-//! Being woken is what an idle daemon costs. So raft's ticks and the questions that keep connections alive have no timers of their own
-//! while all is calm: they wait for the next beat, which is a timer or a renewal on the leader and the leader's message on the others. As
-//! soon as a leader is missed, each goes by its own time again.
+//! Wakeups are the main cost of an idle daemon. So while the cluster is idle, Raft's ticks and the keepalive pings have
+//! no timers of their own. They wait for the next heartbeat: a timer or a lease renewal on the leader, and the leader's
+//! message on the followers. Once the leader is lost, each uses its own timer again.
 //!
-//! Not here: who says that all is calm (`consensus::election`).
+//! Not here: deciding whether the cluster is idle (`consensus::election`).
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,17 +14,17 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::sync::oneshot;
 use tokio::time::Instant as Deadline;
 
-/// The beats of one member, for raft or for its connections.
+/// A heartbeat signal that periodic tasks wait on. A member has one for Raft and one for its connections.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
-    /// Who waits for a beat, and from when on; `None` unless all is calm.
+    /// The tasks that wait for a heartbeat, each with its deadline. `None` unless the cluster is idle.
     resting: Mutex<Option<Vec<Sleeper>>>,
 }
 
 type Sleeper = (Deadline, oneshot::Sender<()>);
 
 tokio::task_local! {
-    /// That of the member whose raft a task belongs to.
+    /// The `Pulse` of the Raft instance that owns the current task.
     static PULSE: Option<Arc<Pulse>>;
 }
 
@@ -33,33 +33,33 @@ impl Pulse {
         self.resting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether beats can be counted on.
+    /// Sets whether heartbeats arrive regularly. If not, all waiters return to their own timers.
     pub(super) fn set_calm(&self, is_calm: bool) {
         let mut resting = self.resting();
         *resting = is_calm.then(|| resting.take().unwrap_or_default());
     }
 
-    /// Wakes those whose time has come.
+    /// Wakes the waiters whose deadline has passed.
     pub(super) fn beat(&self) {
         let now = Deadline::now();
         self.resting().iter_mut().for_each(|resting| resting.retain(|(from, _)| *from > now));
     }
 
-    /// Waits until then; while all is calm, until the first beat from then on.
+    /// Sleeps until `deadline` or, while the cluster is idle, until the first heartbeat after it.
     pub(super) async fn rest_until(&self, deadline: Deadline) {
         let (sleeper, woken) = oneshot::channel();
         match self.resting().as_mut() {
             Some(resting) => resting.push((deadline, sleeper)),
             None => drop(sleeper),
         }
-        // Being forgotten is being woken.
+        // Dropping the sender wakes this task.
         let _ = woken.await;
         if Deadline::now() < deadline {
             tokio::time::sleep_until(deadline).await;
         }
     }
 
-    /// A raft that is begun by this ticks with the beats.
+    /// Runs `begin` so that a Raft instance that it starts ticks on this signal.
     pub(super) async fn pace<T>(self: Arc<Self>, begin: impl Future<Output = T>) -> T {
         PULSE.scope(Some(self), begin).await
     }
@@ -69,7 +69,8 @@ fn current() -> Option<Arc<Pulse>> {
     PULSE.try_with(Clone::clone).ok().flatten()
 }
 
-/// What raft runs on: tokio, but for the wait between two ticks, which is the only one that it gives an instant.
+/// The async runtime for openraft: tokio, except that `sleep_until` waits for a heartbeat. openraft uses that only
+/// between ticks.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Paced;
 

@@ -1,7 +1,7 @@
-//! A service is stopped and started again.
+//! `resource restart`: stops a service and starts it again.
 //!
-//! It is disabled for that, and what was said about it before holds again in any case: also if it does not stop in time, or whoever has
-//! asked is gone.
+//! The service is disabled temporarily. Its previous settings are always restored, even if it does not stop in time or
+//! the client disconnects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use shimai_cluster::effective;
 use shimai_cluster::plan::Fate;
 use shimai_io::clock;
 
-/// How long a service may take to stop, and then to start.
+/// The timeout for the service to stop, and again for it to start.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// How often is looked at how far it is, if nothing is heard.
+/// The polling interval when the cluster state does not change.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What is waited for.
+/// The service state to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goal {
     Stopped,
@@ -27,7 +27,7 @@ enum Goal {
 }
 
 impl Manager {
-    /// Stops a service, everywhere or on one node, and starts it.
+    /// Restarts a service, everywhere or only on `node`.
     pub(super) async fn restart(
         self: Arc<Self>,
         service: String,
@@ -65,7 +65,7 @@ impl Manager {
     }
 }
 
-/// What has yet to happen.
+/// Describes what is still missing for `goal`, or returns `None` if it is reached. Fails if the service cannot start.
 fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<String>, DeskError> {
     for fate in fates {
         let Fate { service, before, after, reason } = fate;
@@ -74,7 +74,7 @@ fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<Str
         match goal {
             Goal::Stopped if is_there(&before.nodes) => return Ok(Some(format!("{service} to stop: it is {before}"))),
             Goal::Started if before != after => return Ok(Some(format!("{service} to be {after}: it is {before}"))),
-            // A clone may have more instances than nodes to run on.
+            // Check all instances, since a clone may have more of them than usable nodes.
             Goal::Started if !fates.iter().any(|other| other.service == *service && is_there(&other.after.nodes)) => {
                 let why = reason.as_ref().map_or("no node is allowed to run it".to_owned(), ToString::to_string);
                 return Err(DeskError::Unfit(format!(

@@ -1,8 +1,9 @@
-//! What only a node can see on its own machine: which agents it has, what they say, what is left of a service.
+//! Queries that only a node can answer about its own machine: its agents, their metadata, and the remains of a service.
 //!
-//! Any member asks the nodes, so what is typed on an arbiter, which needs no agents, is judged like everything else.
+//! Any member can query the nodes. So a command entered on an arbiter, which needs no agents, is validated like any
+//! other.
 //!
-//! Not here: what follows from the answers (`cluster::agent::catalogue`).
+//! Not here: interpreting the replies (`cluster::agent::catalogue`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,20 +26,20 @@ use shimai_cluster::effective;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 
-/// How long a node may take: a little longer than it gives its agents to describe themselves.
+/// The timeout for a node's reply, slightly longer than its own timeout for agent metadata.
 const PATIENCE: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Question {
-    /// Answered by names.
+    /// Lists the installed agents. The reply is their names.
     Agents,
-    /// Answered by a [`Description`].
+    /// Describes an agent. The reply is a [`Description`].
     Describe(String),
-    /// About the service that this call would look at; answered by lines.
+    /// Finds the remains of the service in this monitor call. The reply is a list of lines.
     Leftovers(Box<agent::Call>),
 }
 
-/// Answers a member's question, in a task of its own.
+/// Handles a member's query in a separate task.
 pub(super) fn answer(call: Call, host: &Arc<Host>, devices: &Agents) {
     let (host, devices) = (Arc::clone(host), devices.clone());
     tokio::spawn(async move {
@@ -68,7 +69,7 @@ async fn describe(host: &Host, devices: &Agents, agent: &str) -> Description {
 }
 
 impl Manager {
-    /// What the agents say that a change is about.
+    /// Collects the metadata of the agents that a configuration change involves.
     pub(super) async fn catalogue(&self, before: &Configuration, after: &Configuration) -> Catalogue {
         let mut catalogue = Catalogue::new();
         for agent in concerned(before, after) {
@@ -77,7 +78,7 @@ impl Manager {
         catalogue
     }
 
-    /// As the first node says that has the agent: a service need not be able to run everywhere.
+    /// An agent's description from the first node that has it. A service need not be able to run on every node.
     async fn description(&self, agent: &str) -> Option<Description> {
         let mut unusable = None;
         for node in self.surveyed() {
@@ -135,7 +136,7 @@ impl Manager {
         lines.join("\n")
     }
 
-    /// The members that run services, this one first.
+    /// The members that can run services, this one first.
     fn surveyed(&self) -> Vec<String> {
         let nodes = self.consensus.members().into_iter().filter(|(_, member)| member.kind == MemberKind::Node);
         let mut names: Vec<String> = nodes.map(|(name, _)| name).collect();

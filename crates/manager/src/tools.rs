@@ -1,8 +1,8 @@
-//! What agents are answered when they call their manager's tools.
+//! Handles the requests that agents make through the stand-ins for Pacemaker's tools.
 //!
-//! Agents say the same at every monitor: what changes nothing does not reach the log.
+//! Agents repeat the same writes at every monitor, so a write that changes nothing is not logged.
 //!
-//! Not here: the tools' command lines (`cluster::agent::tools`), the way from them to here (`cli`, `daemon`).
+//! Not here: the tools' command lines (`cluster::agent::tools`), and the transport to the manager (`cli`, `daemon`).
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use shimai_cluster::state::{Entry, MemberKind};
 use shimai_cluster::words;
 
 impl Manager {
-    /// Answers a tool.
+    /// Executes a tool's request, and returns the reply.
     pub async fn answer_tool(self: &Arc<Self>, request: Request) -> Reply {
         self.answer_tool_boxed(request).await
     }
@@ -153,7 +153,7 @@ impl Manager {
                 let node = node.unwrap_or(own);
                 self.note_for_good(&name, value.as_deref(), |other| other == node).await
             }
-            // What the cluster has no option for is written down with every node, so that it lasts as long as any of them.
+            // Store a custom cluster attribute on every node, so that it lasts as long as any of them.
             Subject::Cluster => self.note_for_good(&name, value.as_deref(), |_| true).await,
             Subject::AllNodes => return Reply::Refused("only one node's attributes can be changed at a time".into()),
         };
@@ -207,7 +207,7 @@ impl Manager {
     }
 }
 
-/// An option of the cluster, if somebody has set it or it has a default.
+/// The value or default of a cluster property. `None` if there is no such property.
 fn property(written: &Configuration, name: &str) -> Option<String> {
     let words = ["property", "show", name].map(str::to_owned);
     let Ok(words::Command::Show(text)) = words::read(written, &words) else { return None };

@@ -16,7 +16,7 @@ use tracing::Level;
 use super::drain::Drain;
 use shimai_cluster::agent::answer::REASON_PREFIX;
 
-/// Bytes that are kept of each stream: enough for the metadata of any agent.
+/// The most bytes kept of each stream, enough for any agent's metadata.
 pub(super) const OUTPUT_MAX: usize = 1 << 20;
 
 /// The size of a pipe's buffer.

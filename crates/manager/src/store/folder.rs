@@ -1,6 +1,6 @@
-//! The folder of a member: who it is, and what it has agreed to.
+//! File operations in a member's directory, which holds its identity and its log.
 //!
-//! Nobody else may read it, one daemon at a time uses it, and a file in it is replaced whole or not at all.
+//! Only the owner can read the directory, one daemon at a time uses it, and its files are replaced atomically.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -54,19 +54,19 @@ impl Stamp {
     }
 }
 
-/// The right to use a folder, until it is dropped or its process ends.
+/// An exclusive lock on a directory, held until it is dropped or the process exits.
 #[derive(Debug)]
 pub(crate) struct FolderLock(#[expect(dead_code, reason = "to hold it is all")] Flock<File>);
 
-/// Makes the folder, if it is not there.
+/// Creates the directory with mode 0700, if it does not exist.
 ///
 /// # Errors
-/// The file system's.
+/// Any I/O error.
 pub(crate) fn create(folder: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
-/// Claims the folder.
+/// Locks the directory exclusively, without waiting.
 ///
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`]: another daemon uses it.
@@ -75,10 +75,10 @@ pub(crate) fn lock(folder: &Path) -> io::Result<FolderLock> {
     lock.map(FolderLock).map_err(|(_, error)| error.into())
 }
 
-/// Begins a file that will take the place of `path` once [`put_in_place`] says so.
+/// Creates a temporary file that [`put_in_place`] later renames to `path`.
 ///
 /// # Errors
-/// The file system's.
+/// Any I/O error.
 pub(crate) fn begin(path: &Path) -> io::Result<File> {
     let new = beside(path);
     match fs::remove_file(&new) {
@@ -88,20 +88,20 @@ pub(crate) fn begin(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(new)
 }
 
-/// Makes what was written since [`begin`] durable, and gives it its name.
+/// Syncs the file from [`begin`], and durably renames it to `path`.
 ///
 /// # Errors
-/// The file system's; then the old file is still there, or the new one.
+/// Any I/O error. `path` is then either the old file or the new one.
 pub(crate) fn put_in_place(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(beside(path), path)?;
     sync_folder_of(path)
 }
 
-/// Puts a file with these bytes in the place of whatever has that name.
+/// Replaces the file at `path` with `bytes`, atomically and durably.
 ///
 /// # Errors
-/// The file system's.
+/// Any I/O error.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut file = begin(path)?;
     file.write_all(bytes).and_then(|()| put_in_place(&file, path)).inspect_err(|_| abandon(path))
@@ -112,10 +112,10 @@ pub(super) fn abandon(path: &Path) {
     let _ = fs::remove_file(beside(path));
 }
 
-/// Removes a file for good. That there is none is no error.
+/// Removes a file durably. A missing file is not an error.
 ///
 /// # Errors
-/// The file system's.
+/// Any other I/O error.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Ok(()) => sync_folder_of(path),

@@ -1,10 +1,10 @@
-//! The log on disk: what a member has promised to remember.
+//! The Raft log on disk, with the member's vote.
 //!
-//! The first record is the [`Head`], each further one a list of changes that became durable together. What they add up to is also
-//! in memory, since a cluster's log is short. When most of the file is past, a new one takes its place.
+//! The first record is the [`Head`]. Each further record is a list of changes that became durable together. The
+//! resulting log is also kept in memory, since it is short. When most of the file is obsolete, a new one replaces it.
 //!
-//! Invariants: a change is in memory only after it is durable; after a failed write nothing is written any more, since nobody knows
-//! what the disk has.
+//! Invariants: a change is in memory only after it is durable. After a failed write nothing more is written, because
+//! the contents of the disk are unknown.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,10 +21,10 @@ use super::folder::{Binding, Stamp};
 use super::{StoreError, Types, folder, from_json, record};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
-/// Of the format.
+/// The version of the file format.
 const VERSION: u32 = 1;
 
-/// A file that is shorter is not worth a new one.
+/// The minimum file size for compaction.
 const RENEWED_AT: u64 = 1 << 20;
 
 /// Space that is kept allocated past the end of the file: over a thousand ordinary entries, so that a member keeps voting while
@@ -35,35 +35,35 @@ const RESERVE_BYTES: u64 = 1 << 20;
 /// configuration, and all entries are in memory.
 const LARGE_AT: u64 = 8 << 20;
 
-/// A log may not be longer: it is read as a whole.
+/// The maximum size of a log file, which is read into memory at once.
 const LOG_BYTES_MAX: u64 = 4 << 30;
 
-/// Starts that are remembered: more than a daemon that fails at once can have until somebody looks.
+/// The number of incarnations that are kept. A crash-looping daemon should be noticed before it has this many.
 const STARTS_MAX: usize = 512;
 
-/// An entry of raft's log.
+/// An entry of the Raft log.
 pub(super) type LogEntry = openraft::Entry<Types>;
 
-/// What a store is for, and where it belongs.
+/// The header of a store, which identifies its cluster and member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     version: u32,
-    /// SHA-256 of the cluster's authority.
+    /// The SHA-256 of the certificate of the cluster's authority.
     pub(crate) cluster: String,
     /// The member's name.
     pub(crate) node: String,
     /// The member's number.
     pub(crate) number: u64,
-    /// The history of the voter set that it takes part in.
+    /// The membership epoch that the member belongs to.
     pub(crate) charter: Charter,
-    /// All starts, the latest last.
+    /// The member's recent incarnations, oldest first.
     pub(crate) starts: Vec<Incarnation>,
-    /// Who was there when it joined: whom to listen to until the log tells.
+    /// The member list at the time of joining, used until the log has caught up.
     pub(crate) members: BTreeMap<String, Member>,
     binding: Option<Binding>,
 }
 
-/// What happens to a log.
+/// One change to the log, as stored in a record.
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are entries")]
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Change {
@@ -72,13 +72,13 @@ pub(super) enum Change {
     Vote(Vote<u64>),
     Committed(Option<LogId<u64>>),
     Append(LogEntry),
-    /// Entries from this index on are gone.
+    /// Removes the entries from this index on.
     Truncate(u64),
-    /// Entries up to this one are in a snapshot.
+    /// Removes the entries up to this one, which a snapshot covers.
     Purge(LogId<u64>),
 }
 
-/// What all changes add up to.
+/// The log in memory: the result of applying all changes.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
     pub(super) head: Head,
@@ -89,7 +89,7 @@ pub(super) struct Log {
 }
 
 impl Head {
-    /// A store for a member that has none.
+    /// The header for a member's new store.
     pub(crate) fn new(cluster: String, node: String, number: u64, charter: Charter) -> Self {
         let (starts, members) = (Vec::new(), BTreeMap::new());
         Self { version: VERSION, cluster, node, number, charter, starts, members, binding: None }
@@ -101,7 +101,7 @@ impl Log {
         Self { head, vote: None, committed: None, purged: None, entries: BTreeMap::new() }
     }
 
-    /// The last entry that there is, or was.
+    /// The id of the last entry, even if it was purged.
     pub(super) fn last(&self) -> Option<LogId<u64>> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
@@ -125,7 +125,7 @@ impl Log {
         }
     }
 
-    /// The shortest list of changes that leads here from the head.
+    /// The shortest list of changes that rebuilds this log from its header.
     fn changes(&self) -> Vec<Change> {
         let mut changes = vec![Change::Committed(self.committed)];
         changes.extend(self.vote.map(Change::Vote));
@@ -143,7 +143,7 @@ pub(super) struct Journal {
     /// CRC-32C of the first record, by which the end mark names this file.
     id: u32,
     end: u64,
-    /// Where it ended when it was new.
+    /// The file's length when it was last rewritten.
     base: u64,
     /// The offset up to which space was last reserved.
     reserved: u64,
@@ -155,7 +155,7 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Puts a new file in the place of whatever was there.
+    /// Creates a new log file, replacing any existing one.
     pub(super) fn create(path: &Path, head: Head, changes: Vec<Change>) -> Result<(Self, Log), StoreError> {
         let mut log = Log::new(head);
         changes.into_iter().for_each(|change| log.follow(change));
@@ -237,7 +237,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Makes changes durable.
+    /// Appends changes as one record, and makes them durable.
     pub(super) fn append(&mut self, changes: &[Change]) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other("an earlier write failed, so the store must be reopened"));
@@ -296,7 +296,7 @@ impl Journal {
         self.switch_to(new, log.head.charter)
     }
 
-    /// Nothing is written any more.
+    /// Refuses all further writes.
     pub(super) fn close(&mut self) {
         self.is_broken = true;
     }

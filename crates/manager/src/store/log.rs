@@ -1,4 +1,4 @@
-//! The log as raft asks for it. Everything that it writes is durable when it hears of it.
+//! The log storage for openraft. Every write is durable before it is acknowledged.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,13 +16,13 @@ use super::{Shared, Types, create_folder, held, lock_folder};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
 
-/// What is sent to a member at once, in bytes. Small, since a heartbeat waits for it.
+/// The maximum size of one batch of entries sent to a member. It is small, because a heartbeat waits behind it.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A configuration with more resources and constraints than this is sent in a batch of its own, without being measured.
 const ELEMENTS_MEASURED_MAX: usize = 100;
 
-/// A handle; all of them are one log.
+/// A handle to the Raft log. All clones share one log.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore(Arc<Shared>);
 
@@ -31,13 +31,13 @@ impl LogStore {
         Self(shared)
     }
 
-    /// Waits for a write under way, allows no other, and lets go of the folder.
+    /// Waits for a write in progress, refuses further ones, and unlocks the directory.
     pub(crate) fn close(&self) {
         held(&self.0.journal).close();
         held(&self.0.lock).take();
     }
 
-    /// Whether that leader is the last one who was promised anything here, and this entry is durable.
+    /// Whether the stored vote is for the leader in `vote`, and `entry` is durable here.
     pub(crate) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
         let log = held(&self.0.log);
         let is_here =
@@ -45,13 +45,13 @@ impl LogStore {
         log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_here)
     }
 
-    /// Whether there is such an entry from this index on.
+    /// Whether any entry from `index` on matches `is_meant`.
     pub(crate) fn any_since(&self, index: u64, is_meant: impl Fn(&Entry) -> bool) -> bool {
         let log = held(&self.0.log);
         log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if is_meant(entry)))
     }
 
-    /// Writes on a thread that may wait for a disk.
+    /// Makes changes durable on a blocking thread, and then applies them in memory.
     async fn write(&self, changes: Vec<Change>) -> io::Result<()> {
         let shared = Arc::clone(&self.0);
         let written = tokio::task::spawn_blocking(move || {
@@ -123,7 +123,7 @@ impl RaftLogReader<Types> for LogStore {
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError<u64>> {
         let log = held(&self.0.log);
-        // An empty range is a question like any other; the map would panic.
+        // Filter instead of using `BTreeMap::range`, which can panic on an empty range.
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         Ok(log.entries.iter().filter(|(index, _)| bounds.contains(*index)).map(|(_, entry)| entry.clone()).collect())
     }
@@ -132,7 +132,7 @@ impl RaftLogReader<Types> for LogStore {
         let log = held(&self.0.log);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (_, entry) in log.entries.range(start..end.max(start)) {
-            // One is sent in any case; how long it is matters only if there are more.
+            // The first entry is always sent, so sizes matter only if there are more.
             if end - start > 1 {
                 bytes += batch_bytes(entry);
             }

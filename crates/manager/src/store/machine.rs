@@ -1,7 +1,7 @@
-//! The state that the log builds, and its pictures on disk.
+//! The Raft state machine: the cluster state that the log builds, and its snapshots.
 //!
-//! The state itself is in memory: after a start it is built again from the last picture and the entries behind it that are known to be
-//! agreed. Whoever wants to know it is told after each batch of entries.
+//! The state is in memory. After a start, it is rebuilt from the last snapshot and the later entries that are known to
+//! be committed. Subscribers are notified after each batch of entries.
 
 use std::collections::BTreeSet;
 use std::io::{self, Cursor};
@@ -25,21 +25,21 @@ use shimai_io::urgent::run_unhurried;
 /// The pause before a snapshot that could not be written is tried again.
 const SAVE_RETRY: Duration = Duration::from_secs(2);
 
-/// An entry that was followed, and whether it has changed anything.
+/// An applied log entry, and whether it took effect.
 #[derive(Clone, Debug)]
 pub struct Followed {
-    /// The change.
+    /// The entry.
     pub entry: Entry,
-    /// Whether it was not refused.
+    /// True unless the cluster state refused the entry.
     pub is_news: bool,
 }
 
-/// Those who want to hear of every entry.
+/// The subscribers to applied entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listeners(Arc<Mutex<Vec<mpsc::UnboundedSender<Followed>>>>);
 
 impl Listeners {
-    /// Hears of all entries that are followed from now on, each after the state that it has led to can be seen.
+    /// Subscribes to all entries applied from now on. Each is delivered after its resulting state is visible.
     pub(crate) fn listen(&self) -> mpsc::UnboundedReceiver<Followed> {
         let (sender, receiver) = mpsc::unbounded_channel();
         held(&self.0).push(sender);
@@ -54,26 +54,27 @@ impl Listeners {
     }
 }
 
-/// How far the state is.
+/// The last applied log id, and the Raft membership at that point.
 #[derive(Clone, Debug, Default)]
 struct Place {
     last: Option<LogId<u64>>,
     membership: StoredMembership<u64, EmptyNode>,
 }
 
-/// The state machine. Clones are one: it goes on under another raft when the voters are rewritten.
+/// The Raft state machine. Clones share it, so it continues under a new Raft instance in a new membership epoch.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     place: Arc<Mutex<Place>>,
     state: watch::Sender<Arc<ClusterState>>,
-    /// The index of the last entry that the state has followed; told after the state.
+    /// The index of the last applied entry, published after the state.
     index: watch::Sender<Option<u64>>,
     listeners: Listeners,
     file: Arc<SnapshotFile>,
 }
 
 impl Machine {
-    /// The state as the last picture has it. The log begins after `purged`, so there must be one as late as that.
+    /// Loads the state from the last snapshot. The log begins after `purged`, so the snapshot must reach at least that
+    /// far.
     pub(super) fn open(folder: &Path, number: u64, purged: Option<LogId<u64>>) -> Result<Self, StoreError> {
         let file = Arc::new(SnapshotFile::new(folder, number));
         let machine = Self {
@@ -102,17 +103,17 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Where entries are told.
+    /// The subscribers to applied entries.
     pub(crate) fn listeners(&self) -> Listeners {
         self.listeners.clone()
     }
 
-    /// Where the state is told.
+    /// Watches the cluster state.
     pub(crate) fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.state.subscribe()
     }
 
-    /// Where it is told how far the state is: it is at least that far.
+    /// Watches the index of the last applied entry. The published state is at least that recent.
     pub(crate) fn index(&self) -> watch::Receiver<Option<u64>> {
         self.index.subscribe()
     }
@@ -156,12 +157,12 @@ fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
     }
 }
 
-/// Does something that waits for a disk.
+/// Runs disk I/O on a blocking thread.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
-/// Takes a picture of the state as it was when this was made.
+/// Builds a snapshot of the state as it was when this builder was created.
 #[derive(Debug)]
 pub(crate) struct Painter {
     meta: SnapshotMeta<u64, EmptyNode>,

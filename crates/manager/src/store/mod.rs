@@ -1,9 +1,9 @@
-//! What a member remembers of the cluster's log, safe against crashes, full disks and restored backups.
+//! The cluster store: a member's copy of the log, protected against crashes, full disks and restored backups.
 //!
-//! The directory holds `log` (votes, entries and the commit position), `log-end` (the log's length) and `snapshot` (the state up
-//! to some entry). A store must never go back in time: a member that has forgotten a vote or an entry can undo what the others
-//! have committed. While the daemon runs, files that are removed or changed are rewritten from memory. At the start, a store that
-//! is damaged, cut short or copied is refused, and its member rejoins under a new number.
+//! The directory holds `log` (votes, entries and the commit position), `log-end` (the log's length) and `snapshot` (the
+//! state up to some entry). A store must never go back in time: a member that has forgotten a vote or an entry can undo
+//! what the others have committed. While the daemon runs, files that are removed or changed are rewritten from memory.
+//! At the start, a store that is damaged, cut short or copied is refused, and its member rejoins under a new number.
 
 mod end_mark;
 mod folder;
@@ -36,7 +36,7 @@ use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::random::random_u64;
 
 openraft::declare_raft_types!(
-    /// What raft is made of here.
+    /// The type configuration for openraft.
     pub(crate) Types:
         D = Entry,
         R = Result<(), Refusal>,
@@ -46,57 +46,57 @@ openraft::declare_raft_types!(
         AsyncRuntime = super::pulse::Paced,
 );
 
-/// Why a store cannot be used.
+/// The reason why a cluster store cannot be used.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// This node belongs to no cluster.
+    /// There is no store, so this node belongs to no cluster.
     #[error("{path} does not exist: this node has not joined a cluster")]
     Missing {
-        /// Which file.
+        /// The missing path.
         path: String,
     },
-    /// Two would promise different things.
+    /// Another daemon has locked the store. Two daemons could cast conflicting votes.
     #[error("{path} is used by another daemon")]
     InUse {
-        /// Which folder.
+        /// The store's directory.
         path: String,
     },
-    /// The file system says no.
+    /// A file operation failed.
     #[error("cannot {action} {path}: {source}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// What was attempted.
+        /// The operation that failed.
         action: &'static str,
-        /// Why not.
+        /// The I/O error.
         source: io::Error,
     },
-    /// What was promised may be lost.
+    /// The store is damaged, and may have lost acknowledged votes or entries.
     #[error("{path} cannot be used: {what}. The member must rejoin the cluster")]
     Damaged {
-        /// Which file.
+        /// The damaged file.
         path: String,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
-    /// It may be older than what was promised since.
+    /// The store was copied or restored, and may lack later votes or entries.
     #[error("{path} was restored or moved: {what}. The member must rejoin the cluster")]
     Copied {
-        /// Which file.
+        /// The log file.
         path: String,
-        /// How that shows.
+        /// The evidence that it is a copy.
         what: String,
     },
-    /// It has another cluster's log.
+    /// The log belongs to another cluster than the certificates.
     #[error("{path} belongs to a different cluster than the certificates in its directory")]
     Foreign {
-        /// Which file.
+        /// The log file.
         path: String,
     },
 }
 
 impl StoreError {
-    /// An error of the file system, with its place.
+    /// Returns a function that wraps an I/O error with its path and operation.
     pub(crate) fn at(path: &Path, action: &'static str) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.display().to_string();
         move |source| Self::File { path: path.clone(), action, source }
@@ -106,47 +106,49 @@ impl StoreError {
 /// An open store.
 #[derive(Debug)]
 pub(crate) struct Store {
-    /// For raft.
+    /// The log storage for Raft.
     pub(crate) log: LogStore,
-    /// For raft.
+    /// The state machine for Raft.
     pub(crate) machine: Machine,
-    /// What it is for.
+    /// The header, which identifies the cluster and member.
     pub(crate) head: Head,
 }
 
-/// What the parts that raft owns share.
+/// The state shared by all `LogStore` handles.
 #[derive(Debug)]
 struct Shared {
     folder: PathBuf,
     /// [`Journal::is_large`], for readers that must not wait for a write.
     is_large: AtomicBool,
-    /// Taken before `log`, and for as long as a write takes.
+    /// Locked before `log`, and held for the whole of a write.
     journal: Mutex<Journal>,
     log: Mutex<Log>,
     lock: Mutex<Option<FolderLock>>,
 }
 
 impl Store {
-    /// Makes a store, in the place of what was there. `entries` are the beginning of a log, if this member begins one.
+    /// Creates a store, replacing any existing one. `entries` are the first log entries if this member founds the
+    /// cluster.
     ///
     /// # Errors
-    /// The file system's, or a daemon uses the folder.
+    /// An I/O error, or a daemon uses the directory.
     pub(crate) fn create(folder: &Path, head: Head, entries: Vec<Entry>) -> Result<(), StoreError> {
         let _lock = claim(folder)?;
         let mut changes = Vec::new();
         if !entries.is_empty() {
             changes = alone(head.number, 0, 0, entries);
         }
-        // In this order: a snapshot of another store beside a new log is told by its number, a log without its snapshot is damaged.
+        // Keep this order: an old snapshot next to a new log is recognized by its member number, but a log without its
+        // snapshot is damaged.
         Journal::create(&folder.join("log"), head, changes)?;
         let snapshot = folder.join("snapshot");
         remove(&snapshot).map_err(StoreError::at(&snapshot, "remove"))
     }
 
-    /// What a store is for, though it may not be used.
+    /// Reads a store's header, without opening the store for use.
     ///
     /// # Errors
-    /// There is none, or it cannot be read.
+    /// There is no store, or it cannot be read.
     pub(crate) fn head(folder: &Path) -> Result<Head, StoreError> {
         let _lock = claim(folder)?;
         Ok(read_log(folder)?.1.head)
@@ -162,10 +164,10 @@ impl Store {
         }
     }
 
-    /// Opens a store for a daemon that starts, and counts the start.
+    /// Opens a store for a starting daemon, and records a new incarnation.
     ///
     /// # Errors
-    /// It must not be used.
+    /// The store is missing, locked, damaged, copied or from another cluster, or it cannot be written.
     pub(crate) fn open(folder: &Path, cluster: &str) -> Result<Self, StoreError> {
         let (lock, path) = (claim(folder)?, folder.join("log"));
         let (mut journal, mut log) = read_log(folder)?;
@@ -179,8 +181,9 @@ impl Store {
         let start = vec![Change::Start(Incarnation { counter, random })];
         journal.append(&start).map_err(StoreError::at(&path, "write"))?;
         start.into_iter().for_each(|change| log.follow(change));
-        // Raft would have a leader go on in its term. But others may have followed entries that this one does not know to be agreed yet;
-        // a new term begins with an entry behind them. As a promise to others its vote is as good.
+        // Force a new election instead of resuming this leader's term. Others may have applied entries that it does not
+        // know to be committed, and a new term starts with an entry after them. The uncommitted vote is equally
+        // binding.
         log.vote = log.vote.map(|vote| match vote.leader_id().voted_for() == Some(log.head.number) {
             true => Vote { committed: false, ..vote },
             false => vote,
@@ -188,9 +191,9 @@ impl Store {
         Ok(Self::new(folder, lock, journal, log, machine))
     }
 
-    /// Opens a store again for a daemon that goes on, with the state that it has, and makes its member the only voter of a new history.
-    /// Whoever took part in the old one is refused from then on. Right only if the other voter can never do the same, and has agreed to
-    /// nothing that this one lacks. May be done again if it is not known whether it was.
+    /// Reopens the store of a running daemon with its current state, and makes its member the only voter of a new
+    /// membership epoch. Members of the old epoch are then refused. This is safe only if the other voter can never do
+    /// the same, and has committed nothing that this member lacks. It may be repeated after an unknown outcome.
     ///
     /// # Errors
     /// The store cannot be used, or written.
@@ -229,7 +232,8 @@ impl Store {
     }
 }
 
-/// What a member that votes alone writes after `term` to its log from `index` on.
+/// The changes that make member `number` the only voter in the term after `term`, and append `entries` after that
+/// membership entry at `index`.
 fn alone(number: u64, term: u64, index: u64, entries: Vec<Entry>) -> Vec<Change> {
     let leader = CommittedLeaderId::new(term + 1, number);
     let membership = Membership::new(vec![BTreeSet::from([number])], None);
@@ -264,7 +268,7 @@ fn claim(folder: &Path) -> Result<FolderLock, StoreError> {
     })
 }
 
-/// A lock that a panic has left is as good as any: what is behind it changes in one step.
+/// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
 fn held<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

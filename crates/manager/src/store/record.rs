@@ -1,14 +1,14 @@
-//! How the store's files are written: records, one after the other, each of them written at once and made durable before the next.
+//! The record format of the store's files. Each record is written at once, and made durable before the next.
 //!
 //! ```text
 //! 0        4        8                12                  16
 //! | "smRC" | length | sum of payload | sum of bytes 0-11 | payload … | zeros up to a multiple of 16 |
 //! ```
 //!
-//! Numbers are little-endian, sums are CRC-32C. A payload is text (JSON) and has no zero byte. That is how a record that a crash has cut
-//! short is told from one that was damaged later: of the former something is missing, at the end or as a whole piece of zeros
-//! where a sector never reached the disk, and no record follows it. Nobody was ever told that it is durable, so it may be
-//! cut off. A damaged one may have been promised to others, so the store must not be used.
+//! Numbers are little-endian, and sums are CRC-32C. A payload is JSON and has no zero byte, which distinguishes a torn
+//! write from later damage. A torn record is the last one, and lacks either its end or a sector, which reads as zeros.
+//! It was never acknowledged, so it may be dropped. A damaged record may have been acknowledged, so the store must not
+//! be used.
 
 use std::io;
 
@@ -16,30 +16,30 @@ use thiserror::Error;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"smRC");
 
-/// Bytes in front of a payload; also what records begin at multiples of, so that a header is in one sector.
+/// The size of a record's header. Records are aligned to it, so that a header never spans two sectors.
 const HEADER_SIZE: usize = 16;
 
-/// What disks write whole.
+/// The unit that disks write atomically.
 pub(super) const SECTOR_SIZE: usize = 512;
 
-/// A record that was whole once, and is not as it was written.
+/// A record that was completely written, and has been corrupted since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the record at byte {offset} is damaged")]
 pub(super) struct Damage {
-    /// Where it begins.
+    /// The record's offset in the file.
     pub(super) offset: usize,
 }
 
-/// What a file has.
+/// The decoded records of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Records<'a> {
-    /// What was written, in order.
+    /// The payloads, in order.
     pub(super) payloads: Vec<&'a [u8]>,
-    /// Where the next record belongs; what lies behind it was cut short.
+    /// The offset for the next record. Any bytes after it are a torn record.
     pub(super) end: usize,
 }
 
-/// A payload as a record.
+/// Encodes a payload as a record.
 pub(super) fn encode(payload: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity((HEADER_SIZE + payload.len()).next_multiple_of(HEADER_SIZE));
     write(&mut bytes, payload).expect("writing to memory cannot fail");
@@ -57,7 +57,7 @@ pub(super) fn write(to: &mut impl io::Write, payload: &[u8]) -> io::Result<()> {
         .try_for_each(|part| to.write_all(part))
 }
 
-/// Takes a file apart.
+/// Splits a file into records. Drops a torn last record, and fails on any other damage.
 pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, Damage> {
     let (mut payloads, mut end) = (Vec::new(), 0);
     while end < bytes.len() {
@@ -72,21 +72,21 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, Damage> {
     Ok(Records { payloads, end })
 }
 
-/// The payload of a record that is as it was written.
+/// The payload of the record at the start of `bytes`, if it is intact.
 fn whole_record(bytes: &[u8]) -> Option<&[u8]> {
     let (length, sum) = header(bytes)?;
     let payload = bytes.get(HEADER_SIZE..HEADER_SIZE.checked_add(length)?)?;
     (crc32c::crc32c(payload) == sum).then_some(payload)
 }
 
-/// The length and the sum that a header tells, if it is whole.
+/// The payload's length and checksum from a header, if the header is intact.
 fn header(bytes: &[u8]) -> Option<(usize, u32)> {
     let number = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let is_whole = number(0)? == MAGIC && number(12)? == crc32c::crc32c(&bytes[..12]);
     is_whole.then_some((usize::try_from(number(4)?).ok()?, number(8)?))
 }
 
-/// Whether a piece of the record that begins here, at `offset` of its file, never reached the disk.
+/// Whether part of the record at the start of `bytes`, at `offset` in its file, never reached the disk.
 fn is_torn(bytes: &[u8], offset: usize) -> bool {
     let Some(first) = bytes.get(..HEADER_SIZE) else { return true };
     let Some((length, _)) = header(bytes) else { return first.iter().all(|byte| *byte == 0) };
@@ -115,7 +115,7 @@ mod tests {
         for cut in before..before + HEADER_SIZE + long.len() {
             assert_eq!(decode(&whole[..cut]).unwrap().end, before, "{cut}");
         }
-        // The zeros behind a payload say nothing.
+        // The padding after a payload is not needed.
         assert_eq!(decode(&whole[..before + HEADER_SIZE + long.len()]).unwrap().payloads.len(), 3);
     }
 

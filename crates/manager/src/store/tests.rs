@@ -1,4 +1,4 @@
-//! Stores that are cut, damaged and copied, and openraft's own suite.
+//! Tests of truncated, damaged and copied stores, and openraft's storage test suite.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ fn openraft_finds_nothing_wrong() {
     Suite::test_all(Builder).unwrap();
 }
 
-/// What raft would find.
+/// The contents of a store, as Raft would read them.
 #[derive(Clone, Debug, PartialEq)]
 struct Found {
     vote: Option<Vote<u64>>,
@@ -60,7 +60,7 @@ fn entry(term: u64, index: u64) -> LogEntry {
     LogEntry { log_id: log_id(term, index), payload: EntryPayload::Normal(change) }
 }
 
-/// A store after a little history; with it, what was found after each step, and how long the file was then.
+/// Builds a store with a few operations. Also returns the file's length and contents after each one.
 fn history() -> (TempDir, PathBuf, Vec<(u64, Found)>) {
     let folder = tempfile::tempdir().unwrap();
     Store::create(folder.path(), head(), Vec::new()).unwrap();
@@ -98,11 +98,11 @@ fn a_log_that_was_cut_anywhere_has_all_that_was_durable_before() {
     let whole = fs::read(&path).unwrap();
     let begin = steps[0].0;
     for cut in (begin..=whole.len() as u64).rev() {
-        // Into the same file: a copy would be refused.
+        // Overwrite the same file, because a copy would be refused.
         fs::write(&path, &whole[..usize::try_from(cut).unwrap()]).unwrap();
         let found = look(folder.path()).unwrap();
         let last = steps.iter().rposition(|(end, _)| *end <= cut).unwrap();
-        // The zeros at the end of a record may be missing.
+        // The padding at the end of a record may be missing.
         let is_next = steps.get(last + 1).is_some_and(|(end, next)| *end < cut + 16 && *next == found);
         assert!(found == steps[last].1 || is_next, "cut at {cut}: {found:?}");
         assert_eq!(look(folder.path()).unwrap(), found, "what was cut off stays off");

@@ -1,4 +1,4 @@
-//! Where others call.
+//! The listener for connections from members and joining nodes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -20,29 +20,30 @@ use super::{Caller, Frame, HANDSHAKE_MAX, Kind, Question, Shared, frame, held};
 use crate::identity::{fingerprint, is_named};
 use shimai_io::tcp::{self, StreamOptions};
 
-/// Connections at a time: two for each address of each member, and as many again that are about to be noticed as dead.
+/// The maximum number of incoming connections: two for each address of each member, and as many again for dead ones not
+/// yet detected.
 const GUESTS_MAX: usize = 256;
 
-/// Of those, from one address: a host that calls without end leaves room for the members.
+/// The maximum number of connections from one IP address, so that one host cannot crowd out the members.
 const GUESTS_OF_HOST_MAX: usize = 32;
 
-/// Questions of one connection that are answered at the same time; further ones wait.
+/// The maximum number of concurrent requests on one connection. Further ones wait.
 const QUESTIONS_MAX: usize = 256;
 
-/// How long a newcomer may wait for its answer.
+/// The timeout for handling a join or rejoin request.
 const ADMISSION_MAX: Duration = Duration::from_secs(60);
 
-/// How long sent bytes may stay unacknowledged.
+/// The TCP user timeout: how long sent bytes may stay unacknowledged.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that was taken.
+/// An accepted connection.
 struct Guest {
     host: IpAddr,
     task: AbortHandle,
     is_member: Arc<AtomicBool>,
 }
 
-/// Lets callers in.
+/// Accepts connections, within the limits.
 pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     let mut tasks = JoinSet::new();
     let mut guests: Vec<Guest> = Vec::new();
@@ -70,7 +71,8 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-/// Ends the oldest connection of the host that has most of those that are no member's. False if all are members'.
+/// Closes the oldest non-member connection of the host that has the most of them. Returns false if all connections are
+/// from members.
 fn make_room(guests: &mut Vec<Guest>) -> bool {
     let mut strangers: BTreeMap<IpAddr, Vec<usize>> = BTreeMap::new();
     for (place, guest) in guests.iter().enumerate().filter(|(_, guest)| !guest.is_member.load(Ordering::Relaxed)) {
@@ -107,7 +109,7 @@ async fn open(shared: &Shared, socket: TcpStream) -> Result<Opened, Break> {
     Ok((stream, certificate, first))
 }
 
-/// Somebody who wants to become a member, or one again.
+/// Serves the single request of a joining or rejoining node.
 async fn answer_once(
     shared: &Shared,
     mut stream: TlsStream<TcpStream>,
@@ -126,7 +128,7 @@ async fn answer_once(
     Ok(reply(first.id, answer).write(&mut stream).await?)
 }
 
-/// A member: listened to as long as it is one.
+/// Checks a member's handshake, and serves its connection for as long as it is a member.
 async fn welcome(
     shared: &Arc<Shared>,
     mut stream: TlsStream<TcpStream>,
@@ -165,10 +167,10 @@ async fn welcome(
     }
 }
 
-/// Takes questions, and sends each answer when it is there.
+/// Reads a member's requests, and sends each reply when it is ready.
 async fn converse(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, node: &str) -> Result<(), Break> {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    // As many answers as there are questions at most, so it has a limit without having one.
+    // Bounded in effect, since there is at most one reply per request.
     let (replies, mut answers) = mpsc::unbounded_channel::<Frame>();
     let room = Arc::new(Semaphore::new(QUESTIONS_MAX));
     let reading = async {
@@ -200,7 +202,7 @@ async fn converse(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, node: &str
     }
 }
 
-/// Hands a question to whoever answers them here.
+/// Passes a request to the local handler, and waits for its reply.
 async fn ask(
     shared: &Shared,
     caller: Caller,

@@ -1,44 +1,45 @@
-//! How messages stand on a connection.
+//! The framing of messages between members.
 //!
 //! ```text
 //! | length of the rest: 4 | id: 8 | kind: 1 | length of the topic: 1 | topic … | body … |
 //! ```
 //!
-//! Numbers are big-endian. Questions and answers go together by their ids, and may overtake each other.
+//! Numbers are big-endian. Replies are matched to requests by id, and may arrive in any order.
 
 use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Longest message between members: a state with a hundred large configurations, or a piece of one.
+/// The maximum size of a message between members: enough for a state with a hundred large configurations, or a chunk of
+/// one.
 pub(super) const MESSAGE_MAX: usize = 64 << 20;
 
-/// Longest message from somebody who is not known yet.
+/// The maximum size of a message from a peer that is not yet identified.
 pub(super) const FIRST_MESSAGE_MAX: usize = 64 << 10;
 
 const HEADER_SIZE: usize = 10;
 
-/// What a message is.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Question,
     Answer,
-    /// The answer is that there is none; the body says why, in words.
+    /// An error reply. The body has the message.
     Failure,
 }
 
-/// A message.
+/// One request or reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) id: u64,
     pub(crate) kind: Kind,
-    /// What a question is about; empty in answers.
+    /// The type of a request. Empty in replies.
     pub(crate) topic: String,
     pub(crate) body: Vec<u8>,
 }
 
 impl Frame {
-    /// Writes it, and lets it leave at once.
+    /// Writes the frame, and flushes it.
     pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let topic = u8::try_from(self.topic.len()).map_err(|_| invalid("a topic is too long"))?;
         let length = HEADER_SIZE + self.topic.len() + self.body.len();
@@ -60,7 +61,7 @@ impl Frame {
         to.flush().await
     }
 
-    /// Reads one that has at most `limit` bytes.
+    /// Reads a frame of at most `limit` bytes.
     pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), limit: usize) -> io::Result<Self> {
         let length = from.read_u32().await? as usize;
         if !(HEADER_SIZE..=limit).contains(&length) {
@@ -78,7 +79,7 @@ impl Frame {
         if topic > rest {
             return Err(invalid("a topic is longer than its message"));
         }
-        // Memory is taken as bytes come, not as the length promises.
+        // Allocate as bytes arrive, not by the claimed length.
         let mut body = Vec::new();
         let count = from.take(rest as u64).read_to_end(&mut body).await?;
         if count < rest {

@@ -1,7 +1,7 @@
-//! Who may speak: looked at before anything that is said goes further.
+//! The cluster handshake, which is checked before any other message of a member is processed.
 //!
-//! Certificates have been verified by then. What is left is whether it is the member that the list names, of the same history of the
-//! voter set, with a store that remembers all that it ever promised.
+//! TLS has already verified the certificate. The handshake checks that the peer is the listed member, is in the same
+//! membership epoch, and has a store that has not gone back in time.
 
 use std::collections::BTreeMap;
 
@@ -10,80 +10,80 @@ use thiserror::Error;
 
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
-/// Of what is spoken behind it.
+/// The version of the member protocol.
 const VERSION: u32 = 3;
 
-/// What both ends say first.
+/// The handshake message, which both ends send first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) version: u32,
     pub(super) node: String,
     pub(super) number: u64,
     pub(super) charter: Charter,
-    /// The starts that its store remembers, the latest last.
+    /// The incarnations in the sender's store, oldest first.
     pub(super) starts: Vec<Incarnation>,
 }
 
-/// Why somebody is not listened to.
+/// The reason why a peer's handshake is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub(super) enum Rejection {
-    /// The programs are too different.
+    /// The protocol versions differ.
     #[error("{node} uses protocol version {found}, but this member uses {expected}")]
     Version {
-        /// Who.
+        /// The refused peer.
         node: String,
-        /// What is spoken here.
+        /// This member's protocol version.
         expected: u32,
-        /// What it speaks.
+        /// The peer's protocol version.
         found: u32,
     },
-    /// It is not in the list of members.
+    /// The peer is not in the member list.
     #[error("{0} is not a member of this cluster")]
     Stranger(String),
-    /// The certificate is another one than the list has.
+    /// The peer's certificate differs from the one in the member list.
     #[error("the certificate does not match the one recorded for {0}")]
     Certificate(String),
-    /// The member was taken in anew since.
+    /// The peer's store has another member number, because the member has rejoined since.
     #[error("{node} is member {expected}, but its store belongs to member {found}")]
     Number {
-        /// Who.
+        /// The refused peer.
         node: String,
-        /// Its number.
+        /// The number in the member list.
         expected: u64,
-        /// The number in the store that speaks.
+        /// The number in the peer's store.
         found: u64,
     },
-    /// The voter set went on without it.
+    /// The peer is in another membership epoch.
     #[error("{node} is in membership epoch {found}, but this member is in {expected}")]
     Charter {
-        /// Who.
+        /// The refused peer.
         node: String,
-        /// What holds here.
+        /// This member's epoch.
         expected: Charter,
-        /// What it has.
+        /// The peer's epoch.
         found: Charter,
     },
-    /// The store was put back to what it was earlier, or is a copy.
+    /// The peer's store lacks a known incarnation, so it was restored or copied.
     #[error("the store of {node} lacks its incarnation {start}: it was copied or restored")]
     Forgetful {
-        /// Who.
+        /// The refused peer.
         node: String,
-        /// What it should know.
+        /// The missing incarnation.
         start: Incarnation,
     },
 }
 
-/// Who is a member, as far as is known here.
+/// The membership that handshakes are checked against.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Directory {
-    /// The history that this member takes part in.
+    /// This member's membership epoch.
     pub(crate) charter: Charter,
-    /// By name.
+    /// The members by name.
     pub(crate) members: BTreeMap<String, Member>,
 }
 
 impl Rejection {
-    /// Whether who hears this about itself has a store that does not count, and never will again.
+    /// Whether a member that receives this rejection has a store that is permanently obsolete.
     pub(super) fn ends_the_store(&self) -> bool {
         match self {
             Self::Charter { expected, found, .. } => expected.number > found.number,
@@ -99,14 +99,14 @@ impl Hello {
         Self { version: VERSION, node: node.to_owned(), number, charter, starts }
     }
 
-    /// The start that speaks.
+    /// The sender's current incarnation.
     pub(super) fn latest(&self) -> Option<Incarnation> {
         self.starts.last().copied()
     }
 }
 
 impl Directory {
-    /// Judges who speaks; `seen` is the latest start of that member that was ever seen here.
+    /// Validates a peer's handshake. `seen` is the latest incarnation of that member that this one has seen.
     pub(super) fn judge(&self, hello: &Hello, fingerprint: &str, seen: Option<Incarnation>) -> Result<(), Rejection> {
         let node = hello.node.clone();
         if hello.version != VERSION {
@@ -116,7 +116,7 @@ impl Directory {
         if member.fingerprint != fingerprint {
             return Err(Rejection::Certificate(node));
         }
-        // Whoever is behind is told so first: it will also have another number.
+        // Check the epoch first, since a peer from an old epoch also has another number.
         if hello.charter != self.charter {
             let (expected, found) = (self.charter, hello.charter);
             return Err(Rejection::Charter { node, expected, found });
@@ -125,7 +125,7 @@ impl Directory {
             return Err(Rejection::Number { node, expected: member.number, found: hello.number });
         }
         for start in [member.incarnation, seen].into_iter().flatten() {
-            // What is older than the oldest start that a store keeps cannot be asked for.
+            // A store cannot be expected to have incarnations older than its oldest one.
             let is_too_old = hello.starts.first().is_some_and(|oldest| start.counter < oldest.counter);
             if !hello.starts.contains(&start) && !is_too_old {
                 return Err(Rejection::Forgetful { node, start });
@@ -170,7 +170,7 @@ mod tests {
         assert!(matches!(judge(&|hello| hello.number = 2, None), Err(Rejection::Number { expected: 3, found: 2, .. })));
         assert!(matches!(judge(&|hello| hello.charter.number = 1, None), Err(Rejection::Charter { .. })));
         assert!(matches!(judge(&|hello| hello.charter.random = 1, None), Err(Rejection::Charter { .. })));
-        // A backup from before the second start, and a copy that was started beside the original.
+        // A backup from before the second start, and a copy that was started next to the original.
         assert!(matches!(judge(&|hello| hello.starts = starts(&[5]), None), Err(Rejection::Forgetful { .. })));
         assert!(matches!(judge(&|hello| hello.starts = starts(&[5, 8]), None), Err(Rejection::Forgetful { .. })));
         let seen = starts(&[5, 6, 8]).pop();

@@ -1,4 +1,4 @@
-//! One connection that this member has made, and makes again whenever it ends.
+//! One outgoing connection to a member, which reconnects whenever it ends.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,32 +22,32 @@ use shimai_io::clock;
 use shimai_io::tcp::{self, StreamOptions};
 use shimai_model::time::Instant;
 
-/// Questions that wait for a connection. More would only be late.
+/// The length of a connection's send queue. More requests would only arrive late.
 const QUEUE_MAX: usize = 64;
 
-/// How long to wait before the next attempt: first, and at most.
+/// The initial and the maximum delay before reconnecting.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// After so long without a word a connection is given up, if there are urgent things to say on it.
+/// The ping timeout after which an urgent connection is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The same where long things are said.
+/// The ping timeout for a bulk connection.
 const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// While there is a leader a word is asked for after so many heartbeats, at the next calm one. That is before the leader gives a member
-/// up, after two thirds of a lease.
+/// While there is a leader, a ping is due after this many heartbeat intervals, and is sent at the next idle heartbeat.
+/// That is before the leader declares a member lost, at two thirds of a lease.
 const CALM_PAUSE_BEATS: u32 = 10;
 
-/// How old the round trip may be that the status shows: no connection goes untried for longer.
+/// The maximum age of the round-trip time in the status. Every connection is pinged at least this often.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Questions without an answer are looked through when there are so many.
+/// The number of pending requests at which abandoned ones are removed.
 const PENDING_SWEPT_AT: usize = 256;
 
-/// Bytes that the kernel may hold back on an urgent connection: a heartbeat waits for them.
+/// The socket buffer size of an urgent connection. It is small, because a heartbeat waits behind buffered bytes.
 const URGENT_BUFFER: usize = 64 << 10;
 
-/// A question on its way.
+/// A request that is queued for sending.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) topic: String,
@@ -57,7 +57,7 @@ pub(super) struct Outgoing {
 
 type Reply = oneshot::Sender<Result<Vec<u8>, String>>;
 
-/// Why a connection has ended, or never began.
+/// The reason why a connection ended, or could not be established.
 #[derive(Debug, Error)]
 pub(super) enum Break {
     #[error("no reply for {0:?}")]
@@ -74,7 +74,7 @@ pub(super) enum Break {
     Nonsense,
 }
 
-/// A connection.
+/// The outgoing connection to one address of a member, for one lane.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) address: SocketAddr,
@@ -87,7 +87,7 @@ struct View {
     state: PathState,
     since: Instant,
     queue: Option<mpsc::Sender<Outgoing>>,
-    /// The first question since anything was heard.
+    /// When the first request since the last reply was queued.
     asked: Option<Instant>,
     heard: Option<Instant>,
     has_leader: bool,
@@ -100,13 +100,13 @@ impl Link {
         Self { address, lane, view: Mutex::new(View { state, since, queue, asked, heard, has_leader: false }) }
     }
 
-    /// Whether questions have waited here for so long that another way is better.
+    /// Whether a request has gone unanswered for longer than `patience`, so that another path is preferable.
     pub(super) fn is_stalled(&self, patience: Duration) -> bool {
         held(&self.view).asked.is_some_and(|asked| clock::now().since(asked) > patience)
     }
 
-    /// The other one has spoken on a connection of its own. That says nothing of this one, which is tried all the same when a question
-    /// is without its answer, or its round trip too old.
+    /// Notes that the peer sent a message on its own connection. That proves nothing about this one, which is still
+    /// pinged if a request is unanswered or its round-trip time is stale.
     pub(super) fn overhear(&self) {
         let mut view = held(&self.view);
         if view.queue.is_some() && view.asked.is_none() {
@@ -114,7 +114,7 @@ impl Link {
         }
     }
 
-    /// Takes a question, or gives it back.
+    /// Queues a request, or returns it if the link is down or its queue is full.
     pub(super) fn send(&self, question: Outgoing) -> Result<(), Outgoing> {
         let mut view = held(&self.view);
         let Some(queue) = &view.queue else { return Err(question) };
@@ -130,7 +130,7 @@ impl Link {
         status.has_leader |= view.has_leader;
     }
 
-    /// Connects, again and again.
+    /// Keeps the link connected, reconnecting with exponential backoff.
     pub(super) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, node: String) {
         let mut pause = PAUSES.0;
         loop {
@@ -168,7 +168,7 @@ impl Link {
         view.heard = Some(view.since);
     }
 
-    /// Connects, and carries questions until something breaks.
+    /// Connects, and exchanges requests and replies until the connection fails.
     async fn talk(&self, shared: &Arc<Shared>, node: &str) -> Result<Infallible, Break> {
         let connected = timeout(HANDSHAKE_MAX, self.connect(shared, node)).await;
         let (stream, round_trip) = connected.map_err(|_| Break::Silent(HANDSHAKE_MAX))??;
@@ -186,7 +186,7 @@ impl Link {
                     Kind::Failure => Err(String::from_utf8_lossy(&answer.body).into_owned()),
                     Kind::Question => return Err(Break::Nonsense),
                 };
-                // Who has asked may have lost patience.
+                // The caller may have timed out.
                 reply.map(|reply| reply.send(body));
             }
         };
@@ -196,7 +196,7 @@ impl Link {
                 let Some(Outgoing { topic, body, reply }) = questions.recv().await else {
                     return std::future::pending().await;
                 };
-                // A late heartbeat, or one more copy of a long message: nobody waits for it.
+                // Skip abandoned requests, such as a late heartbeat or a repeated long message.
                 if reply.is_closed() {
                     continue;
                 }
@@ -252,8 +252,8 @@ impl Link {
         (view.asked, view.heard) = (None, Some(clock::now()));
     }
 
-    /// Asks again and again how it goes, and ends when there is no answer. Whether the other one has a leader must be known soon only
-    /// while this one has none.
+    /// Pings the peer periodically, and returns when a ping times out. The reply says whether the peer has a leader,
+    /// which is urgent only while this member has none.
     async fn ask_for_words(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> Break {
         let (interval, patience) = match self.lane {
             Lane::Urgent => (shared.heartbeat, SILENCE_MAX),
@@ -287,7 +287,8 @@ impl Link {
         }
     }
 
-    /// How much longer nothing has to be asked since `asked`: answers to other questions are words, too.
+    /// How much longer the next ping can wait, given the last one at `asked`. Replies to other requests also count as
+    /// signs of life.
     fn rest(&self, asked: Instant, pause: Duration) -> Option<Duration> {
         let view = held(&self.view);
         let due = (view.heard? + pause).min(asked + ROUND_TRIP_AGE_MAX);

@@ -1,10 +1,10 @@
-//! Connections between members: questions and answers, over every address that a member has.
+//! Request and reply connections between members, over every address of each member.
 //!
-//! For each address of each other member there are two connections, kept up all the time: what is urgent (heartbeats, votes) never
-//! waits behind what is long. A question takes the first address that works; which do is known before it is asked, and shown in the
-//! status with the reason. Who calls is looked at in `hello` before anything that it says goes further.
+//! Each address has two persistent connections, so that urgent messages (heartbeats, votes) never wait behind long
+//! ones. A request takes the first working address. The state of each path is known in advance, and shown in the status
+//! with the reason. `hello` checks every caller before its messages are processed.
 //!
-//! Not here: what is asked.
+//! Not here: the contents of requests.
 
 mod door;
 mod frame;
@@ -31,110 +31,110 @@ use shimai_io::clock;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
 use shimai_model::time::Instant;
 
-/// Questions that wait for whoever answers them here.
+/// The queue length for incoming requests.
 const INBOX_MAX: usize = 256;
 
-/// Who was turned away is remembered for so many callers.
+/// The number of refused callers that are remembered.
 const TURNED_AWAY_MAX: usize = 32;
 
-/// How long it may take until both ends know who they are.
+/// The timeout for the TLS and cluster handshakes.
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
-/// Which connection a question takes.
+/// The class of connection that a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
-    /// For what others wait for. Short.
+    /// For short, latency-sensitive messages.
     Urgent,
-    /// For the rest.
+    /// For all other messages.
     Bulk,
 }
 
-/// Who asks.
+/// The identity of a request's sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Caller {
-    /// A member.
+    /// A member that has passed the handshake.
     Member(String),
-    /// A member that has lost its store, or has one that does not count any more.
+    /// A member whose store is lost or obsolete, identified by its certificate alone.
     Returning(String),
-    /// Somebody without a certificate.
+    /// A caller without a certificate.
     Newcomer,
 }
 
-/// Something that was asked here.
+/// An incoming request.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) caller: Caller,
     pub(super) topic: String,
     pub(super) body: Vec<u8>,
-    /// Takes the answer, or in words why there is none.
+    /// The channel for the reply or an error message.
     pub(super) reply: oneshot::Sender<Result<Vec<u8>, String>>,
 }
 
-/// Why a question has no answer.
+/// The reason why a request to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// It was not even asked.
+    /// The request was not sent.
     #[error("{node} cannot be reached: {why}")]
     Unreachable {
-        /// Who.
+        /// The target member.
         node: String,
-        /// Why not.
+        /// The reason why it cannot be reached.
         why: String,
     },
-    /// It may have been followed all the same.
+    /// No reply arrived in time. The request may still have been executed.
     #[error("{node} did not reply within {limit:?}")]
     TimedOut {
-        /// Who.
+        /// The target member.
         node: String,
-        /// How long it had.
+        /// The timeout.
         limit: Duration,
     },
-    /// It may have been followed all the same.
+    /// The connection closed before the reply. The request may still have been executed.
     #[error("the connection to {0} closed before the reply arrived")]
     Lost(String),
-    /// It says so itself.
+    /// The member replied with an error.
     #[error("{node} answers: {why}")]
     Failed {
-        /// Who.
+        /// The target member.
         node: String,
-        /// What it says.
+        /// The member's error message.
         why: String,
     },
 }
 
-/// How one address of a member does.
+/// The status of the network path to one address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathStatus {
-    /// Which.
+    /// The member's address.
     pub address: SocketAddr,
-    /// Whether it works.
+    /// Whether the path works.
     pub state: PathState,
-    /// Since when.
+    /// When the path last went up or down.
     pub since: Instant,
 }
 
-/// Whether an address works.
+/// Whether a network path works.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PathState {
-    /// It does.
+    /// The path is connected.
     Up {
-        /// How long the last question and its answer took.
+        /// The last measured round-trip time.
         round_trip: Duration,
     },
-    /// It does not.
+    /// The path is not connected.
     Down {
-        /// Why, in words.
+        /// The reason why the path is down.
         why: String,
     },
 }
 
-/// What is known of another member by talking to it.
+/// The state of another member, as seen through its connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PeerStatus {
     pub(super) paths: Vec<PathStatus>,
-    /// When it has last said anything.
+    /// When the last message from the member arrived.
     pub(super) heard: Option<Instant>,
-    /// Whether it follows a leader that is well, or is one, as it says itself.
+    /// Whether the member reports that it is, or follows, a healthy leader.
     pub(super) has_leader: bool,
 }
 
@@ -144,16 +144,16 @@ impl PeerStatus {
     }
 }
 
-/// Somebody who was not listened to.
+/// The record of a refused caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TurnedAway {
-    /// Why, in words.
+    /// The reason for the refusal.
     pub why: String,
-    /// When last.
+    /// When the caller was last refused.
     pub at: Instant,
 }
 
-/// Who this member is to others.
+/// The identity that this member presents in handshakes.
 #[derive(Clone, Debug)]
 pub(super) struct Myself {
     pub(super) node: String,
@@ -162,7 +162,7 @@ pub(super) struct Myself {
     pub(super) starts: Vec<Incarnation>,
 }
 
-/// All connections of a member. They end when it is dropped.
+/// All connections of a member. Dropping it closes them.
 #[derive(Debug)]
 pub(super) struct Transport {
     shared: Arc<Shared>,
@@ -170,24 +170,24 @@ pub(super) struct Transport {
     listening: Mutex<JoinSet<()>>,
 }
 
-/// What connections have to know.
+/// The state shared by all connections.
 #[derive(Debug)]
 struct Shared {
     tls: TlsSettings,
     myself: Myself,
     heartbeat: Duration,
     directory: watch::Sender<Directory>,
-    /// The latest start of each member that was seen here, by number: one may speak before the log tells of it.
+    /// The latest incarnation seen of each member, by number. A member may connect before the log has its incarnation.
     seen: Mutex<BTreeMap<u64, Incarnation>>,
     turned_away: Mutex<BTreeMap<String, TurnedAway>>,
-    /// Whether the voters go on in a history that this member has no part in.
+    /// Whether the voters have continued in a membership epoch that excludes this member.
     is_superseded: watch::Sender<bool>,
     has_leader: watch::Sender<bool>,
     pulse: Arc<Pulse>,
     inbox: mpsc::Sender<Question>,
 }
 
-/// Connections to another member.
+/// The outgoing connections to another member.
 #[derive(Debug)]
 struct Peer {
     member: Member,
@@ -196,8 +196,8 @@ struct Peer {
 }
 
 impl Transport {
-    /// Listens. Others are called once [`follow`](Self::follow) says who they are. Whoever speaks for a later history of the voters is
-    /// told by `is_superseded`.
+    /// Starts listening. Outgoing connections begin once [`follow`](Self::follow) supplies the members. `is_superseded`
+    /// is set when a peer shows a later membership epoch.
     pub(super) fn start(
         tls: TlsSettings,
         myself: Myself,
@@ -230,14 +230,14 @@ impl Transport {
         Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, questions))
     }
 
-    /// Ends all connections, and gives the addresses free.
+    /// Closes all connections, and releases the listening addresses.
     pub(super) async fn hang_up(&self) {
         held(&self.peers).clear();
         let mut listening = std::mem::take(&mut *held(&self.listening));
         listening.shutdown().await;
     }
 
-    /// These are the members now: calls who is new, and hangs up on who has left.
+    /// Updates the member list: connects to new members, and disconnects from removed ones.
     pub(super) fn follow(&self, members: &BTreeMap<String, Member>) {
         self.shared.directory.send_if_modified(|directory| {
             let is_new = directory.members != *members;
@@ -256,10 +256,10 @@ impl Transport {
         }
     }
 
-    /// Asks a member something.
+    /// Sends a request to a member, and waits for the reply.
     ///
     /// # Errors
-    /// There is no answer; [`CallError::Unreachable`] alone says that the question has never left.
+    /// There is no reply. Only [`CallError::Unreachable`] guarantees that the request was not sent.
     pub(super) async fn ask(
         &self,
         node: &str,
@@ -278,7 +278,7 @@ impl Transport {
         }
     }
 
-    /// Puts a question on the first connection that takes it; those that keep others waiting come last.
+    /// Queues a request on the first connection that accepts it. Stalled connections are tried last.
     fn send(&self, node: &str, lane: Lane, mut question: Outgoing) -> Result<(), CallError> {
         let peers = held(&self.peers);
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
@@ -299,33 +299,34 @@ impl Transport {
         Err(unreachable(whys.collect::<Vec<_>>().join("; ")))
     }
 
-    /// What is known of the others.
+    /// The status of all other members, by name.
     pub(super) fn peers(&self) -> BTreeMap<String, PeerStatus> {
         held(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
     }
 
-    /// When a member has answered last, on any path.
+    /// When a member last replied, on any path.
     pub(super) fn heard(&self, node: &str) -> Option<Instant> {
         held(&self.peers).get(node)?.status().heard
     }
 
-    /// The start of a member's daemon that has spoken last.
+    /// The incarnation in a member's most recent handshake.
     pub(super) fn start_of(&self, number: u64) -> Option<Incarnation> {
         held(&self.shared.seen).get(&number).copied()
     }
 
-    /// Who was not listened to.
+    /// The recently refused callers, by name or address.
     pub(super) fn turned_away(&self) -> BTreeMap<String, TurnedAway> {
         held(&self.shared.turned_away).clone()
     }
 
-    /// Tells others whether this member follows a leader that is well, or is one.
+    /// Sets whether this member is, or follows, a healthy leader. Ping replies report that to the peers.
     pub(super) fn tell_leader(&self, has_leader: bool) {
         self.shared.has_leader.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
         self.shared.pulse.set_calm(has_leader);
     }
 
-    /// That member has spoken as a leader that is well, and need not be woken to say so. Of several addresses each is tried by itself.
+    /// Counts a healthy leader's message as a sign of life, which saves pinging it. If it has several addresses, each
+    /// is still pinged.
     pub(super) fn hear_leader(&self, node: &str) {
         let peers = held(&self.peers);
         let peer = peers.get(node).filter(|peer| peer.member.addresses.len() == 1);
@@ -333,7 +334,7 @@ impl Transport {
         links.filter(|link| link.lane == Lane::Urgent).for_each(|link| link.overhear());
     }
 
-    /// What connections go by while there is such a leader.
+    /// The heartbeat signal that paces the pings while there is a healthy leader.
     pub(super) fn pulse(&self) -> &Pulse {
         &self.shared.pulse
     }
@@ -364,7 +365,7 @@ impl Shared {
         Hello::new(&self.myself.node, self.myself.number, self.myself.charter, self.myself.starts.clone())
     }
 
-    /// Looks at who speaks, and remembers its start.
+    /// Validates a peer's handshake, and records its incarnation.
     fn judge(&self, hello: &Hello, fingerprint: &str) -> Result<(), Rejection> {
         let seen = held(&self.seen).get(&hello.number).copied();
         let verdict = self.directory.borrow().judge(hello, fingerprint, seen);
@@ -395,7 +396,7 @@ impl Shared {
     }
 }
 
-/// A lock that a panic has left is as good as any: what is behind it changes in one step.
+/// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
 fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
